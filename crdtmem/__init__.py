@@ -27,6 +27,7 @@ api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found 
 api.facts Recalled Recollection Remembered Said settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
+api.moved_facts MovedFacts
 api.select Item Selected
 api.session MemoryProtocol OpenTransaction Session
 api.space Space

@@ -26,6 +26,7 @@ from crdtmem.api.handles import Log as Log
 from crdtmem.api.handles import Map as Map
 from crdtmem.api.handles import Register as Register
 from crdtmem.api.handles import Set as Set
+from crdtmem.api.moved_facts import MovedFacts as MovedFacts
 from crdtmem.api.select import Item as Item
 from crdtmem.api.select import Selected as Selected
 from crdtmem.api.session import MemoryProtocol as MemoryProtocol

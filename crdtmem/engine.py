@@ -38,7 +38,7 @@ from crdtmem.membership.durability import (
     DurabilityWaits,
     KeptAcknowledgements,
 )
-from crdtmem.membership.garbage_collection import KEYS_PER_LOOK, Collector
+from crdtmem.membership.garbage_collection import Collector
 from crdtmem.membership.members import require_features
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
@@ -116,6 +116,8 @@ class Engine:
         self.replayed_bytes = 0
         self.replayed_records = 0
         self.replayed_transactions = 0
+        # The part of the checkpoint that was not parsed: see ``runtime.checkpoint_parts``.
+        self.summarized_bytes = 0
         self._collect_at_us: int | None = None
         # Whether the cluster has had other members, and whether they exclude this replica, as
         # stored; ``None`` after a failed commit.
@@ -372,10 +374,11 @@ class Engine:
             )
         if flight.installation is not None:
             self._recover_deciders()
+            self.collector.note_installed(self.state)
         if is_requested or system_changed or self.replica.erased.erasures:
             effects += self._decide(now_us, flight.batches)
         if self.replica.collectible:
-            self.collector.take_over(self.replica.collectible)
+            self.collector.take_over(self.replica.collectible, self.state)
         self._schedule_collection(now_us)
         return effects + (self.durability.check(now_us) if len(self.durability) else [])
 
@@ -499,13 +502,17 @@ class Engine:
         # Not during an erasure: a compaction would copy erased data into a new entry, which stays.
         if self.replica.halted is None and not self.eraser.has_work:
             made = self.collector.transactions(
-                self.epoch, self.replica.state, self.replica.policy, limits=self.limits
+                self.epoch,
+                self.replica.state,
+                self.replica.policy,
+                limits=self.limits,
+                users=self.replica.facts.users,
             )
         for transaction in made:
             # The collector's operations are internal and are not sealed.
             effects += self.replica.submit(None, transaction, now_us)
         # Nothing is left until a batch or an acknowledgement arrives.
-        idle = not (made or self.eraser.has_work) and len(self.collector) <= KEYS_PER_LOOK
+        idle = not (made or self.eraser.has_work or self.collector.has_more)
         self._collect_at_us = None if idle else now_us + COLLECT_EVERY_US
         return effects
 

@@ -39,7 +39,7 @@ from crdtmem.api.session import MemoryBase
 from crdtmem.api.span_summary import trace_calls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes.codes import LOG, REGISTER
+from crdtmem.crdt.datatypes.codes import FACT, LOG, REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import (
@@ -56,6 +56,7 @@ from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
 from crdtmem.crdt.streams.rules import FORMATS, RULE, RULE_FORMATS, uses_format_keyword
 from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
@@ -70,6 +71,7 @@ from crdtmem.recall.search import SearchService
 from crdtmem.recall.shared_vectors import SharedVectors
 from crdtmem.replica.changes import PublishedBatch
 from crdtmem.replica.facts.index import FactPage, FactQuery
+from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.held_names import forms_of_place
 from crdtmem.replica.log_page import check_page, page_of
 from crdtmem.replica.long_deletes import is_long_delete
@@ -98,6 +100,7 @@ from crdtmem.replica.transaction import (
 )
 from crdtmem.replica.wait_queue import needs_in_slices
 from crdtmem.runtime.admission import AdmissionControl
+from crdtmem.runtime.allowance import packing_for
 from crdtmem.runtime.asyncio_runtime import BatchQueue, Runtime
 from crdtmem.runtime.change_feed import Feed, beyond_cuts, resumed
 from crdtmem.runtime.checkpoints import Checkpointer
@@ -116,15 +119,19 @@ from crdtmem.wall_clock import now_us
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
+    from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.versions import KeyHistory
     from crdtmem.api.wire.queries import PlainPage
     from crdtmem.replica.subjects.mentions import Mention, MentionQuery
+    from crdtmem.runtime.move_facts import Report
 
 T = TypeVar("T")
 
 
 _KEYS_PER_SLICE = 20_000
 _RECORDS_PER_SLICE = 500
+_CONFLICTS_PER_SLICE = 10
+"""Each may lie in another packed table."""
 RESERVED_IDS = (RETRY_PREFIX, RESCUE_PREFIX)
 """The prefixes of operation ids that clients may not use."""
 
@@ -158,6 +165,8 @@ class Memory(MemoryBase):
         self._feeds: WeakSet[Feed] = WeakSet()
         self._is_checking_erasures = False
         runtime.on_redacted.append(self._finish_earlier_erasures)
+        self._tell_history, runtime.on_landed = runtime.on_landed, self._landed
+        self._locate_facts()
         super().__init__(WriteOptions())
 
     @property
@@ -176,6 +185,7 @@ class Memory(MemoryBase):
         found: bool = False,
         tune_gc: bool = True,
         archive: str = "",
+        unpacked_bytes: int | None = None,
     ) -> Opening[Memory]:
         """Open a store, creating it if needed, and recover its replica.
 
@@ -191,6 +201,8 @@ class Memory(MemoryBase):
           whole process, until ``close``.
         - ``archive``: the URL of the archive for old events of streams, such as
           ``s3://bucket/prefix`` or ``file:///folder``.
+        - ``unpacked_bytes``: the memory for tables in use; the others are packed into a temporary
+          file. By default a quarter of the machine's memory, at most 256 MiB.
 
         Raises ``StoreLocked`` if the store is open elsewhere, other ``StoreError``s if it is
         damaged, newer than this version or cannot be written, ``UnknownName`` or ``ConfigError``
@@ -204,6 +216,7 @@ class Memory(MemoryBase):
             found=found,
             tune_gc=tune_gc,
             archive=open_archive(archive),
+            unpacked_bytes=unpacked_bytes,
         )
         return Opening(opening)
 
@@ -218,11 +231,13 @@ class Memory(MemoryBase):
         found: bool,
         tune_gc: bool,
         archive: Archive,
+        unpacked_bytes: int | None,
     ) -> Memory:
         store = open_store(store_url)
         try:
             node = NodeInfo(name=node_name)
-            engine = open_engine(store, region=region, node=node, limits=limits)
+            packing = packing_for(store, unpacked_bytes)
+            engine = open_engine(store, region=region, node=node, limits=limits, packing=packing)
         except BaseException:
             store.close()
             raise
@@ -470,6 +485,11 @@ class Memory(MemoryBase):
                 raise InvalidValue("the audit log is written by nodes only", hint="read it")
             elif step.space == ERASURES_SPACE:
                 raise InvalidValue("erasures are recorded by `erase` only", hint="call it")
+            elif step.datatype != FACT and type(step.space) is tuple and _is_of_user(step.space):
+                raise InvalidValue(
+                    "this name is reserved for the facts of a user",
+                    hint="choose another last label",
+                )
             elif (
                 step.datatype == StreamType.code and type(step) is Operation and step.name == "set"
             ):
@@ -833,9 +853,9 @@ class Memory(MemoryBase):
         replica, hidden = self.engine.replica, frozenset() if system else HIDDEN_SPACES
         prefix = space_name(prefix)
         if not prefix:
-            return list(replica.spaces.listed(hidden=hidden))
-        below = spaces_below(replica, prefix)
-        return [name for name in below if name is not None and name not in hidden]
+            return list(replica.facts.users.shown(hidden=hidden))
+        below = [home_of(name) for name in spaces_below(replica, prefix) if name is not None]
+        return sorted({name for name in below if len(name) >= len(prefix)} - hidden)
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:
         self.runtime.check_alive()
@@ -940,13 +960,37 @@ class Memory(MemoryBase):
             return encode_page(await recall_past(self, self.recall_indexer, space, query))
         return await self.search_service.answer(space, query)
 
+    async def move_facts(
+        self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
+    ) -> MovedFacts:
+        async def report(moved: int, total: int | None, waiting_for: Sequence[str]) -> None:
+            if progress is not None:
+                progress(moved, total, waiting_for)
+
+        return await self.move_reporting(space_name(space), report, dry_run=dry_run)
+
+    async def move_reporting(
+        self, space: SpaceName, report: Report, *, dry_run: bool
+    ) -> MovedFacts:
+        """Do what ``move_facts`` does, and await ``report`` with the progress."""
+        from crdtmem.runtime.move_facts import MoveRun
+
+        self.runtime.check_alive()
+        home = self.engine.replica.names.space(check_space(space, self.limits))
+        run = MoveRun(self.runtime, self.turns, self.admission, home)
+        return await (run.count() if dry_run else run.run(self, report))
+
     async def conflicts(
         self, space: AnySpace | None = None, *, merged: bool = False
     ) -> list[Conflict]:
         space = space_name(space)
         self.runtime.check_alive()
         rows = self.engine.replica.conflicts(self._stored_name(space), now_us())
-        found = [Conflict(*row) for row in rows]
+        found: list[Conflict] = []
+        for row in rows:
+            found.append(Conflict(*row))
+            if not len(found) % _CONFLICTS_PER_SLICE:
+                await asyncio.sleep(0)
         return found if merged else list(open_conflicts(found))
 
     def _stored_name(self, space: SpaceName | None) -> SpaceName | None:
@@ -993,6 +1037,18 @@ class Memory(MemoryBase):
         """
         self.runtime.check_open()
         self.runtime.apply(self.engine.rejoin())
+
+    def _landed(self, flight: Flight) -> None:
+        if self._tell_history is not None:
+            self._tell_history(flight)
+        if flight.installation is not None:
+            self._locate_facts()
+
+    def _locate_facts(self) -> None:
+        """Learn the ids in users' spaces in the background, before a read by id has to wait."""
+        users = self.engine.replica.facts.users
+        if users.homes():
+            self.runtime.spawn(self.turns.run_when_free(users.warm_up()))
 
     def _finish_earlier_erasures(self, _ordinal: int = 0) -> None:
         """Start the check of erasures by versions before 0.4.0, unless it is running."""
@@ -1137,6 +1193,11 @@ async def _read_any_form(
     return first
 
 
+def _is_of_user(space: tuple[Any, ...]) -> bool:
+    """Return whether a name that is not checked yet is that of a user's space."""
+    return bool(space) and type(space[-1]) is str and is_user_space(space)
+
+
 def _require_free(operation_id: bytes) -> None:
     """Refuse operation ids with a prefix that crdtmem reserves for its own transactions."""
     if operation_id.startswith(RESERVED_IDS):
@@ -1177,7 +1238,7 @@ def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
             policy = Policy.from_value(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}
-            require_features(epoch, needed)
+            require_features(epoch, needed | {FACTS_PER_USER} if policy.facts_per_user else needed)
             if not epoch.lacking([BY_TRUST]):
                 policy = policy.reading_by_trust()
             if epoch.lacking([POLICIES_BELOW]):

@@ -18,6 +18,7 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.engine import Engine
 from crdtmem.errors import StoreError, StoreFailed, StoreFull
 from crdtmem.replica.effects import Alarm
+from crdtmem.replica.packer import OVERSHOOT_BYTES
 from crdtmem.replica.replica import Replica
 from crdtmem.runtime.executor import Executor
 from crdtmem.store.memory import MemoryStore
@@ -149,7 +150,8 @@ class WorldConfig:
     ``sync_us`` is a disk's mean time for one fsync. ``linger_us`` is how long a commit waits for
     further writes. A checkpoint is written whenever the log has grown by ``checkpoint_bytes``; then
     the sync log is cut to ``sync_log_bytes``. ``buffer_bytes`` limits the unsent bytes on one
-    stream.
+    stream. Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
+    ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
     """
 
     sync_us: int = 1_000
@@ -157,6 +159,9 @@ class WorldConfig:
     checkpoint_bytes: int = 1 << 16
     sync_log_bytes: int = 1 << 18
     buffer_bytes: int = 1 << 22
+    unpacked_bytes: int | None = None
+    packing_percent: int = 0
+    overshoot_bytes: int = OVERSHOOT_BYTES
     limits: Limits = SMALL_LIMITS
     sync: SyncConfig = field(default_factory=lambda: SyncConfig(credit_bytes=1 << 20))
 
@@ -257,6 +262,8 @@ class Computer(ABC):
         self.run_number = 0
         self.paused = False
         self.storing = 0
+        # The number of calls of ``enter`` that have not returned: a caller's answer may make one.
+        self.depth = 0
         self.crash_after_effects: int | None = None
 
     @property

@@ -13,14 +13,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
 
-from crdtmem.errors import CrdtmemError, Overloaded, StoreError
+from crdtmem.crdt.entries import as_siblings
+from crdtmem.errors import CrdtmemError, Overloaded, StoreCorrupt, StoreError
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.replica.staging.quotas import only_removes
 from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.admission import AdmissionControl, Bounds
+from crdtmem.runtime.allowance import Squeeze
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import write_flight
 from crdtmem.runtime.maintenance import Services
@@ -34,10 +37,14 @@ from simulations.executor import Ticket, VirtualExecutor
 from simulations.mesh import VirtualMesh
 from simulations.mesh_streams import Exchange
 from simulations.network import Stream
+from simulations.packing import MachinePacking
 from simulations.protocol_v2 import ProtocolTranslator
 
 ENTRY_BYTES: Final = 100
-"""What each entry takes in this model, whatever its value."""
+"""What each entry takes in this model, whatever its value, and each packed table.
+
+In a world that packs, the tables that count against the allowance take what the packer estimates.
+"""
 
 _FLIGHT_DELTAS: Final = 5
 """The size of flights while memory is limited, so that one takes a small part of it."""
@@ -51,8 +58,8 @@ class MachineMemory:
     group commit lies between two measurements, as on a real machine, where a commit takes time.
     """
 
-    def __init__(self, machine: Computer) -> None:
-        self._machine = machine
+    def __init__(self, machine: Computer, packing: MachinePacking) -> None:
+        self._machine, self._packing = machine, packing
         self._admission = AdmissionControl(Bounds())
 
     @property
@@ -61,9 +68,15 @@ class MachineMemory:
         return self._admission.bounds.memory_bytes
 
     def used_bytes(self) -> int:
-        """Return what the node uses: its entries, and the batches that wait to be joined."""
+        """Return what the node uses: its tables, and the batches that wait to be joined."""
         replica = self._machine.replica
-        return ENTRY_BYTES * sum(1 for _ in replica.state.entries()) + replica.inbox.size
+        packing = replica.state.packing
+        tables, counted_bytes = packing.unpacked(), 0
+        if packing.allowance_bytes is not None:
+            tables = [table for table in tables if not packing.bytes_of(table)]
+            counted_bytes = packing.unpacked_bytes + ENTRY_BYTES * packing.packed_tables
+        entries = sum(len(as_siblings(slot)) for one in tables for *_, slot in one.view().places())
+        return counted_bytes + ENTRY_BYTES * entries + replica.inbox.size
 
     def limit(self, limit_bytes: int) -> None:
         """Change the limit; 0 for none."""
@@ -77,15 +90,24 @@ class MachineMemory:
         assert executor is not None
         engine = executor.engine
         if self.limit_bytes:
+            self._squeeze()
             self._admission.sample(executor.now_us(), self.used_bytes())
             engine.replica.flight_deltas = _FLIGHT_DELTAS
         elif engine.replica.flight_deltas == _FLIGHT_DELTAS:
+            self._packing.prepare(engine.state)
             engine.replica.flight_deltas = engine.node.flight_deltas
         room = self._admission.room
         if engine.sync.intake.room is not room:
             if room is not Room.AMPLE:
                 self._machine.world.sometimes("a node short of memory")
             executor.attempt(lambda: engine.set_room(room, executor.now_us()))
+
+    def _squeeze(self) -> None:
+        """Let a node that packs lower its allowance; it packs the excess at the end of the call."""
+        engine = self._machine.engine
+        self._packing.prepare(engine.state)
+        runtime: Any = SimpleNamespace(engine=engine, pack_soon=lambda: None)
+        Squeeze(runtime, self.limit_bytes).make_room(self.used_bytes())
 
     def admit(self, transaction: Transaction) -> None:
         """Raise ``Overloaded`` for a write that adds something while memory is short."""
@@ -94,6 +116,7 @@ class MachineMemory:
 
 
 _REDIAL_US: Final = (250_000, 10_000_000)
+_RESTART_US: Final = 200_000
 
 
 class Machine(Computer):
@@ -101,7 +124,8 @@ class Machine(Computer):
 
     def __init__(self, world: Environment, name: str, region: str, number: int) -> None:
         super().__init__(world, name, region, number)
-        self.memory = MachineMemory(self)
+        self.packing = MachinePacking(self)
+        self.memory = MachineMemory(self, self.packing)
         self.peers: list[str] = []
         self.mesh: VirtualMesh | None = None
         self.dark = False
@@ -155,6 +179,7 @@ class Machine(Computer):
             return
         config = self.world.config
         self.run_number += 1
+        self.packing.shelf.chunks.clear()
         try:
             store = MemoryStore(
                 f"memory:{self.name}", self.device.disk, self.device.faults, read_only=False
@@ -172,6 +197,7 @@ class Machine(Computer):
                 limits=config.limits,
                 sync=config.sync,
                 draw_id=self.draw_id,
+                packing=self.packing.prepare,
             )
         except StoreError:
             if self.store is not None:
@@ -212,6 +238,8 @@ class Machine(Computer):
         if executor is None or store is None:
             return
         self.world.note("crash", self.name)
+        if executor.engine.state.packing.packed_tables:
+            self.world.sometimes("a crash with packed tables")
         flight = executor.engine.replica.flight
         # After a failed commit, no write is in progress.
         writing = self.storing and flight is not None and executor.broken is None
@@ -301,21 +329,50 @@ class Machine(Computer):
         if self.paused:
             self._waiting.append(work)
             return
+        self.depth += 1
         try:
             work()
+            has_packed = self.depth == 1 and self.up and self.packing.after_call()
         except Crashed:
             self.world.sometimes("a crash between two effects")
             self.crash()
             return
-        executor = self.executor
-        if executor is not None:
-            vector = executor.engine.replica.state.vector
-            if vector is not self._published_vector:
-                self._published_vector = vector
-                self.world.note("publish", self.name)
-                self.world.report("published", self)
-                if self.memory.limit_bytes:
-                    self.enter(self.memory.measure)
+        except StoreCorrupt:
+            if not self.packing.shelf.has_failed:
+                raise
+            has_packed = False
+        finally:
+            self.depth -= 1
+        if self.packing.shelf.has_failed:
+            self._restart_after_shelf_failure()
+        elif self.executor is not None:
+            self._report_changes(has_packed=has_packed)
+
+    def _report_changes(self, *, has_packed: bool) -> None:
+        vector = self.replica.state.vector
+        has_published = vector is not self._published_vector
+        if has_published:
+            self._published_vector = vector
+            self.world.note("publish", self.name)
+            self._look("published")
+        elif has_packed:
+            self._look("packed")
+        if self.memory.limit_bytes and (has_published or has_packed):
+            self.enter(self.memory.measure)
+
+    def _look(self, event: str) -> None:
+        """Report an event to the watchers, which are not part of the node."""
+        depth, self.depth = self.depth, 0
+        self.world.report(event, self)
+        self.depth = depth
+
+    def _restart_after_shelf_failure(self) -> None:
+        """End the process once its call has returned, and start it as a service manager would."""
+        if not self.depth:
+            self.packing.shelf.has_failed = False
+            self.world.sometimes("a node ended by its shelf")
+            self.crash()
+            self.world.kernel.after(_RESTART_US, self.start)
 
     def _watch(self) -> None:
         self._published_vector = None
@@ -454,6 +511,7 @@ class Machine(Computer):
     def _disconnect(self, effect: Disconnect) -> None:
         stream = self._streams.get(effect.peer)
         if stream is not None:
+            self.world.report("disconnected", self, effect.error)
             if effect.error.details.get("reason") == DUPLICATE:
                 self.world.sometimes("two streams crossed")
             self._close(stream)

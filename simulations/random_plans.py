@@ -17,19 +17,21 @@ Source: Groce, Zhang, Eide, Chen and Regehr, "Swarm Testing" (ISSTA 2012).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
 from simulations.client_steps import Step
 from simulations.environment import MESHES
-from simulations.faults import FAULTS, Shape
+from simulations.faults import FAULTS, Fault, Shape
 from simulations.faults.mesh import MESH
+from simulations.faults.shelf import SHELF
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
 from simulations.region_latency import REGIONS
 from simulations.workloads import WORKLOADS
+from simulations.workloads.tenants import tenants
 
 _SECOND: Final = 1_000_000
 _SIZES: Final = (2, 3, 3, 3, 4, 4, 5, 5, 6, 7)
@@ -40,7 +42,18 @@ _ALONE: Final = 1 / 16
 """The share of plans whose only workload is one that cannot be mixed with others."""
 
 _RECORDED: Final = 1 / 8
-_RECORDED_STEPS: Final = 60
+_ADDED_STEPS: Final = 60
+"""The highest number of steps that a recording, or the workload ``tenants``, adds to a plan."""
+
+_PACKING: Final = 1 / 3
+"""The share of plans in which nodes pack tables."""
+
+_WITH_TENANTS: Final = 1 / 3
+_PACKING_SETTINGS: Final[dict[str, tuple[int, ...]]] = {
+    "unpacked_bytes": (0, 10_000, 10_000, 50_000, 50_000, 1 << 30),
+    "packing_percent": (1, 2, 5),
+    "overshoot_bytes": (0, 1 << 25),
+}
 
 _UNUSUAL: Final[dict[str, tuple[int, ...]]] = {
     "linger_us": (0, 0, 500, 5_000),
@@ -88,15 +101,17 @@ def draw_plan(seed: int) -> Plan:
     recorded = _recorded(chance("swarm/recordings"), len(machines), safety_us)
     topology = chance("swarm/topology")
     mesh, mesh_faults = _mesh(chance("swarm/mesh"), shape)
-    injections = (*_injections(chance("swarm/faults"), shape), *mesh_faults)
+    packing, shelf_faults = _packing(chance("swarm/packing"), shape)
+    spaces = _tenants(chance("swarm/tenants"), shape) if packing and drawn is None else {}
+    injections = (*_injections(chance("swarm/faults"), shape), *mesh_faults, *shelf_faults)
     return Plan(
         seed=seed,
         machines=machines,
         topology=topology.choice(("mesh",) * 8 + ("ring", "star")),
-        config=_config(chance("swarm/config")),
+        config=_config(chance("swarm/config")) | packing,
         mesh=mesh,
-        workloads=(*workloads, *recorded),
-        steps=_merged(steps, recorded),
+        workloads=(*workloads, *spaces, *recorded),
+        steps=_merged(_merged(steps, spaces), recorded),
         injections=tuple(sorted(injections, key=lambda injection: injection.at_us)),
         safety_us=safety_us,
         steady_per_s=chance("swarm/steady").choice((0, 0, 20)),
@@ -108,15 +123,36 @@ def _mesh(random: Random, shape: Shape) -> tuple[str, list[Injection]]:
     kind = random.choice(("swift", "lan", "swift", "lan", *sorted(MESHES)))
     if random.random() < 0.5:
         return "", []
-    names = [fault.name for fault in MESH if random.random() < 0.4]
-    drawn = [
+    return kind, _strikes(random, shape, MESH)
+
+
+def _packing(random: Random, shape: Shape) -> tuple[dict[str, int], list[Injection]]:
+    """Draw the settings of packing, and the faults of shelves. Some plans pack nothing."""
+    if random.random() >= _PACKING:
+        return {}, []
+    config = {name: random.choice(values) for name, values in _PACKING_SETTINGS.items()}
+    return config, _strikes(random, shape, SHELF)
+
+
+def _tenants(random: Random, shape: Shape) -> dict[str, list[Step]]:
+    """Draw whether a plan that packs has many small spaces too; returns their steps, or nothing."""
+    if random.random() >= _WITH_TENANTS:
+        return {}
+    rate_per_s = _ADDED_STEPS * _SECOND / shape.safety_us
+    drawn = tenants.steps(random, 3, len(shape.machines), shape.safety_us, rate_per_s)
+    return {tenants.name: drawn[:_ADDED_STEPS]}
+
+
+def _strikes(random: Random, shape: Shape, faults: Iterable[Fault]) -> list[Injection]:
+    """Draw some of these faults, each once or twice."""
+    names = [fault.name for fault in faults if random.random() < 0.4]
+    return [
         Injection(
             int(random.random() * shape.safety_us * 0.9), name, FAULTS[name].draw(random, shape)
         )
         for name in names
         for _ in range(random.choice((1, 1, 2)))
     ]
-    return kind, drawn
 
 
 def _machines(random: Random) -> tuple[Place, ...]:
@@ -142,9 +178,8 @@ def _alone(
     """Draw whether a workload has the plan to itself; returns what ``_steps`` does, or ``None``."""
     if random.random() >= _ALONE:
         return None
-    name = random.choice(
-        sorted(name for name, load in WORKLOADS.items() if not (load.is_mixed or load.needs))
-    )
+    unmixed = {name for name, load in WORKLOADS.items() if not (load.is_mixed or load.needs)}
+    name = random.choice(sorted(unmixed - {tenants.name}))
     rate_per_s = _STEPS * _SECOND / safety_us
     steps = WORKLOADS[name].steps(random, random.randint(2, 6), machines, safety_us, rate_per_s)
     return (name,), tuple(sorted(steps[:_STEPS], key=lambda step: step.at_us))
@@ -179,17 +214,17 @@ def _recorded(random: Random, machines: int, safety_us: int) -> dict[str, list[S
     if random.random() >= _RECORDED or not WORKLOADS[name].available:
         return {}
     clients = random.randint(1, 4)
-    rate_per_s = _RECORDED_STEPS * _SECOND / safety_us
+    rate_per_s = _ADDED_STEPS * _SECOND / safety_us
     drawn = WORKLOADS[name].steps(random, clients, machines, safety_us, rate_per_s)
-    return {name: drawn[:_RECORDED_STEPS]}
+    return {name: drawn[:_ADDED_STEPS]}
 
 
-def _merged(steps: tuple[Step, ...], recorded: Mapping[str, list[Step]]) -> tuple[Step, ...]:
-    """Return all steps by time. The clients of recordings get the highest numbers."""
+def _merged(steps: tuple[Step, ...], more: Mapping[str, list[Step]]) -> tuple[Step, ...]:
+    """Return all steps by time. The clients of the further workloads get the highest numbers."""
     first_client = 1 + max((step.client for step in steps), default=-1)
     added = (
         replace(step, client=step.client + first_client)
-        for drawn in recorded.values()
+        for drawn in more.values()
         for step in drawn
     )
     return tuple(sorted((*steps, *added), key=lambda step: step.at_us))
@@ -197,7 +232,7 @@ def _merged(steps: tuple[Step, ...], recorded: Mapping[str, list[Step]]) -> tupl
 
 def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
     """Draw the kinds, number and times of faults. Some plans have none."""
-    ordinary = sorted(name for name, fault in FAULTS.items() if fault.kind != "mesh")
+    ordinary = sorted(name for name, fault in FAULTS.items() if fault not in MESH + SHELF)
     enabled = [name for name in ordinary if random.random() < random.choice((0.1, 0.3, 0.6))]
     count = random.choice((0, 1, 2, 3, 5, 8, 13, 20)) if enabled else 0
     drawn: list[tuple[int, str, dict[str, Any]]] = []

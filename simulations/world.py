@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
 from gossip.effects import Deliver, MemberChanged
 from simulations.environment import Environment, WorldConfig
@@ -34,8 +35,14 @@ class Watcher:
     def published(self, machine: Machine) -> None:
         """A node has published a greater vector."""
 
+    def packed(self, machine: Machine) -> None:
+        """A node has packed tables, in a call that published nothing."""
+
     def alarmed(self, machine: Machine, alarm: Alarm) -> None:
         """A node has raised an alarm."""
+
+    def disconnected(self, machine: Machine, error: CrdtmemError) -> None:
+        """A node closes a connection because of an error."""
 
     def gave_up(self, machine: Machine, cuts: Mapping[int, int]) -> None:
         """A node retires its id, and will quarantine everything beyond the cuts."""

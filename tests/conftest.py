@@ -68,8 +68,33 @@ _LONGEST = (
 """The slow tests that take minutes. One that started late would run alone at the end."""
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the option ``--pack``."""
+    parser.addoption(
+        "--pack", action="store_true", help="pack every table of this process after every commit"
+    )
+
+
+def _pack_always(config: pytest.Config) -> None:
+    """Leave the replicas of this process no allowance, unless a test gives them one."""
+    from crdtmem.replica.packer import Packer
+    from crdtmem.runtime import allowance
+
+    begin, patch = Packer.__init__, pytest.MonkeyPatch()
+
+    def begin_without_room(packer: Packer, state: Any) -> None:
+        begin(packer, state)
+        state.packing.allowance_bytes = packer.overshoot_bytes = 0
+
+    patch.setattr(Packer, "__init__", begin_without_room)
+    patch.setattr(allowance, "DEFAULT_BYTES", 0)
+    config.add_cleanup(patch.undo)
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker that only this file sets."""
+    """Declare the marker that only this file sets, and apply ``--pack``."""
+    if config.getoption("--pack"):
+        _pack_always(config)
     config.addinivalue_line("markers", "simulated: gives the same result on a busy machine")
 
 

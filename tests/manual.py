@@ -52,7 +52,9 @@ _FEATURES: Final = {
     "rights-on-request": ("0.3.0", "answers requests for the rights of a budget"),
     "streams": ("0.3.0", "reads the datatype `stream`"),
     "subject-erasure": ("0.3.0", "carries out erasures, and reads the subjects of events"),
+    "facts-per-user": ("0.4.0", "reads the facts in users' spaces as those of the space above"),
     "marked-copies": ("0.4.0", "marks its copies of an entry with the subjects of that entry"),
+    "space-buckets": ("0.4.0", "compares only the spaces whose digests differ"),
     "task-scheduling": ("0.4.0", "keeps due times, priorities, keys and cancellations of tasks"),
     "rule-formats": ("0.4.0", "checks `format` in the rules of streams"),
 }

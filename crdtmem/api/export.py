@@ -39,13 +39,17 @@ from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
 from crdtmem.crdt.entries import WRITTEN, Entry, Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.resolvers import MERGE
-from crdtmem.crdt.slices import sorted_in_slices
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import with_persons
+from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import InvalidValue
+from crdtmem.replica.home_walks import listed_slot, tables_of
 from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.transaction import (
     OVERWRITTEN,
@@ -82,6 +86,8 @@ _COUNTED: Final = {
 STRANDED_WITH: Final = f"{NOBODY:016x}"
 """The target of the transfer by which an import strands the rights that were stranded."""
 
+_SPACES_PER_SLICE: Final = 20
+_DIGESTED: Final = json.JSONEncoder(sort_keys=True, ensure_ascii=False)
 _TAGS: Final = ("$bytes", "$dict", "$float")
 _OPENING: Final = ("[", "{", '"')
 """The characters with which JSON begins that is no single number or word."""
@@ -104,6 +110,8 @@ def export_records(
 ) -> Iterator[Record | None]:
     """Yield a record per live entry, of one space or of all, sorted by space, type and key.
 
+    The facts of a space with users' spaces come user by user: see ``replica.home_walks``.
+
     ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
     happen between two records: each key is exported whole, in its state at that time.
     """
@@ -111,24 +119,37 @@ def export_records(
     if space is not None:
         names = [space]
     else:
-        names = sorted({*(in_space.keys() - HIDDEN_SPACES), *_spaces_with_policy(replica)})
-    cluster = _cluster_of(replica)
-    for name in names if among is None else filter(among, names):
-        for code in [] if name in HIDDEN_SPACES else sorted(in_space.get(name, ())):
-            yield from _table_records(replica, name, code, cluster, now_us)
+        held = set(_spaces_with_policy(replica))
+        for some in sliced(list(in_space)):
+            held.update([home_of(name) for name in some if name not in HIDDEN_SPACES])
+            yield None
+        names = yield from sorted_in_slices(list(held))
+    cluster, views = _cluster_of(replica), TableViews(replica.state, 0)
+    for number, name in enumerate(names, 1):
+        if number % _SPACES_PER_SLICE == 0:
+            yield None
+        if among is not None and not among(name):
+            continue
+        codes = {*in_space.get(name, ()), FactType.code}
+        for code in [] if name in HIDDEN_SPACES else sorted(codes):
+            for table in tables_of(replica, name, code):
+                if table is None:
+                    yield None
+                else:
+                    yield from _table_records(replica, views, table, cluster, now_us)
         # Last, because on import its quota could refuse the records after it.
         yield from _policy_records(replica, name, now_us)
 
 
 def _table_records(
-    replica: Replica, name: SpaceName, code: int, cluster: str, now_us: int
+    replica: Replica, views: TableViews, table: Table, cluster: str, now_us: int
 ) -> Iterator[Record | None]:
     """Yield the records of one datatype in a space."""
-    kind = DATATYPES_BY_CODE[code]
-    slots = replica.state.tables[name, code].slots
+    name, kind = home_of(table.space), DATATYPES_BY_CODE[table.datatype]
     notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-    for key in (yield from sorted_in_slices(list(slots))):
-        place = slots.get(key)
+    yield from views.load(table)
+    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+        place = listed_slot(views, replica.facts.users, table, key)
         gone = replica.state.evicted
         reader = SpaceReader(now_us, replica.policy(name), evicted=gone).of_key(place)
         if place is None or not kind.exists(place, reader):
@@ -170,9 +191,13 @@ def records_of_search_hit(replica: Replica, found: Found, now_us: int) -> Iterat
 
     Events are left out: the caller reads them from the store, which has all of them.
     """
-    name, code, key, chosen = found
-    kind, table = DATATYPES_BY_CODE[code], replica.state.find(name, code)
-    place = None if table is None else table.slots.get(key)
+    space, code, key, chosen = found
+    name, kind, place = (
+        home_of(space),
+        DATATYPES_BY_CODE[code],
+        replica.views.slot(space, code, key),
+    )
+    place = without_pending(place) if code == FactType.code else place
     if place is None:
         return
     reader = SpaceReader(now_us, replica.policy(name)).of_key(place)
@@ -197,7 +222,7 @@ def overwritten_records(
     place = {field: entry} if kind.nested else entry
     for operation, arguments, _, _ in _operations(kind, place, SpaceReader(0)):
         made = OVERWRITTEN, (operation, *arguments), entry, False
-        yield _with_write_time(_record(name, kind.name, key, made))
+        yield _with_write_time(_record(home_of(name), kind.name, key, made))
 
 
 def event_record(space: SpaceName, stream: str, event: Event) -> Record:
@@ -271,16 +296,16 @@ def _cluster_of(replica: Replica) -> str:
 
 def digest_of(*parts: Any) -> str:
     """Return a digest of JSON values as 16 hexadecimal digits; 1 and 1.0 are equal."""
-    text = json.dumps(_plain(parts), sort_keys=True, ensure_ascii=False)
+    text = _DIGESTED.encode(_plain(parts))
     return hashlib.blake2b(text.encode("utf-8", "surrogatepass"), digest_size=8).hexdigest()
 
 
 def _plain(value: Any) -> Any:
-    if type(value) is float and value.is_integer():
-        return int(value)
     if type(value) is dict:
-        return {name: _plain(item) for name, item in value.items()}
-    return [_plain(item) for item in value] if type(value) in (list, tuple) else value
+        return {name: item if type(item) is str else _plain(item) for name, item in value.items()}
+    if type(value) in (list, tuple):
+        return [item if type(item) is str else _plain(item) for item in value]
+    return int(value) if type(value) is float and value.is_integer() else value
 
 
 def _digests_of(record: Record) -> list[str]:
@@ -375,7 +400,8 @@ def _names_of(record: Record) -> tuple[Any, ...]:
 def _record(space: SpaceName, datatype: str, key: str, made: _ExportedOperation) -> Record:
     """Return the record of one operation, with the metadata of its entry."""
     operation, arguments, entry, sibling = made
-    view = describe(entry)
+    # The value is among the arguments, so it is not copied here.
+    view = describe((entry[0], None, entry[2]))
     record: Record = {
         "space": list(space),
         "type": datatype,
@@ -466,6 +492,7 @@ def _fact_operations(
     place: Mapping[Field, Slot], reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
     """Yield the claims first, because labels can only be written to an existing fact."""
+    place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
         live = sorted(reader.live(place[field]), key=canonical_order)
         for entry in live if field == CLAIM else live[-1:]:
@@ -580,16 +607,16 @@ def to_json(value: Any) -> Any:
     if kind is float and not math.isfinite(value):
         return {"$float": str(value)}
     if kind is list or kind is tuple:
-        return [to_json(item) for item in value]
+        return [item if type(item) is str else to_json(item) for item in value]
     if kind is dict:
-        body = {name: to_json(item) for name, item in value.items()}
+        body = {name: item if type(item) is str else to_json(item) for name, item in value.items()}
         return {"$dict": body} if is_tagged(value) else body
     return value
 
 
 def is_tagged(value: dict[str, Any]) -> bool:
     """Return whether a dict could be mistaken for the JSON form of another value."""
-    return any(tag in value for tag in _TAGS)
+    return not value.keys().isdisjoint(_TAGS)
 
 
 def from_text(text: str) -> Any:

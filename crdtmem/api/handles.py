@@ -22,12 +22,13 @@ from crdtmem.api.places import listed, page_size
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.bounded import RIGHTS_LABEL, rights_request
+from crdtmem.crdt.datatypes.bounded import rights_request
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Observed
 from crdtmem.errors import HistoryGap, InsufficientRights, InvalidValue
 from crdtmem.replica.read_results import Reading

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.batch import REMOVED, Segment
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.base import field_element
-from crdtmem.crdt.entries import Field, Stamp, unpack_dot
+from crdtmem.crdt.entries import MOVED, Field, Stamp, original_of, unpack_dot
+from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.replica.log_page import cursor_text, parse_cursor
@@ -107,6 +108,16 @@ def rows_of_state(state: State, datatype: int) -> Iterator[VersionRow]:
             yield VersionRow(stamp.order, dot, field, value, None, stamp)
 
 
+def _as_if_unmoved(rows: Iterable[VersionRow]) -> Iterator[VersionRow]:
+    """Yield rows without those of a move; a copy stands for its original, which may be gone."""
+    for row in rows:
+        if MOVED not in row.stamp.metadata:
+            yield row
+        elif original_of(row.stamp.metadata) is not None:
+            dot, value, stamp = as_original((row.dot, row.value, row.stamp))
+            yield VersionRow(stamp.order, dot, row.field, value, None, stamp)
+
+
 def _version_of(row: VersionRow) -> Version:
     """Return the public form of a row."""
     removed = row.value is REMOVED
@@ -163,7 +174,7 @@ class VersionPager:
 
     def add(self, rows: Iterable[VersionRow]) -> None:
         """Add rows. Of two with the same dot, the one with known ``superseded`` is kept."""
-        for row in rows:
+        for row in _as_if_unmoved(rows):
             place = row[:2]
             if place <= self._after or (self._end is not None and place >= self._end):
                 continue

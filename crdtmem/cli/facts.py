@@ -40,6 +40,7 @@ from crdtmem.cli.fact_options import (
     where_option,
 )
 from crdtmem.cli.history import page_options, show_history
+from crdtmem.cli.move import move_command
 from crdtmem.cli.tables import cell, print_table, wide_console
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time, moment_field, take_time
@@ -557,6 +558,9 @@ def _as_of(
 
 
 # ------------------------------------------------------------------ instructions
+
+
+facts_command.add_command(move_command)
 
 
 @facts_command.group("instructions")

@@ -78,6 +78,12 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
     help="Whether the policy also applies to the spaces below that have none of their own. "
     "On by default.",
 )
+@click.option(
+    "--facts-per-user/--no-facts-per-user",
+    default=None,
+    help="Whether new facts are stored in a space for each user, so that a node can pack those of "
+    "idle users. `crdtmem facts move` also moves the existing ones. Off by default.",
+)
 @_limits
 @node_options
 def policy_command(
@@ -98,6 +104,7 @@ def policy_command(
     crdtmem policy team/notes --quota-keys 100000 --quota-entries 1000000
     crdtmem policy team/notes --predicate lives_in latest --predicate age maximum
     crdtmem policy team/notes --history-days 30
+    crdtmem policy mem0 --facts-per-user
     """
     asked = {name: rest.pop(name) for name in MEANINGS if name in rest}
     changes: dict[str, Any] = {name: value for name, value in asked.items() if value is not None}

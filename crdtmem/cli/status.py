@@ -142,6 +142,19 @@ def _rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield "clients", _clients_text(status["clients"], status["admission"])
     memory, limit = (status["admission"][f"memory_bytes{end}"] for end in ("", "_limit"))
     yield "memory", size_text(memory) + ("" if limit is None else f" of {size_text(limit)}")
+    yield "tables", _packing_text(status.get("packing"))
+
+
+def _packing_text(packing: dict[str, Any] | None) -> str:
+    """Return how many tables are packed; nothing if none is, or if the node is too old to pack."""
+    if packing is None or not packing["packed_tables"]:
+        return ""
+    failure = packing["shelf_failure"]
+    return (
+        f"{packing['unpacked_tables']} unpacked ({size_text(packing['unpacked_bytes'])} of "
+        f"{size_text(packing['allowance_bytes'] or 0)}), {packing['packed_tables']} packed "
+        f"({size_text(packing['shelf_bytes'])} on disk)"
+    ) + ("" if failure is None else f"; the shelf takes no more: {failure}")
 
 
 def host_text(host: dict[str, Any]) -> str:

@@ -46,9 +46,11 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
 from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import (
     Closed,
+    ConditionFailed,
     CrdtmemError,
     DurabilityTimeout,
     MalformedFrame,
@@ -61,6 +63,7 @@ from crdtmem.wall_clock import now_us
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
+    from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.select import Selected
     from crdtmem.client.change_feed import ClientFeed
     from crdtmem.replica.select.selection import Query
@@ -251,6 +254,8 @@ class Client(Calls, VerbReads, MemoryBase):
         written, sent = encode_write_options(options), encode_transaction(transaction)
 
         def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
+            if FACTS_PER_USER in transaction.features:
+                _require_user_spaces(connection)
             written[1] = left_ms
             # Nodes that do not trace refuse a third field.
             traced = (parent,) if parent and connection.greeting.get("traces") else ()
@@ -409,6 +414,19 @@ class Client(Calls, VerbReads, MemoryBase):
         """Forget a feed that was closed. Internal: the feed calls it."""
         self._feeds.discard(feed)
 
+    async def move_facts(
+        self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
+    ) -> MovedFacts:
+        from crdtmem.api.moved_facts import MovedFacts
+
+        body = VERBS["move_facts"].pack(space_name(space), dry_run)
+        # On its own connection: closing that ends the move at the node.
+        async with await self.events("move_facts", body, apart=True) as events:
+            async for moved, total, waiting_for in events:
+                if progress is not None:
+                    progress(moved, total, waiting_for)
+        return MovedFacts(**{name: events.result[name] for name in MovedFacts.__slots__})
+
     async def export(
         self, space: AnySpace | None = None, *, about: str = "", history: bool = False
     ) -> AsyncIterator[dict[str, Any]]:
@@ -423,3 +441,12 @@ class Client(Calls, VerbReads, MemoryBase):
             context = decode_context(await events.connection.call("context", (), deadline_s))
             if context is not None:
                 self.nodes.saw_elsewhere(context, events.connection.replica_id)
+
+
+def _require_user_spaces(connection: NodeConnection) -> None:
+    """Raise ``ConditionFailed`` for a node that would store a policy without ``facts_per_user``."""
+    if FACTS_PER_USER not in connection.greeting.get("features", ()):
+        raise ConditionFailed(
+            f"the node at {connection.shown} is of a version before 0.4.0: no facts_per_user",
+            hint="upgrade all nodes, and set the policy again",
+        )

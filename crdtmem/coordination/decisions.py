@@ -76,9 +76,9 @@ class Decider(ABC):
     def recover(self, state: State) -> None:
         """Look at all registers again: after a start, a snapshot or an eviction."""
         self._clear()
-        for (space, datatype), table in state.tables.items():
-            if datatype == REGISTER and space[-1:] == (self.label,):
-                self._changed.update({(space, key): None for key in sorted(table.slots)})
+        for space in state.index.spaces(REGISTER, self.label):
+            keys = sorted(state.tables[space, REGISTER].slots)
+            self._changed.update({(space, key): None for key in keys})
 
     def note(self, segment: Segment) -> None:
         """Note a published segment of a space with this label."""

@@ -31,10 +31,11 @@ from crdtmem.coordination.decisions import (
 )
 from crdtmem.coordination.stranded import bounded_counter_places, rights_of, rights_transaction
 from crdtmem.crdt.batch import SpaceKey, SpaceName
-from crdtmem.crdt.datatypes.bounded import RIGHTS_LABEL, BoundedCounterType, Holding, rights_request
+from crdtmem.crdt.datatypes.bounded import BoundedCounterType, Holding, rights_request
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import RIGHTS_ON_REQUEST
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.membership.members import replica_text
 from crdtmem.replica.subjects.derived_writes import DerivedWrite
 from crdtmem.replica.transaction import Operation, Transaction

@@ -71,15 +71,18 @@ def rights_transaction(place: Place, method: str, *amounts: int) -> Transaction:
 
 def bounded_counter_places(state: State) -> Iterator[Place]:
     """Yield the places of all bounded counters, also of those in maps."""
-    for (space, code), table in state.tables.items():
-        if code == BoundedCounterType.code:
-            yield from (Place(space, key, None, code) for key in table.slots)
-        elif code == MapType.code:
-            for key, fields in table.slots.items():
-                for field in filter(_may_be_bounded_counter, fields):
-                    member = parse_field(field)
-                    if member is not None and member.datatype == BoundedCounterType.code:
-                        yield Place(space, key, member.path, member.datatype)
+    code = BoundedCounterType.code
+    for space in state.index.spaces(code):
+        yield from (Place(space, key, None, code) for key in state.tables[space, code].slots)
+    for space in state.index.spaces(MapType.code):
+        table = state.tables[space, MapType.code]
+        if table.packed is not None and not table.packed.has_budgets:
+            continue
+        for key, fields in table.view().slots.items():
+            for field in filter(_may_be_bounded_counter, fields):
+                member = parse_field(field)
+                if member is not None and member.datatype == code:
+                    yield Place(space, key, member.path, code)
 
 
 def _may_be_bounded_counter(field: Field | None) -> bool:

@@ -124,6 +124,22 @@ def unpack(data: bytes | memoryview) -> Any:
         raise _undecodable(error) from error
 
 
+def unpack_without(data: bytes, skipped: int) -> list[Any]:
+    """Decode an array like ``unpack``, but leave out one element, without building it."""
+    size = max(len(data), 1)
+    reader = msgpack.Unpacker(
+        use_list=False, ext_hook=_refuse_extension, timestamp=1, max_buffer_size=size
+    )
+    try:
+        reader.feed(data)
+        count = reader.read_array_header()
+        before = [reader.unpack() for _ in range(skipped)]
+        reader.skip()
+        return before + [reader.unpack() for _ in range(skipped + 1, count)]
+    except UNDECODABLE as error:
+        raise _undecodable(error) from error
+
+
 def unpack_thawed(data: bytes) -> Any:
     """Return ``thaw(unpack(data))`` in one pass; raises ``MalformedFrame``."""
     try:

@@ -31,6 +31,12 @@ class DotBitmap:
     def __contains__(self, dot: int) -> bool:
         return bool(self._pages.get(dot >> _PAGE_BITS, 0) >> (dot & _OFFSET) & 1)
 
+    def __len__(self) -> int:
+        return sum(map(int.bit_count, self._pages.values()))
+
+    def __bool__(self) -> bool:
+        return bool(self._pages)
+
     def __iter__(self) -> Iterator[int]:
         for number, page in sorted(self._pages.items()):
             for offset in range(page.bit_length()):
@@ -61,6 +67,11 @@ class DotBitmap:
         for dot in dots:
             number = dot >> _PAGE_BITS
             pages[number] = pages.get(number, 0) | 1 << (dot & _OFFSET)
+
+    def intersection(self, dots: Iterable[int]) -> set[int]:
+        """Return those of some dots that the set holds."""
+        page = self._pages.get
+        return {dot for dot in dots if page(dot >> _PAGE_BITS, 0) >> (dot & _OFFSET) & 1}
 
     def difference_update(self, dots: Iterable[int]) -> None:
         """Remove dots; dots that are not in the set are ignored."""

@@ -11,7 +11,7 @@ The mixer is the finaliser of SplitMix64 by Steele, Lea and Flood.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from operator import sub
 from typing import Final
 
@@ -60,6 +60,19 @@ def hash_dots(dots: Iterable[int]) -> tuple[int, int]:
     """Return the digest of a set of integer dots: the sum of their hashes, per lane."""
     listed = list(dots)
     return _sums(*_columns(listed)) if listed else (0, 0)
+
+
+def hash_groups(groups: Sequence[list[int]]) -> list[tuple[int, int]]:
+    """Return ``hash_dots`` of each list, in one pass: a call takes as long as hundreds of dots."""
+    dots = list(chain.from_iterable(groups))
+    if not dots:
+        return [(0, 0)] * len(groups)
+    ends = np.cumsum([0, *map(len, groups)])
+    # The sum of a group is the difference of two running sums, which wrap around alike.
+    running = np.zeros((2, len(dots) + 1), np.uint64)
+    np.cumsum(dot_lanes(*_columns(dots)), axis=1, out=running[:, 1:])
+    first, second = np.diff(running[:, ends]).tolist()
+    return list(zip(first, second, strict=True))
 
 
 def _sums(replicas: _Array, sequences: _Array) -> tuple[int, int]:

@@ -31,6 +31,21 @@ VECTOR: Final = "$v"
 WRITTEN: Final = "written_us"
 """The metadata of an entry that was written elsewhere before: the writer's time there."""
 
+MOVED: Final = "$moved"
+"""The metadata of each delta that moves a fact to its user's space: see ``crdt.moves``."""
+
+_ORIGINAL: Final = (int, int, int, int, str)
+
+
+def original_of(metadata: Metadata) -> tuple[int, int, int, int, str] | None:
+    """Return what a copy of a move records of its original; ``None`` for any other entry.
+
+    These are its replica, the distance of the two sequences, its order, its time and its region.
+    """
+    original = metadata.get(MOVED)
+    is_copy = type(original) is tuple and tuple(map(type, original)) == _ORIGINAL
+    return original if is_copy else None
+
 
 def ascending(metadata: Metadata) -> Metadata:
     """Return metadata sorted by name, as all stored maps are.
@@ -83,6 +98,8 @@ class Stamp:
     the writer's physical time, ``trust`` an integer, higher for more trust, and ``expires_at_us``
     the physical time after which readers no longer see the entry. ``metadata`` holds confidence,
     subject tags, evidence, operation id and original dot, if given. Never changed.
+
+    The stamp of an entry that was moved has the time and the region of its original.
     """
 
     __slots__ = (
@@ -107,6 +124,8 @@ class Stamp:
         expires_at_us: int | None = None,
         metadata: Metadata = NO_METADATA,
     ) -> None:
+        if MOVED in metadata and (original := original_of(metadata)) is not None:
+            physical_us, region = original[3:]
         self.replica = replica
         self.order = order
         self.physical_us = physical_us

@@ -11,14 +11,22 @@ from __future__ import annotations
 from typing import Final
 
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.entries import as_siblings
-from crdtmem.crdt.policy import ERASURES_SPACE, POLICIES_BELOW, SYSTEM_SPACE, policy_space
+from crdtmem.crdt.policy import (
+    ERASURES_SPACE,
+    POLICIES_BELOW,
+    SETTING_FEATURES,
+    SYSTEM_SPACE,
+    policy_space,
+)
 from crdtmem.crdt.prolonging import PROLONGING
 from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.crdt.streams.rules import RULE_FORMATS
 from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_index import TASKS_LABEL
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space
 
 RIGHTS_ON_REQUEST: Final = "rights-on-request"
 """Announced by members that answer requests for rights. No data needs it."""
@@ -29,11 +37,11 @@ IMPORT_NOTES: Final = "import-notes"
 MARKED_COPIES: Final = "marked-copies"
 """Announced by members that give a derived entry the subjects of its source. No data needs it."""
 
+SPACE_BUCKETS: Final = "space-buckets"
+"""Announced by members that compare only the spaces whose digests differ. No data needs it."""
+
 TASK_SCHEDULING: Final = "task-scheduling"
 """Announced by members that keep the due times, priorities, keys and cancellations of tasks."""
-
-TASKS_LABEL: Final = "tasks"
-"""The last label of the spaces that hold tasks."""
 
 NEEDS: Final = "needs"
 """The field in which a task, or a request about one, names ``TASK_SCHEDULING``."""
@@ -49,7 +57,9 @@ FEATURES: Final = frozenset(
         RULE_FORMATS,
         IMPORT_NOTES,
         MARKED_COPIES,
+        SPACE_BUCKETS,
         TASK_SCHEDULING,
+        FACTS_PER_USER,
     }
 ) - {""}
 """The features that this program reads."""
@@ -57,13 +67,13 @@ FEATURES: Final = frozenset(
 
 def used_features(state: State) -> set[str]:
     """Return the features that a replica needs to accept the batches of a state."""
-    kinds = {datatype for _, datatype in state.tables}
     tasks = {TASK_SCHEDULING} if _has_scheduled_task(state) else set()
     prolonging = {PROLONGING} if state.prolonged else set()
-    below = {POLICIES_BELOW} if _has_inheritable_policy(state) else set()
+    policies = _features_of_policies(state)
+    users = {FACTS_PER_USER} if any(map(is_user_space, state.index.spaces(FACT))) else set()
     erasing = {SUBJECT_ERASURE} if state.find(ERASURES_SPACE, REGISTER) else set()
-    datatypes = {DATATYPES_BY_CODE[code].feature for code in kinds} - {""}
-    return datatypes | prolonging | below | erasing | tasks
+    datatypes = {DATATYPES_BY_CODE[code].feature for code in state.index.datatypes()} - {""}
+    return datatypes | prolonging | policies | users | erasing | tasks
 
 
 def needs_scheduling(value: object) -> bool:
@@ -74,19 +84,20 @@ def needs_scheduling(value: object) -> bool:
 def _has_scheduled_task(state: State) -> bool:
     return any(
         needs_scheduling(value)
-        for (space, datatype), table in state.tables.items()
-        if datatype == REGISTER and space[-1:] == (TASKS_LABEL,)
-        for slot in table.slots.values()
+        for space in state.index.spaces(REGISTER, TASKS_LABEL)
+        for slot in state.tables[space, REGISTER].slots.values()
         for _, value, _ in as_siblings(slot)
     )
 
 
-def _has_inheritable_policy(state: State) -> bool:
-    """Return whether any stored policy also applies to the subspaces of its space."""
+def _features_of_policies(state: State) -> set[str]:
+    """Return the features that the settings of the stored policies need."""
     system = state.find(SYSTEM_SPACE, REGISTER)
-    return system is not None and any(
-        type(value) is dict and value.get("below") == POLICIES_BELOW
-        for key, slot in system.slots.items()
+    return {
+        feature
+        for key, slot in ({} if system is None else system.slots).items()
         if policy_space(key) is not None
         for _, value, _ in as_siblings(slot)
-    )
+        for name, feature in SETTING_FEATURES.items()
+        if type(value) is dict and value.get(name) == feature
+    }

@@ -8,39 +8,43 @@ The local state must not change during a merge (see ``replica.install_snapshot``
 not depend on where the slices are cut. An entry survives if both sides hold it, or if the side that
 lacks it has not joined its dot.
 
+A merge unpacks no table. Where the summaries of packed tables decide, it reads no chunk: a newcomer
+takes each packed table as it is. Any other is joined in a copy, which is packed at once, so a merge
+holds one decoded table at a time.
+
 Per place this is the merge of Bieniusa et al., "An Optimized Conflict-free Replicated Set" (2012).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.digest import DotDigest
-from crdtmem.crdt.entries import (
-    EMPTY,
-    SEQUENCE_BITS,
-    SEQUENCE_MASK,
-    Entry,
-    Field,
-    Siblings,
-    Slot,
-    as_siblings,
-    as_slot,
-)
+from crdtmem.crdt.batch import Segment, SpaceName
+from crdtmem.crdt.digest import SpaceDigests
+from crdtmem.crdt.dot_bitmap import DotBitmap
+from crdtmem.crdt.entries import EMPTY, Entry, Field, Siblings, Slot, as_siblings, as_slot
+from crdtmem.crdt.pack_tables import is_worth_packing, packed_of
+from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.crdt.version_vector import VersionVector
 
-_FEW: Final = 64
 _MANY: Final = 20_000
 SLICE_PLACES: Final = 4_000
 """The number of places in a slice."""
 
+_TABLE_PLACES: Final = 4
+"""Looking at a table takes as long as joining so many places."""
+
+_COPIED_PLACES: Final = 4
+"""Decoding and encoding an entry takes as long as joining so many places."""
+
 Names = Mapping[Any, Slot]
+Dots = set[int] | DotBitmap
 _NOTHING: Final[Names] = {}
 _dot_of: Final = itemgetter(0)
 
@@ -48,25 +52,74 @@ _dot_of: Final = itemgetter(0)
 class Merge(Overlay):
     """An overlay that sums the digests of its changes while they are staged."""
 
-    __slots__ = ("_rebuilt", "_summed")
+    __slots__ = ("_rebuilt", "_replacements", "_summed", "_worked")
 
     def __init__(self, state: State) -> None:
         super().__init__(state)
-        self._summed: dict[SpaceName, DotDigest] = {}
+        self._summed = SpaceDigests()
         # The new slots of tables with many changes, to be published by one assignment.
         self._rebuilt: dict[Table, dict[str, Any]] = {}
+        # The tables, most often packed, whose content takes the place of that of local ones.
+        self._replacements: dict[Table, Table] = {}
+        self._worked = 0
 
     def note(self, space: SpaceName, added: list[int], removed: list[int]) -> None:
         """Note dots that the merge adds to a space and removes from it."""
-        digest = self._summed.get(space)
-        if digest is None:
-            digest = self._summed[space] = DotDigest()
-        if len(added) > _FEW:
-            digest.add(added)
-        else:
-            for dot in added:
-                digest.add_range(dot, 1)
-        digest.remove(removed)
+        if added:
+            self._summed.of(space).add(added)
+        if removed:
+            self._summed.of(space).remove(removed)
+
+    def pause_after(self, places: int) -> Iterator[None]:
+        """Count work on some places, and yield once it adds up to a slice."""
+        self._worked += places
+        if self._worked >= SLICE_PLACES:
+            self._worked = 0
+            yield
+
+    def adopt(self, table: Table, theirs: Table | None, known: VersionVector | None) -> bool:
+        """Stage another table's packed content as it is, if ``table`` is empty and all is new.
+
+        Returns whether it did. An entry is new unless ``known`` covers its dot.
+        """
+        if theirs is None or (packed := theirs.packed) is None or table.size:
+            return False
+        if known and any(map(known.covers, packed.lowest)):
+            return False
+        self._replacements[table] = theirs
+        self._summed.of(table.space).add_hashed(packed.entries, packed.digest)
+        return True
+
+    def change(
+        self, table: Table, theirs: Table | None, stage: Callable[[Merge, Table], Iterator[None]]
+    ) -> Iterator[None]:
+        """Stage all changes of one table, which come from ``theirs``, by calling ``stage``.
+
+        If either table is packed, ``stage`` gets a copy and a merge of its own, and the result is
+        packed. A large table is changed in place, since it will not be packed anyway.
+        """
+        is_any_packed = table.packed is not None or (theirs is not None and theirs.packed)
+        if not is_any_packed or (table.packed is None and _is_large(table)):
+            yield from stage(self, table)
+            yield from self.pause_after(table.size + (0 if theirs is None else theirs.size))
+            return
+        apart = Merge(State(self.state.shapes))
+        apart.state.vector = self.state.vector
+        copy = apart.state.table(table.space, table.datatype)
+        copy.slots, copy.contested = _copied_slots(table), dict(table.contested)
+        yield from stage(apart, copy)
+        is_changed = apart.changes or bool(apart._joined or apart._joins or apart._removed)
+        apart.publish()
+        entries = copy.size
+        if is_changed:
+            self._summed.of(table.space).take_in(apart.state.digest_of(table.space))
+            self._replacements[table] = copy
+        if is_changed and copy.size:
+            packed = packed_of(copy, self.state.packing.shelf)
+            entries = packed.entries
+            if is_worth_packing(self.state, estimated_bytes(entries, packed.encoded_bytes)):
+                copy.adopt(packed)
+        yield from self.pause_after(_COPIED_PLACES * (entries + _TABLE_PLACES))
 
     @property
     def changes(self) -> bool:
@@ -75,6 +128,10 @@ class Merge(Overlay):
 
     def publish(self, *, digests: bool = True) -> None:
         """Make all staged changes visible at once."""
+        for table, other in self._replacements.items():
+            for drop in self.state.packing.on_pack if table.packed is None and table.size else ():
+                drop(table)
+            table.take_over(other)
         for table, slots in self._rebuilt.items():
             table.slots = slots
             table.orders.clear()
@@ -118,6 +175,21 @@ class Merge(Overlay):
             self._rebuilt[table] = fresh
 
 
+def _is_large(table: Table) -> bool:
+    """Return whether an unpacked table has many places."""
+    if table.size > _MANY or not table.nested:
+        return table.size > _MANY
+    return sum(map(len, table.view().slots.values())) > _MANY
+
+
+def _copied_slots(table: Table) -> dict[str, Any]:
+    """Return the slots of a table in dictionaries that may be changed."""
+    slots = table.view().slots
+    if table.packed is not None:
+        return slots
+    return {key: dict(fields) for key, fields in slots.items()} if table.nested else dict(slots)
+
+
 def _apply(slots: dict[Any, Any], changes: Mapping[Any, Any]) -> Iterator[None]:
     """Apply changes to slots, in slices; an empty slot removes its name."""
     for part in sliced(changes.items(), SLICE_PLACES):
@@ -134,29 +206,52 @@ def _apply(slots: dict[Any, Any], changes: Mapping[Any, Any]) -> Iterator[None]:
 def merge_states(merge: Merge, snapshot: State) -> Iterator[None]:
     """Stage the join of two whole states, in slices."""
     local = merge.state
-    for space, datatype in [*local.tables, *(p for p in snapshot.tables if p not in local.tables)]:
-        mine = local.table(space, datatype)
-        found = snapshot.find(space, datatype)
-        theirs = {} if found is None else found.slots
-        if not mine.nested:
-            yield from _merge_names(merge, mine, None, theirs, snapshot.vector)
-            continue
-        examined = 0
-        for key in chain(mine.slots, (key for key in theirs if key not in mine.slots)):
-            fields = theirs.get(key, _NOTHING)
-            yield from _merge_names(merge, mine, key, fields, snapshot.vector)
-            examined += 1 + len(fields) + len(mine.slots.get(key, _NOTHING))
-            if examined >= SLICE_PLACES:
-                examined = 0
-                yield
+    for place in [*local.tables, *(p for p in snapshot.tables if p not in local.tables)]:
+        mine, theirs = local.table(*place), snapshot.find(*place)
+        if not (_stays(mine, theirs, snapshot.vector) or merge.adopt(mine, theirs, local.vector)):
+            stage = partial(_merge_table, other=theirs, their_vector=snapshot.vector)
+            yield from merge.change(mine, theirs, stage)
+        yield from merge.pause_after(_TABLE_PLACES)
+
+
+def _stays(mine: Table, theirs: Table | None, their_vector: VersionVector) -> bool:
+    """Return whether summaries show that the join with another table changes nothing."""
+    packed = mine.packed
+    if packed is None:
+        return False
+    if theirs is None or not theirs.size:
+        return not any(map(their_vector.covers, packed.lowest))
+    return theirs.packed is not None and theirs.packed.digest == packed.digest
+
+
+def _merge_table(
+    merge: Merge, table: Table, other: Table | None, their_vector: VersionVector
+) -> Iterator[None]:
+    theirs = {} if other is None else other.view().slots
+    mine = table.view().slots
+    if not table.nested:
+        yield from _merge_names(merge, table, None, mine, theirs, their_vector)
+        return
+    examined = 0
+    for key in chain(mine, (key for key in theirs if key not in mine)):
+        held, fields = mine.get(key, _NOTHING), theirs.get(key, _NOTHING)
+        yield from _merge_names(merge, table, key, held, fields, their_vector)
+        examined += 1 + len(fields) + len(held)
+        if examined >= SLICE_PLACES:
+            examined = 0
+            yield
 
 
 def _merge_names(
-    merge: Merge, table: Table, key: str | None, theirs: Names, their_vector: VersionVector
+    merge: Merge,
+    table: Table,
+    key: str | None,
+    mine: Names,
+    theirs: Names,
+    their_vector: VersionVector,
 ) -> Iterator[None]:
     """Join the slots of a flat table, or the fields of one key; yields after each full slice."""
     local, space = merge.state, table.space
-    mine: Names = table.slots if key is None else table.slots.get(key, _NOTHING)
     if not mine and not local.vector and len(theirs) >= SLICE_PLACES:
         # The first snapshot of a new replica: every entry is new.
         yield from _add_all(merge, table, key, theirs)
@@ -254,70 +349,82 @@ def _join_slots(
 # ------------------------------------------------------------------ differences
 
 
-def late_dots(
-    local: State, bounds: Mapping[int, tuple[int, int]], late: set[int]
+def merge_difference(
+    merge: Merge,
+    gone: Callable[[Table], Sequence[Dots]],
+    added: State,
+    known: VersionVector | None,
+    segments: Iterable[Segment] = (),
 ) -> Iterator[None]:
-    """Add the dots of ``local`` within bounds to ``late``, in slices.
+    """Stage a difference, table by table, in slices.
 
-    ``bounds`` holds two sequences for each replica: dots above the first and up to the second are
-    within.
+    It removes the dots that ``gone`` returns for a table, adds the entries of ``added`` whose dots
+    ``known`` does not cover, and then joins ``segments``.
     """
-    for table in list(local.tables.values()):
-        for part in sliced(table.places(), SLICE_PLACES):
-            late.update(
-                entry[0]
-                for _, _, slot in part
+    local = merge.state
+    joined: dict[tuple[SpaceName, int], list[Segment]] = {}
+    for segment in segments:
+        joined.setdefault((segment.space, segment.datatype), []).append(segment)
+    for place in dict.fromkeys(chain(local.tables, added.tables, joined)):
+        table, theirs, later = local.table(*place), added.find(*place), joined.get(place, ())
+        dropped = [dots for dots in gone(table) if dots] if table.size else []
+        if dropped and table.packed is not None:
+            held = table.packed.dots()
+            dropped = [found for dots in dropped if (found := dots.intersection(held))]
+            yield from merge.pause_after(len(held))
+        if dropped or later or (theirs is not None and not merge.adopt(table, theirs, known)):
+            stage = partial(_change, dropped=dropped, theirs=theirs, known=known, segments=later)
+            yield from merge.change(table, theirs, stage)
+        yield from merge.pause_after(_TABLE_PLACES)
+
+
+def _change(
+    merge: Merge,
+    table: Table,
+    dropped: Sequence[Dots],
+    theirs: Table | None,
+    known: VersionVector | None,
+    segments: Sequence[Segment],
+) -> Iterator[None]:
+    if dropped:
+        yield from _drop_entries(merge, table, dropped)
+    if theirs is not None:
+        yield from _add_entries(merge, table, theirs, known)
+    for segment in segments:
+        merge.join(segment)
+        yield from merge.pause_after(segment.count)
+
+
+def _drop_entries(merge: Merge, table: Table, dropped: Sequence[Dots]) -> Iterator[None]:
+    for part in sliced(table.view().places(), SLICE_PLACES):
+        held = [entry[0] for _, _, slot in part for entry in as_siblings(slot)]
+        gone = set[int]().union(*[dots.intersection(held) for dots in dropped])
+        for key, name, slot in part if gone else ():
+            entries = as_siblings(slot)
+            kept = [entry for entry in entries if entry[0] not in gone]
+            if len(kept) < len(entries):
+                merge.put(table, key, name, as_slot(kept) if kept else EMPTY)
+        merge.note(table.space, [], list(gone))
+        if len(part) == SLICE_PLACES:
+            yield
+
+
+def _add_entries(
+    merge: Merge, table: Table, theirs: Table, known: VersionVector | None
+) -> Iterator[None]:
+    for part in sliced(theirs.view().places(), SLICE_PLACES):
+        added: list[int] = []
+        for key, name, slot in part:
+            held = as_siblings(merge.slot(table, key, name))
+            dots = {entry[0] for entry in held}
+            fresh = [
+                entry
                 for entry in as_siblings(slot)
-                if _is_within(bounds, entry[0])
-            )
-            if len(part) == SLICE_PLACES:
-                yield
-
-
-def _is_within(bounds: Mapping[int, tuple[int, int]], dot: int) -> bool:
-    bound = bounds.get(dot >> SEQUENCE_BITS)
-    return bound is not None and bound[0] < dot & SEQUENCE_MASK <= bound[1]
-
-
-def drop_entries(merge: Merge, dots: set[int]) -> Iterator[None]:
-    """Stage the removal of these dots in all places, in slices."""
-    if not dots:
-        return
-    for table in list(merge.state.tables.values()):
-        for part in sliced(table.places(), SLICE_PLACES):
-            gone: list[int] = []
-            for key, name, slot in part:
-                if type(slot) is not Siblings:
-                    if slot[0] in dots:
-                        gone.append(slot[0])
-                        merge.put(table, key, name, EMPTY)
-                    continue
-                kept = [entry for entry in slot if entry[0] not in dots]
-                if len(kept) < len(slot):
-                    gone += [entry[0] for entry in slot if entry[0] in dots]
-                    merge.put(table, key, name, as_slot(kept) if kept else EMPTY)
-            merge.note(table.space, [], gone)
-            if len(part) == SLICE_PLACES:
-                yield
-
-
-def add_entries(merge: Merge, state: State, known: VersionVector | None) -> Iterator[None]:
-    """Stage the entries of ``state`` whose dots ``known`` does not cover, in slices."""
-    for theirs in state.tables.values():
-        table = merge.state.table(theirs.space, theirs.datatype)
-        for part in sliced(theirs.places(), SLICE_PLACES):
-            added: list[int] = []
-            for key, name, slot in part:
-                held = as_siblings(merge.slot(table, key, name))
-                dots = {entry[0] for entry in held}
-                fresh = [
-                    entry
-                    for entry in as_siblings(slot)
-                    if entry[0] not in dots and (known is None or not known.covers(entry[0]))
-                ]
-                if fresh:
-                    added += [entry[0] for entry in fresh]
-                    merge.put(table, key, name, as_slot([*held, *fresh]))
-            merge.note(table.space, added, [])
-            if len(part) == SLICE_PLACES:
-                yield
+                if entry[0] not in dots and (known is None or not known.covers(entry[0]))
+            ]
+            if fresh:
+                added += [entry[0] for entry in fresh]
+                merge.put(table, key, name, as_slot([*held, *fresh]))
+        merge.note(table.space, added, [])
+        if len(part) == SLICE_PLACES:
+            yield

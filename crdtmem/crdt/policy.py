@@ -6,7 +6,8 @@ write at the same time may together exceed a quota. A node that lacks a resolver
 all siblings and reports that. Each node shortens the history by its own clock.
 
 A policy with ``below`` counts for the spaces below its own, too. Nodes of 0.1.0 do not read this
-setting, so it is stored only once every member has announced ``POLICIES_BELOW``.
+setting, so it is stored only once every member has announced ``POLICIES_BELOW``. Likewise
+``facts_per_user`` needs ``FACTS_PER_USER``: see ``crdt.user_spaces``.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of
 from crdtmem.errors import InvalidValue
 
 SYSTEM_SPACE: Final[SpaceName] = ("crdtmem",)
@@ -38,6 +40,9 @@ HIDDEN_SPACES: Final = frozenset({SYSTEM_SPACE, IMPORTS_SPACE, AUDIT_SPACE, ERAS
 
 POLICIES_BELOW: Final = "policies-below"
 """The feature of policies that count for the spaces below their own."""
+
+SETTING_FEATURES: Final = {"below": POLICIES_BELOW, "facts_per_user": FACTS_PER_USER}
+"""The settings that are stored as the name of their feature while they are on."""
 
 _KEY_PREFIX: Final = "policy:"
 LIMITS: Final = {
@@ -60,6 +65,7 @@ MEANINGS: Final = {
     "half_life_days": "days after which recall lets a fact fade by a quarter",
     "events_keep": "events that stay in spite of these limits: the latest of each key",
     "below": "whether it counts for the spaces below that have no policy of their own",
+    "facts_per_user": "whether each user's new facts are stored in a space of their own",
 }
 
 
@@ -86,7 +92,9 @@ class Policy:
     ``events_keep="latest"`` the latest of each key stays. Members that do not read these settings
     ignore them; it is enough that one member reads them, since its cuts are replicated. In recall,
     a fact that was not written again for ``half_life_days`` loses a quarter of its score, and never
-    more than half, unless it has the tag ``pinned``.
+    more than half, unless it has the tag ``pinned``. With ``facts_per_user``, the new facts of each
+    user are stored in a space of their own below this one, which takes little memory while the user
+    is away. Calls and answers stay the same, but quotas then count for each user apart.
     """
 
     resolver: str
@@ -102,6 +110,7 @@ class Policy:
     events_mib: int | None
     half_life_days: int | None
     events_keep: str | None
+    facts_per_user: bool
 
     def __init__(
         self,
@@ -118,6 +127,7 @@ class Policy:
         events_mib: int | None = None,
         half_life_days: int | None = None,
         events_keep: str | None = None,
+        facts_per_user: bool = False,
     ) -> None:
         given = {**locals(), "predicates": _rows(predicates)}
         for name in self.__slots__:
@@ -129,6 +139,10 @@ class Policy:
                 raise InvalidValue(f"{name} is {limit!r:.80}", hint=hint)
         if self.events_keep not in (None, "latest"):
             raise InvalidValue(f"events_keep is {events_keep!r:.80}", hint='pass "latest" or None')
+        if type(self.facts_per_user) is not bool:
+            raise InvalidValue(
+                f"facts_per_user is {facts_per_user!r:.80}", hint="pass True or False"
+            )
 
     @property
     def has_quota(self) -> bool:
@@ -157,8 +171,9 @@ class Policy:
     def as_value(self) -> dict[str, Any]:
         """Return the policy as a storable value, without settings that are ``None`` or off."""
         value = asdict(self)
-        if not self.below:
-            del value["below"]
+        for name in SETTING_FEATURES:
+            if not value[name]:
+                del value[name]
         del value["predicates"]
         if self.predicates:
             value["predicates"] = {name: [*resolver] for name, *resolver in self.predicates}
@@ -176,21 +191,25 @@ class Policy:
         return {**self.as_value(), "below": self.below}
 
     def as_stored(self) -> dict[str, Any]:
-        """Return the policy as it is stored once all members support ``below``.
+        """Return the policy as it is stored once all members support its settings.
 
         See ``from_stored``.
         """
-        return {**self.as_value(), "below": POLICIES_BELOW} if self.below else self.as_value()
+        return {name: SETTING_FEATURES.get(name, value) for name, value in self.as_value().items()}
 
     @classmethod
     def from_stored(cls, value: Any) -> Policy:
         """Return the policy of a replicated value; raises ``InvalidValue``.
 
-        A node of 0.1.0 stores ``below`` as a client sent it. That does not count, since such a node
-        does not read it.
+        A node of 0.1.0 stores ``below`` and ``facts_per_user`` as a client sent them. That does not
+        count, since such a node does not read them.
         """
         policy = cls.from_value(value)
-        return policy if value.get("below") == POLICIES_BELOW else replace(policy, below=False)
+        return replace(
+            policy,
+            below=value.get("below") == POLICIES_BELOW,
+            facts_per_user=value.get("facts_per_user") == FACTS_PER_USER,
+        )
 
     @classmethod
     def from_value(cls, value: Any) -> Policy:
@@ -212,7 +231,9 @@ class Policy:
             )
         keys, entries, days, *events = (value.get(name) for name in OPTIONAL)
         rows, below = _predicates(value), value.get("below") in (True, POLICIES_BELOW)
-        return cls(resolver, version, trust_ordered, keys, entries, rows, days, below, *events)
+        per_user = value.get("facts_per_user", False)
+        later: list[Any] = [*events, per_user == FACTS_PER_USER or per_user]
+        return cls(resolver, version, trust_ordered, keys, entries, rows, days, below, *later)
 
 
 def _rows(
@@ -257,7 +278,7 @@ def policy_key(space: SpaceName) -> str:
 
 def policy_keys(space: SpaceName) -> list[str]:
     """Return the keys of the policies that may count for a space, its own first."""
-    return [policy_key(space[:size]) for size in range(len(space), 0, -1)]
+    return [policy_key(space[:size]) for size in range(len(home_of(space)), 0, -1)]
 
 
 def policy_space(key: str) -> SpaceName | None:

@@ -28,9 +28,10 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import distances_of, pack_keys, unpack_keys, unpack_rows
 from crdtmem.crdt.datatypes import SHAPES
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SEQUENCE_BITS
-from crdtmem.crdt.snapshot import chosen_entries, encode_chunks, load_chunk
+from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.errors import MalformedFrame
 

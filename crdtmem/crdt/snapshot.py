@@ -9,15 +9,7 @@ since the first chunk is joined too, after the chunks or in the order of publish
 idempotent by dot, so an entry that a chunk shows early is not added twice, and one that a batch
 removed is removed again.
 
-Layout (MessagePack)::
-
-    chunk  = [1, space, datatype, origins, stamps, keys, fields | nil, counts | nil,
-              sequences, values, stamp of each entry | one stamp for all]
-    origin = [replica, region, author, trust]
-    stamp  = [origin, order, physical - order] or the same and [expires | nil, metadata | nil]
-
-``keys`` and ``fields`` name one place per element; ``counts`` is the number of entries in each
-place, ``nil`` where all hold one. The replica of a dot is that of its stamp.
+``chunks`` has the layout of a chunk. A packed table holds its chunks already, and they are copied.
 
 ``load_chunk`` loads a whole, checked chunk or raises ``MalformedFrame`` with the state unchanged.
 It replaces only the places that the chunk names. After the last chunk, ``State.rebuild_derived``
@@ -31,10 +23,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import field
 from itertools import repeat
-from operator import attrgetter, itemgetter, or_
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.chunks import SNAPSHOT_VERSION, check, checked_number, columns_of, decode_chunk
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.entries import (
     NO_METADATA,
@@ -43,10 +35,8 @@ from crdtmem.crdt.entries import (
     Entry,
     Field,
     Siblings,
-    Slot,
     Stamp,
     as_siblings,
-    as_slot,
     pack_dot,
     unpack_dot,
 )
@@ -57,7 +47,6 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.lean_dataclass import hashable_dataclass
 
-SNAPSHOT_VERSION: Final = 1
 ENTRIES_PER_CHUNK: Final = 500
 """So many facts are encoded in some milliseconds; more entries would hardly make chunks smaller."""
 CHUNK_BYTES: Final = 1 << 20
@@ -66,13 +55,11 @@ CHUNK_BYTES: Final = 1 << 20
 LATEST_ORDER: Final = "latest order"
 """The name of the highest order among a header's extra values."""
 
-_INT_ONLY: Final = frozenset({int})
 _STR_ONLY: Final = frozenset({str})
 _TEXTS: Final = frozenset({str, bytes})
 _SMALL: Final = frozenset({int, float, bool, type(None)})
 _STAMP_BYTES: Final = 24
 _HASH_BYTES: Final = 16
-_CHUNK_LENGTH: Final = 11
 _HEADER_LENGTH: Final = 10
 
 _value_of: Final = itemgetter(1)
@@ -148,47 +135,37 @@ def decode_header(data: bytes) -> SnapshotHeader:
 
 
 def _header(body: Any) -> SnapshotHeader:
-    _check(type(body) is tuple and len(body) == _HEADER_LENGTH, "the header")
+    check(type(body) is tuple and len(body) == _HEADER_LENGTH, "the header")
     version, vector, tips, clock, acknowledged, cuts, fenced, operations, digest, extra = body
-    _check(version == SNAPSHOT_VERSION, "the version")
+    check(version == SNAPSHOT_VERSION, "the version")
     covered = VersionVector.from_flat(vector)
     ends: dict[int, tuple[int, bytes]] = {}
     for replica, last, hashed in tips:
-        _check(type(hashed) is bytes and len(hashed) == _HASH_BYTES, "a tip")
-        _check(covered.get(_number(replica)) == _number(last), "a tip")
+        check(type(hashed) is bytes and len(hashed) == _HASH_BYTES, "a tip")
+        check(covered.get(checked_number(replica)) == checked_number(last), "a tip")
         ends[replica] = (last, hashed)
     order, physical_us = clock
     for identity, replica, sequence, count in operations:
-        _check(type(identity) is bytes and _number(replica) > 0, "an operation id")
-        _check(_number(sequence) > 0 and _number(count) >= 0, "an operation id")
-    _check(all(type(reason) is str for _, reason in fenced), "a fence")
-    _check(type(extra) is dict and set(map(type, extra)) <= _STR_ONLY, "the extra values")
+        check(type(identity) is bytes and checked_number(replica) > 0, "an operation id")
+        check(checked_number(sequence) > 0 and checked_number(count) >= 0, "an operation id")
+    check(all(type(reason) is str for _, reason in fenced), "a fence")
+    check(type(extra) is dict and set(map(type, extra)) <= _STR_ONLY, "the extra values")
     if digest is not None:
         first, second = digest
-        digest = (_number(first), _number(second))
+        digest = (checked_number(first), checked_number(second))
     return SnapshotHeader(
         covered,
         ends,
-        (_number(order), _number(physical_us)),
-        {_number(replica): VersionVector.from_flat(flat) for replica, flat in acknowledged},
-        {_number(replica): _number(last) for replica, last in cuts},
-        {_number(replica): reason for replica, reason in fenced},
+        (checked_number(order), checked_number(physical_us)),
+        {checked_number(replica): VersionVector.from_flat(flat) for replica, flat in acknowledged},
+        {checked_number(replica): checked_number(last) for replica, last in cuts},
+        {checked_number(replica): reason for replica, reason in fenced},
         # Earlier versions also listed operations without deltas, which have no dot.
         [(identity, pack_dot(replica, sequence), count)
          for identity, replica, sequence, count in operations if count],
         digest,
         extra,
     )  # fmt: skip
-
-
-def _number(item: Any) -> int:
-    _check(type(item) is int and 0 <= item <= SEQUENCE_MASK, "a number")
-    return item  # type: ignore[no-any-return]
-
-
-def _check(fine: bool, what: str) -> None:
-    if not fine:
-        raise ValueError(f"{what} is malformed")
 
 
 # ------------------------------------------------------------------ writing chunks
@@ -201,11 +178,25 @@ def encode_chunks(state: State, *, entries_per_chunk: int = ENTRIES_PER_CHUNK) -
     exact.
     """
     for table in list(state.tables.values()):
-        for some in sliced(_places_of(table), entries_per_chunk):
+        yield from encode_table(table, entries_per_chunk=entries_per_chunk)
+
+
+def encode_table(table: Table, *, entries_per_chunk: int = ENTRIES_PER_CHUNK) -> Iterator[bytes]:
+    """Yield the chunks of one table, like ``encode_chunks``; it neither unpacks nor uses it."""
+    packed = table.packed
+    if packed is None:
+        for some in sliced(places_of(table.view()), entries_per_chunk):
             yield from encode_places(table, some)
+        return
+    for data in packed.chunks():
+        if table.packed is packed:
+            yield data
+        else:
+            # The table may have changed, and the old chunk would bring removed entries back.
+            yield from encode_places(table, columns_of(data).places())
 
 
-def _places_of(table: Table) -> Iterator[SlotName]:
+def places_of(table: Table) -> Iterator[SlotName]:
     """Return the places of a table; the fields of a key are listed when its turn comes."""
     keys = list(table.slots)
     if not table.nested:
@@ -213,72 +204,14 @@ def _places_of(table: Table) -> Iterator[SlotName]:
     return ((key, name) for key in keys for name in list(table.slots.get(key, ())))
 
 
-def encode_beyond(
-    state: State,
-    known: VersionVector,
-    through: VersionVector,
-    *,
-    entries_per_chunk: int = ENTRIES_PER_CHUNK,
-) -> Iterator[bytes]:
-    """Yield chunks of the entries beyond ``known``, up to ``through``, captured when requested.
-
-    Yields empty bytes for a range of places without such entries, so that the caller can do other
-    work in between.
-    """
-    for table in list(state.tables.values()):
-        keys = list(table.slots)
-        for start in range(0, len(keys), entries_per_chunk):
-            found = Table(table.space, table.datatype, state.shapes[table.datatype])
-            places: list[SlotName] = []
-            for key in keys[start : start + entries_per_chunk]:
-                held = table.slots.get(key)
-                names: Any = (None,) if not table.nested else tuple(held or ())
-                for name in names:
-                    slot = table.slot(key, name)
-                    fresh = [
-                        entry
-                        for entry in as_siblings(slot)
-                        if not known.covers(entry[0]) and through.covers(entry[0])
-                    ]
-                    if fresh and table.nested:
-                        found.slots.setdefault(key, {})[name] = as_slot(fresh)
-                    elif fresh:
-                        found.slots[key] = as_slot(fresh)
-                    if fresh:
-                        places.append((key, name))
-            if not places:
-                yield b""
-            for first in range(0, len(places), entries_per_chunk):
-                yield from encode_places(found, places[first : first + entries_per_chunk])
-
-
-def chosen_entries(state: State, dots: set[int]) -> State:
-    """Return a state with only the entries that have one of these dots."""
-    chosen = State(state.shapes)
-    if not dots:
-        return chosen
-    for table in state.tables.values():
-        for key, name, slot in table.places():
-            if type(slot) is not Siblings and slot[0] not in dots:
-                continue
-            entries = [entry for entry in as_siblings(slot) if entry[0] in dots]
-            if entries:
-                slots = chosen.table(table.space, table.datatype).slots
-                if table.nested:
-                    slots.setdefault(key, {})[name] = as_slot(entries)
-                else:
-                    slots[key] = as_slot(entries)
-    return chosen
-
-
 def encode_places(table: Table, places: list[SlotName]) -> Iterator[bytes]:
     """Yield chunks of the named places of a table; empty places are left out."""
     slots: list[Any]
+    held = table.view().slots
     if table.nested:
-        held = table.slots
         slots = [held.get(key, NO_METADATA).get(name) for key, name in places]
     else:
-        slots = [table.slots.get(key) for key, _ in places]
+        slots = [held.get(key) for key, _ in places]
     if None in slots:
         places = [place for place, slot in zip(places, slots, strict=True) if slot is not None]
         slots = [slot for slot in slots if slot is not None]
@@ -396,109 +329,8 @@ def load_chunk(state: State, data: bytes) -> int:
 
     Raises ``MalformedFrame`` with the state unchanged.
     """
-    body = unpack(data)
-    try:
-        space, datatype, keys, fields, slots, count = _decode(state, body)
-    except (TypeError, ValueError, KeyError, IndexError, OverflowError) as error:
-        raise MalformedFrame(
-            f"a snapshot chunk with the wrong shape: {error}",
-            hint="a newer version may have written it: upgrade this node",
-        ) from error
-    table = state.table(space, datatype)
-    if fields is None:
-        table.slots.update(zip(keys, slots, strict=True))
-        return count
-    held = table.slots
-    for key, name, slot in zip(keys, fields, slots, strict=True):
-        names = held.get(key)
-        if names is None:
-            names = held[key] = {}
-        names[name] = slot
-    return count
-
-
-def _decode(
-    state: State, body: Any
-) -> tuple[SpaceName, int, tuple[str, ...], list[Field] | None, list[Slot], int]:
-    _check(type(body) is tuple and len(body) == _CHUNK_LENGTH, "the chunk")
-    version, space, datatype, origins, rows, keys, fields, counts, sequences, values, column = body
-    _check(version == SNAPSHOT_VERSION, "the version")
-    _check(type(space) is tuple and set(map(type, space)) == _STR_ONLY, "the space")
-    _check(type(datatype) is int and datatype in state.shapes, "the datatype")
-    _check(type(keys) is tuple and set(map(type, keys)) == _STR_ONLY and "" not in keys, "a key")
-    stamps = _stamps(origins, rows)
-    state.expiring |= any(stamp.expires_at_us is not None for stamp in stamps)
-    state.prolonged |= any(PROLONGS in stamp.metadata for stamp in stamps)
-    for part in (sequences, values):
-        _check(type(part) is tuple and len(part) == len(sequences) > 0, "a column")
-    _check(set(map(type, sequences)) == _INT_ONLY and min(sequences) > 0, "a sequence")
-    _check(max(sequences) <= SEQUENCE_MASK, "a sequence")
-    if type(column) is int:
-        column = (column,) * len(sequences)
-    _check(type(column) is tuple and len(column) == len(sequences), "the stamps")
-    _check(set(map(type, column)) == _INT_ONLY and min(column) >= 0, "the stamps")
-    floors = [stamp.replica << SEQUENCE_BITS for stamp in stamps]
-    dots = map(or_, map(floors.__getitem__, column), sequences)
-    entries = list(zip(dots, values, map(stamps.__getitem__, column), strict=True))
-    slots: list[Any] = entries if counts is None else _group(entries, counts)
-    _check(len(slots) == len(keys), "the places")
-    names: list[Field] | None = None
-    if state.shapes[datatype].nested:
-        _check(type(fields) is tuple and len(fields) == len(keys), "the fields")
-        names = [_field_in(name) for name in fields]
-    else:
-        _check(fields is None, "the fields")
-    return space, datatype, keys, names, slots, len(entries)
-
-
-def _stamps(origins: Any, rows: Any) -> list[Stamp]:
-    for replica, region, author, trust in origins:
-        _check(type(replica) is int and 0 < replica <= SEQUENCE_MASK, "an origin")
-        _check(type(region) is str and type(author) is str and type(trust) is int, "an origin")
-    stamps: list[Stamp] = []
-    for row in rows:
-        origin, order, physical_step, *rest = row
-        _check(type(origin) is type(order) is type(physical_step) is int, "a stamp")
-        _check(origin >= 0 and len(rest) in (0, 2), "a stamp")
-        expires_at_us, metadata = rest or (None, None)
-        _check(expires_at_us is None or type(expires_at_us) is int, "a stamp")
-        _check(metadata is None or type(metadata) is dict, "a stamp")
-        _check(set(map(type, metadata or ())) <= _STR_ONLY, "a stamp")
-        replica, region, author, trust = origins[origin]
-        stamps.append(
-            Stamp(
-                replica,
-                order,
-                order + physical_step,
-                author,
-                region,
-                trust,
-                expires_at_us,
-                metadata or NO_METADATA,
-            )
-        )
-    _check(bool(stamps), "the stamps")
-    return stamps
-
-
-def _group(entries: list[Entry], counts: Any) -> list[Slot]:
-    """Return the slots of consecutive entries; ``counts`` holds the number of entries per slot."""
-    _check(type(counts) is tuple and set(map(type, counts)) == _INT_ONLY, "the counts")
-    _check(min(counts) > 0 and sum(counts) == len(entries), "the counts")
-    slots: list[Slot] = []
-    start = 0
-    for count in counts:
-        part = entries[start : start + count]
-        start += count
-        _check(len({entry[0] for entry in part}) == count, "a dot that comes twice")
-        slots.append(as_slot(part))
-    return slots
-
-
-def _field_in(name: Any) -> Field:
-    if type(name) is tuple:
-        replica, sequence = name
-        _check(_number(replica) > 0 and _number(sequence) > 0, "a field")
-        return pack_dot(replica, sequence)
-    _check(type(name) in (str, bytes), "a field")
-    return name  # type: ignore[no-any-return]
+    content = decode_chunk(state.shapes, data)
+    state.expiring |= any(stamp.expires_at_us is not None for stamp in content.stamps)
+    state.prolonged |= any(PROLONGS in stamp.metadata for stamp in content.stamps)
+    content.put_into(state.table(content.space, content.datatype).slots)
+    return content.entries

@@ -9,6 +9,10 @@ queued until they are published or their table is read.
 A table holds one datatype of one space. *Flat* datatypes map a key to a slot; *nested* ones map a
 key to a dictionary from field to slot.
 
+A table that is not used may be *packed*: it then holds chunks instead of slots (see ``packing``).
+Its class changes to one whose ``slots`` is a property, which unpacks it and changes the class back.
+So a table in use pays nothing for packing, and code that knows nothing of it stays right.
+
 A delta removes exactly the dots that it lists and adds at most its own. Under causal delivery, an
 entry is present if and only if its delta was joined and no joined delta listed its dot. Joining a
 delta twice changes nothing, so a log may be replayed over a newer checkpoint.
@@ -19,41 +23,59 @@ tombstones.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from itertools import islice, repeat
-from sys import getsizeof
+from sys import getrefcount, getsizeof
 from typing import Any, Final
+from weakref import ref
 
 from crdtmem.crdt.batch import Segment, SpaceName, superseded_dots
+from crdtmem.crdt.chunks import Shape as Shape
+from crdtmem.crdt.chunks import decode_chunk
 from crdtmem.crdt.columns import Distances
-from crdtmem.crdt.digest import DotDigest
+from crdtmem.crdt.digest import DotDigest, SpaceDigests
 from crdtmem.crdt.entries import EMPTY, Entry, Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import FieldOrder, begins_with
 from crdtmem.crdt.join import join_bulk, join_column, join_slot
+from crdtmem.crdt.packed import Packed
+from crdtmem.crdt.packing import Packing
+from crdtmem.crdt.table_index import TableIndex
 from crdtmem.crdt.version_vector import VersionVector
 
 _ABSENT: Final[dict[Any, Slot]] = {}
 _LEAST_ROOM: Final = 1 << 20
 _ROOM_PER_KEY: Final = 200
 """A dictionary without removals takes 30 to 100 bytes per key."""
+_TABLE_ENTRIES: Final = 10
+_DECODED_ENTRIES: Final = 20
+"""A table, and an entry that has to be decoded, take as long as hashing so many entries."""
 _FEW_FIELDS: Final = 64
 """Keys with fewer fields are scanned without a ``FieldOrder``."""
+_ONE_OWNER: Final = 2
+"""What ``getrefcount`` returns for an object with one owner: its argument counts too."""
 
 
-class Shape:
-    """The layout of a datatype: whether it has fields, and whether siblings are conflicts."""
-
-    __slots__ = ("conflicting", "nested")
-
-    def __init__(self, *, nested: bool, conflicting: bool) -> None:
-        self.nested = nested
-        self.conflicting = conflicting
+def _no_packing() -> None:
+    return None
 
 
 class Table:
-    """All keys of one datatype in one space."""
+    """All keys of one datatype in one space.
 
-    __slots__ = ("conflicting", "contested", "datatype", "nested", "orders", "slots", "space")
+    Reading ``slots`` unpacks the table and counts as a use. ``size`` and ``view`` do neither.
+    """
+
+    __slots__ = (
+        "_packing",
+        "conflicting",
+        "contested",
+        "datatype",
+        "nested",
+        "orders",
+        "packed",
+        "slots",
+        "space",
+    )
 
     def __init__(self, space: SpaceName, datatype: int, shape: Shape) -> None:
         self.space = space
@@ -65,6 +87,77 @@ class Table:
         self.contested: dict[tuple[str, Field | None], None] = {}
         # The sorted fields of large keys, made at the first search by prefix.
         self.orders: dict[str, FieldOrder] = {}
+        self.packed: Packed | None = None
+        # Weak, so that a state is freed without the garbage collector.
+        self._packing: Callable[[], Packing[Table] | None] = _no_packing
+
+    @property
+    def packing(self) -> Packing[Table] | None:
+        """The ``Packing`` of the table's state, if it belongs to one."""
+        return self._packing()
+
+    @property
+    def size(self) -> int:
+        """The number of keys."""
+        return len(_SLOTS.__get__(self)) if self.packed is None else self.packed.keys
+
+    def view(self) -> Table:
+        """Return the content for reading: live if the table is unpacked, else a private copy."""
+        shape = Shape(nested=self.nested, conflicting=self.conflicting)
+        view = Table(self.space, self.datatype, shape)
+        view.contested = self.contested
+        if self.packed is None:
+            view.slots, view.orders = _SLOTS.__get__(self), self.orders
+            return view
+        for data in self.packed.chunks():
+            decode_chunk({self.datatype: shape}, data).put_into(view.slots)
+        if (packing := self.packing) is not None:
+            packing.decodings += 1
+        return view
+
+    def unpack(self) -> dict[str, Any]:
+        """Use the table, so that it is unpacked; return its slots."""
+        return self.slots
+
+    def watch(self) -> None:
+        """Report the next use of ``slots`` to the ``Packing``."""
+        self.__class__ = _WatchedTable
+
+    def is_referred_to(self, *, fields: bool) -> bool:
+        """Return whether other code holds the unpacked slots, or with ``fields`` those of a key.
+
+        Such code, for example a reader between two slices, expects to see later writes there.
+        """
+        if getrefcount(_SLOTS.__get__(self)) > _ONE_OWNER:
+            return True
+        held = _SLOTS.__get__(self).values() if fields and self.nested else ()
+        return max(map(getrefcount, held), default=0) > _ONE_OWNER
+
+    def adopt(self, packed: Packed) -> None:
+        """Replace the content by packed content. The caller updates digests and ``contested``."""
+        packing = self.packing
+        if packing is not None:
+            packing.remove(self)
+        if self.packed is None:
+            _SLOTS.__delete__(self)
+            self.orders.clear()
+        self.packed = packed
+        self.watch()
+        if packing is not None:
+            packing.add(self)
+
+    def take_over(self, other: Table) -> None:
+        """Replace the content by that of another state's table, which is not used afterwards."""
+        self.contested = other.contested
+        if other.packed is not None:
+            self.adopt(other.packed)
+            return
+        self.slots = other.view().slots
+        self.orders.clear()
+        mine, theirs = self.packing, other.packing
+        if mine is not None and theirs is not None:
+            mine.exempt(self, 0)
+            mine.grow(self, theirs.bytes_of(other))
 
     def fields_below(self, key: str, prefixes: tuple[bytes, ...]) -> Iterator[Field]:
         """Return the fields of a key that begin with one of the prefixes.
@@ -108,6 +201,35 @@ class Table:
         return list(keys)
 
 
+_SLOTS: Final[Any] = vars(Table)["slots"]
+"""Reaches the slots of a table past the property of ``_WatchedTable``."""
+
+
+class _WatchedTable(Table):
+    """A table that is packed, or soon will be. The next use of ``slots`` makes it a plain one."""
+
+    __slots__ = ()
+
+    @property
+    def slots(self) -> dict[str, Any]:
+        """The slots. If the chunks cannot be read, it raises, and the table stays packed."""
+        was_packed = self.packed is not None
+        self.slots = slots = self.view().slots
+        if (packing := self.packing) is not None:
+            packing.note_use(was_packed=was_packed)
+        return slots
+
+    @slots.setter
+    def slots(self, slots: dict[str, Any]) -> None:
+        packing, packed = self.packing, self.packed
+        if packing is not None and packed is not None:
+            packing.remove(self)
+        self.__class__, self.packed = Table, None  # type: ignore[assignment]
+        _SLOTS.__set__(self, slots)
+        if packing is not None:
+            packing.wake(self, packed)
+
+
 class State:
     """A replica's joined state: tables, digests per space, and the version vector."""
 
@@ -116,6 +238,8 @@ class State:
         "evicted",
         "expiring",
         "in_space",
+        "index",
+        "packing",
         "prolonged",
         "shapes",
         "tables",
@@ -131,10 +255,18 @@ class State:
         self.tables: dict[tuple[SpaceName, int], Table] = {}
         # The same tables by space, for reads of one space.
         self.in_space: dict[SpaceName, dict[int, Table]] = {}
-        self.digests: dict[SpaceName, DotDigest] = {}
+        self.index = TableIndex(self.tables)
+        self.digests = SpaceDigests()
         self.vector = VersionVector()
         # The replicas whose eviction is final, as the membership knows them.
         self.evicted: Container[int] = frozenset()
+        self.packing: Packing[Table] = Packing()
+
+    def beside(self) -> State:
+        """Return an empty state with the same shelf and allowance, such as for a snapshot."""
+        other = State(self.shapes)
+        other.packing.follow(self.packing)
+        return other
 
     def table(self, space: SpaceName, datatype: int) -> Table:
         """Return the table, created if missing; raises ``KeyError`` for an unknown datatype."""
@@ -145,14 +277,21 @@ class State:
         return table
 
     def keep(self, space: SpaceName, datatype: int, table: Table) -> None:
-        """Add a table."""
+        """Add a table, which may come from another state, in place of one with this name."""
+        if (replaced := self.tables.get((space, datatype))) is not None:
+            self.packing.remove(replaced)
+            replaced._packing = _no_packing
+        former, table._packing = table.packing, ref(self.packing)
+        self.packing.add(table)
+        if former is not None and former is not self.packing and table.packed is None:
+            self.packing.grow(table, former.bytes_of(table))
         self.tables[space, datatype] = table
         self.in_space.setdefault(space, {})[datatype] = table
 
     def shrink(self) -> None:
         """Free the memory of removed keys, which a dictionary otherwise keeps until it grows."""
-        for table in self.tables.values():
-            slots = table.slots
+        for table in self.packing.unpacked():
+            slots = _SLOTS.__get__(table)
             if getsizeof(slots) > _LEAST_ROOM + _ROOM_PER_KEY * len(slots):
                 held = dict(slots)
                 # In place, since readers refer to this dictionary.
@@ -165,24 +304,16 @@ class State:
 
     def digest_of(self, space: SpaceName) -> DotDigest:
         """Return the running digest of one space."""
-        digest = self.digests.get(space)
-        if digest is None:
-            digest = self.digests[space] = DotDigest()
-        return digest
+        return self.digests.of(space)
 
     def digest(self) -> tuple[int, int]:
         """Return the digest of all live dots, as two lanes of 64 bits."""
-        first = second = 0
-        for digest in self.digests.values():
-            lanes = digest.value()
-            first += lanes[0]
-            second += lanes[1]
-        return first & 0xFFFFFFFFFFFFFFFF, second & 0xFFFFFFFFFFFFFFFF
+        return self.digests.total()
 
     def entries(self) -> Iterator[tuple[Table, str, Field | None, Entry]]:
         """Yield every live entry with its place."""
         for table in self.tables.values():
-            for key, field, slot in table.places():
+            for key, field, slot in table.view().places():
                 for entry in as_siblings(slot):
                     yield table, key, field, entry
 
@@ -193,11 +324,20 @@ class State:
 
     def derive_in_slices(self, entries: int) -> Iterator[None]:
         """Like ``rebuild_derived``, in slices of about ``entries``, without changes in between."""
-        self.digests = {}
+        self.digests = SpaceDigests()
+        done = 0
         for table in self.tables.values():
+            if done >= entries:
+                done = 0
+                yield
             digest, dots = self.digest_of(table.space), list[int]()
+            packed, done = table.packed, done + _TABLE_ENTRIES
+            # The contested places of a packed table are complete if it has any.
+            if packed and (table.contested or not (packed.has_siblings and table.conflicting)):
+                digest.add_hashed(packed.entries, packed.digest)
+                continue
             table.contested = {}
-            for key, field, slot in table.places():
+            for key, field, slot in table.view().places():
                 if type(slot) is Siblings:
                     dots += [entry[0] for entry in slot]
                     if table.conflicting:
@@ -209,6 +349,7 @@ class State:
                     dots = []
                     yield
             digest.add(dots)
+            done += len(dots) if packed is None else _DECODED_ENTRIES * packed.entries
 
 
 class Overlay:
@@ -471,7 +612,7 @@ class Overlay:
             self._note_digests()
 
     def _note_digests(self) -> None:
-        digest_of = self.state.digest_of
+        digest_of = self.state.digests.of
         for listed in (self._joined, self.added):
             for space, first, length in listed:
                 digest_of(space).add_range(first, length)

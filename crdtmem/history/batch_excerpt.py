@@ -8,7 +8,9 @@ off the same columns.
 
 Invariants: an excerpt equals the segments of ``decode_batch`` without the deltas of other keys:
 same dots, values, superseded dots and stamps, in the same order. The hash of a place does not
-depend on the column in which it was written.
+depend on the column in which it was written. A delta in a user's space counts as one of its home,
+in hashes and in excerpts, so the history of a fact is found by its id, also after a delete or a
+move.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import COLUMN_FROM, distances_of, unpack_keys
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import MalformedFrame
 
 AUTHOR: Final = "a"
@@ -53,9 +56,13 @@ class StampAt(NamedTuple):
 # ------------------------------------------------------------------ hashes
 
 
+def _seed(space: SpaceName) -> int:
+    return crc32(pack(home_of(space)))
+
+
 def place_hash(space: SpaceName, key: str) -> int:
     """Return the 32-bit hash of a place, which is equal in every process."""
-    return crc32(key.encode(), crc32(pack(space)))
+    return crc32(key.encode(), _seed(space))
 
 
 def author_place(author: str) -> SpaceKey:
@@ -87,7 +94,7 @@ def _column_hashes(keys: Any, seed: int) -> Iterable[int]:
 def chunk_hashes(chunk: bytes) -> list[int]:
     """Return the hash of each place in a chunk of a state."""
     _, space, _, _, _, keys, *_ = unpack(chunk)
-    return list(_column_hashes(keys, crc32(pack(space))))
+    return list(_column_hashes(keys, _seed(space)))
 
 
 class BatchContents(NamedTuple):
@@ -106,7 +113,7 @@ def read_contents(data: bytes, hashes: array[int]) -> BatchContents:
     body = unpack(data)
     try:
         _, _, _, _, _, _, others, flat, names, order_base, _, listed = body
-        seeds = [crc32(pack(space)) for space in names]
+        seeds = [_seed(space) for space in names]
         authors: set[str | None] = set()
         for _, _, metadata, parts in listed:
             if metadata:
@@ -130,7 +137,7 @@ def contents_of(batch: Batch, hashes: array[int]) -> BatchContents:
     for segment in batch.segments:
         if segment.space is not space:
             space = segment.space
-            seed = crc32(pack(space))
+            seed = _seed(space)
         keys = segment.keys
         if type(keys) is not str and len(keys) >= COLUMN_FROM:
             parts = _SEPARATOR.join(keys).encode().split(b"\0")
@@ -165,8 +172,8 @@ def places_hashed(data: bytes, wanted: Set[int]) -> dict[int, list[SpaceKey]]:
     body = unpack(data)
     for _, _, _, parts in body[11]:
         for number, _, keys, *_ in parts:
-            space = body[8][number]
-            hashes = list(_column_hashes(keys, crc32(pack(space))))
+            space = home_of(body[8][number])
+            hashes = list(_column_hashes(keys, _seed(space)))
             for hashed in wanted & set(hashes):
                 names = (keys,) if type(keys) is str else unpack_keys(keys)
                 matching = {
@@ -193,10 +200,11 @@ def cut_out(data: bytes, places: Collection[SpaceKey]) -> list[Segment]:
 
 def _matching_segments(body: Any, places: Collection[SpaceKey]) -> Iterator[Segment]:
     _, replica, first, count, _, region, others, _, names, order_base, physical_base, listed = body
-    wanted: dict[int, dict[str, None]] = {}
+    keys_of: dict[SpaceName, dict[str, None]] = {}
     for space, key in places:
-        if space in names:
-            wanted.setdefault(names.index(space), {})[key] = None
+        keys_of.setdefault(space, {})[key] = None
+    names = list(map(home_of, names))
+    wanted = {number: keys_of[space] for number, space in enumerate(names) if space in keys_of}
     if not wanted:
         return
     parts = [part for transaction in listed for part in transaction[3]]

@@ -59,6 +59,9 @@ _LEG_RECORDS: Final = 1 << 10
 _LEG_DELTAS: Final = 1 << 15
 """A page of versions may read a whole leg, and so all deltas that the leg has for its key."""
 
+_RUN_ENTRIES: Final = 1 << 19
+"""A leg cannot end within an installation, so a large one is written in runs of this size."""
+
 _ANCHOR_EVERY: Final = 64
 _WARM_FROM: Final = 4
 _WARM_KEYS: Final = 1 << 14
@@ -196,6 +199,8 @@ class LogIndex:
         )
         if is_full and self._install is None:
             self._end_leg()
+        elif len(self._hashes) >= _RUN_ENTRIES:
+            self._write_run()
 
     def _add_batch(
         self, replica: int, first: int, last: int, contents: BatchContents, arrived_at_us: int
@@ -260,8 +265,8 @@ class LogIndex:
             self._vector.join(header.vector)
             self._order = max(self._order, joined.order)
 
-    def _end_leg(self) -> None:
-        """Write the current leg as a run and a waypoint, and begin the next one."""
+    def _write_run(self) -> None:
+        """Write the collected entries as a run, which the end of the leg commits."""
         import numpy as np
 
         from crdtmem.history.sorted_runs import LOW_BITS, starts_of
@@ -275,6 +280,11 @@ class LogIndex:
             entries = entries[starts_of(entries)]
             self._count_writes(entries, base)
             self._runs.add(base, self.position, entries)
+        self._hashes, self._ordinals, self._ends = array("I"), [], []
+
+    def _end_leg(self) -> None:
+        """Write the current leg as a run and a waypoint, and begin the next one."""
+        self._write_run()
         cut = self.begins.vector.flat(), self.begins.at_us
         numbers = self._arrived_at_us, self._order
         waypoint = pack((*numbers, self._vector.flat(), *cut, self.digest))

@@ -28,7 +28,6 @@ from functools import partial
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.snapshot import encode_places
 from crdtmem.crdt.table import State, Table
@@ -372,7 +371,10 @@ class LogIndexer:
             # The log may hold more than was published.
             return
         # Everything up to ``end`` was published before the store answered.
-        await self.add_anchors(end, runtime.engine.replica.state, places)
+        replica = runtime.engine.replica
+        # An anchor holds one table; the first long read of a user's fact stores a united one.
+        at_home = [place for place in places if not replica.facts.users.may_hold(*place)]
+        await self.add_anchors(end, replica.state, at_home)
 
     async def add_anchors(self, ordinal: int, state: State, places: Iterable[SpaceKey]) -> None:
         """Store the contents of some keys in ``state``, which covers the log up to ``ordinal``."""
@@ -394,7 +396,7 @@ def _chunks_of(
     for space, key in places:
         spaces.setdefault(space, []).append(key)
     for space, keys in spaces.items():
-        tables = [table for code in DATATYPES_BY_CODE if (table := state.find(space, code))]
+        tables = [table.view() for _, table in sorted(state.in_space.get(space, {}).items())]
         small = [key for key in keys if all(_fields(table, key) for table in tables)]
         anchors.update({(space, key): [] for key in small})
         for start in range(0, len(small), _ANCHORED_KEYS):

@@ -24,6 +24,7 @@ from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidValue
 from crdtmem.history.batch_excerpt import stamp_at
@@ -51,6 +52,7 @@ from crdtmem.history.timeline import (
 )
 from crdtmem.history.written_keys import AuthorWrites, Take, written_keys
 from crdtmem.replica.read_results import Reading
+from crdtmem.replica.reader import ReadSide
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.turns import Turns
@@ -136,6 +138,7 @@ class HistoryReader:
         The vector must have been published here. Raises ``HistoryGap`` if a needed delta is no
         longer held, and ``StoreError``.
         """
+        space = home_of(space)
         try:
             past = await self._log.attempt(partial(self._past, (space, key), vector))
         except HistoryGap as error:
@@ -166,7 +169,7 @@ class HistoryReader:
             base = TimelineBase()
             if begins.vector:
                 # Copied before the index catches up, which then has every later change.
-                live = narrowed_in_slices(runtime.engine.replica.state, places, begins.vector)
+                live = _live_places(runtime.engine.replica, places, begins.vector)
                 held = await self._turns.run(live)
                 base = TimelineBase(begins.vector, held, is_partial=True)
                 await log.catch_up()
@@ -276,6 +279,7 @@ class HistoryReader:
             )
         # Raises ``InvalidToken`` before anything is read.
         VersionPager(after, limit)
+        space = home_of(space)
         if after is None:
             first = await self._first.page(PageRequest(space, datatype, key, limit))
             if first is not None:
@@ -290,10 +294,10 @@ class HistoryReader:
         begins = await self._log.beginning()
         known = begins.vector.copy()
         known.join(await self._log.space_beginning(place[0]))
-        state = self._runtime.engine.replica.state
-        published = state.vector
+        replica = self._runtime.engine.replica
+        published = replica.state.vector
         # Of the versions before the beginning of the history, only live ones are known.
-        await self._turns.run(_show_live(page, state, place, datatype, begins.vector))
+        await self._turns.run(_show_live(page, replica, place, datatype, begins.vector))
         await self._log.catch_up()
         named = await self._log.with_index(_records_of_page, (place,), page.after_order)
         cuts = *self._cuts, self._runtime.rewritten
@@ -317,7 +321,7 @@ class HistoryReader:
         for space, vector in known.items():
             vector.join(await self._log.space_beginning(space))
         published = replica.state.vector
-        live = await self._turns.run(narrowed_in_slices(replica.state, places, begins))
+        live = await self._turns.run(_live_places(replica, places, begins))
         await self._turns.run(pages.add_live(live))
         await self._log.catch_up()
         named = await self._log.with_index(find_shared_records, places)
@@ -336,11 +340,18 @@ def _missing(known: VersionVector, joined: Iterable[JoinedState]) -> list[tuple[
     return sorted(missing)
 
 
+def _live_places(
+    replica: ReadSide, places: Iterable[SpaceKey], within: VersionVector
+) -> Generator[None, None, State]:
+    """Copy the live entries of some places that a vector covers, a slice at a time."""
+    return narrowed_in_slices(replica.state, places, within, replica.facts.users)
+
+
 def _show_live(
-    page: VersionPager, state: State, place: SpaceKey, datatype: int, within: VersionVector
+    page: VersionPager, replica: ReadSide, place: SpaceKey, datatype: int, within: VersionVector
 ) -> Generator[None, None, None]:
     """Add the live versions of a key that a vector covers to a page, a slice at a time."""
-    live = yield from narrowed_in_slices(state, (place,), within)
+    live = yield from _live_places(replica, (place,), within)
     for rows in sliced(rows_of_state(live, datatype)):
         page.add(rows)
         yield

@@ -30,14 +30,20 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName, decode_batch
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Slot, as_siblings, as_slot
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.dot_bitmap import DotBitmap
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Slot, as_siblings, as_slot
+from crdtmem.crdt.moves import as_original, is_of_move
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.snapshot import SnapshotHeader, load_chunk
 from crdtmem.crdt.table import Overlay, State
+from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.history.batch_excerpt import cut_out
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.replica.facts.users import UserSpaces, united
+from crdtmem.replica.home_walks import fact_parts
 from crdtmem.replica.install_snapshot import Installation, Kind, dots_from_flat
 from crdtmem.replica.reader import ReadSide
 
@@ -143,7 +149,7 @@ def excerpt_of(ordinal: int, data: bytes, places: Sequence[SpaceKey], *, marker:
             batch = decode_batch(rest[0], known_fields=NESTED, from_log=True)
             return Excerpt(ordinal, part=(name, replace(batch, segments=cut_out(rest[0], places))))
         if name in ("wanted", "dropped"):
-            return Excerpt(ordinal, part=(name, dots_from_flat(rest[0])))
+            return Excerpt(ordinal, part=(name, DotBitmap(dots_from_flat(rest[0]))))
     except (TypeError, ValueError, IndexError) as error:
         raise MalformedFrame(f"a snapshot marker with the wrong shape: {error}") from error
     return Excerpt(ordinal, part=("install", None))
@@ -164,21 +170,34 @@ def narrowed(
 
 
 def narrowed_in_slices(
-    state: State, places: Iterable[SpaceKey], within: VersionVector | None = None
+    state: State,
+    places: Iterable[SpaceKey],
+    within: VersionVector | None = None,
+    users: UserSpaces | None = None,
 ) -> Generator[None, None, State]:
-    """Return the same a slice at a time: what the places hold is taken before the first."""
+    """Return the same a slice at a time: what the places hold is taken at one moment.
+
+    The facts of users' spaces are copied to their home. Pass the ``users`` of a replica's own
+    state.
+    """
     found = State(state.shapes)
     if within is not None and not within:
         # An empty vector covers nothing.
         return found
     taken: list[tuple[SpaceName, int, str, tuple[list[Any], list[Any]]]] = []
-    for space, key in dict.fromkeys(places):
+    places, users = list(dict.fromkeys(places)), users or UserSpaces(state)
+    for space in {space for space, _ in places}:
+        yield from users.catch_up(space)
+    views = TableViews(state)
+    for space, key in places:
+        if fact := united(fact_parts(views, users, space, key).values()):
+            taken.append((space, FACT, key, (list(fact), list(fact.values()))))
         for datatype, table in state.in_space.get(space, {}).items():
-            if key in table.slots and table.nested:
-                held = table.slots[key]
+            held = None if datatype == FACT else views.unlikely_slot(table, key)
+            if held is not None and table.nested:
                 taken.append((space, datatype, key, (list(held), list(held.values()))))
-            elif key in table.slots:
-                slot = _covered_slot(table.slots[key], within)
+            elif held is not None:
+                slot = _covered_slot(held, within)
                 if slot is not None:
                     found.table(space, datatype).slots[key] = slot
     for space, datatype, key, fields in taken:
@@ -217,6 +236,7 @@ class Timeline:
         self._redacted = redacted or VersionVector()
         self._excerpts = sorted(excerpts, key=lambda excerpt: excerpt.ordinal)
         self._joined = sorted(joined, key=lambda state: state.first)
+        self._moved = _moved_since(base.vector, self._excerpts) if base.is_partial else {}
 
     def as_of(self, vector: VersionVector) -> PastState:
         """Return the places as a replica that had joined exactly ``vector`` would show them.
@@ -231,6 +251,10 @@ class Timeline:
         past = PastState()
         for place, table in _copy_tables(base.state).items():
             past.state.table(*place).slots.update(table)
+        for space, key, name, entry in self._moved.values():
+            fields = past.state.table(space, FACT).slots.setdefault(key, {})
+            others = [one for one in as_siblings(fields.get(name)) if one[0] != entry[0]]
+            fields[name] = as_slot([*others, entry])
         waiting = [state for state in self._joined if self._is_covered(state, vector)]
         overlay = Overlay(past.state)
         parts: dict[int, list[tuple[str, Any]]] = {state.first: [] for state in waiting}
@@ -358,9 +382,31 @@ class Timeline:
                         later.update(dict.fromkeys(removed, dot))
         removals = VersionVector()
         for lost_dot, dot in later.items():
-            if lost_dot not in gone:
+            if lost_dot not in gone and lost_dot not in self._moved:
                 removals.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
         return removals
+
+
+def _moved_since(
+    begins: VersionVector, excerpts: Sequence[Excerpt]
+) -> dict[int, tuple[SpaceName, str, Any, Entry]]:
+    """Return, by dot, the entries from before the beginning that a move has replaced since.
+
+    They are no longer live, but their copies show what they held, and the removal by the move
+    proves that they were live until then.
+    """
+    originals: dict[int, tuple[SpaceName, str, Any, Entry]] = {}
+    replaced: set[int] = set()
+    for segment in (segment for excerpt in excerpts for segment in excerpt.segments):
+        for dot, key, name, value, superseded in (
+            segment.deltas() if is_of_move(segment.stamp) else ()
+        ):
+            if segment.values is None and not begins.covers(dot):
+                replaced.update(superseded)
+            elif segment.values is not None:
+                entry = as_original((dot, value, segment.stamp))
+                originals[entry[0]] = segment.space, key, name, entry
+    return {dot: one for dot, one in originals.items() if dot in replaced and begins.covers(dot)}
 
 
 def _copy_tables(state: State) -> dict[tuple[Any, int], dict[str, Any]]:
@@ -376,7 +422,10 @@ def _merge_chunk(state: State, chunk: State) -> None:
     for place, slots in _copy_tables(chunk).items():
         table = state.table(*place)
         for key, held in slots.items():
-            if table.nested and key in table.slots:
+            if table.datatype == FACT:
+                # Its home and a user's space may each have entries of one field.
+                table.slots[key] = united((table.slots.get(key), held))
+            elif table.nested and key in table.slots:
                 table.slots[key].update(held)
             else:
                 table.slots[key] = held

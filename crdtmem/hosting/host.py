@@ -33,6 +33,7 @@ from crdtmem.node.rpc.server import ControlServer
 from crdtmem.node.rpc.socket_path import SocketPath
 from crdtmem.ownership import in_children
 from crdtmem.runtime.admission import AdmissionControl, Bounds
+from crdtmem.runtime.allowance import packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.memory_pressure import Pressure
@@ -117,7 +118,7 @@ def _refuse_writes(refusal: CrdtmemError) -> dict[str, Handler]:
     def refuse(_request: VerbRequest, _body: Any) -> None:
         raise type(refusal)(refusal.message, hint=refusal.hint, **refusal.details)
 
-    return dict.fromkeys(("commit", "rescue", "reclaim"), refuse)
+    return dict.fromkeys(("commit", "rescue", "reclaim", "move_facts"), refuse)
 
 
 class Host:
@@ -232,9 +233,8 @@ def _recovered(store: Store, *, isolated: bool) -> Memory:
     The archive comes from ``CRDTMEM_ARCHIVE``, since any of the attached processes may be the host.
     """
     archive = open_archive(os.environ.get("CRDTMEM_ARCHIVE", ""))
-    engine = open_engine(
-        store, region="local", node=NodeInfo(isolated=isolated), limits=DEFAULT_LIMITS
-    )
+    node, packing = NodeInfo(isolated=isolated), packing_for(store)
+    engine = open_engine(store, region="local", node=node, limits=DEFAULT_LIMITS, packing=packing)
     if isolated:
         # A reading copy always gets a new replica id, so an alarm would only confuse.
         engine.recovery_alarms = [

@@ -9,6 +9,10 @@ bounded number of these keys. A key leaves the queue when nothing can be collect
 otherwise it moves to the end. Each transaction stays well below the limit on deltas. It has the
 highest trust of the entries that it replaces, so that authors of lower trust cannot delete more.
 
+A fact with a claim is not queued, since only the labels of a deleted fact are collected. A packed
+table is unpacked only by a transaction that collects from it: a round reads a few such tables
+through views, and only those whose summary shows work and whose entries are all stable.
+
 In spaces that order writes by trust, removals stay, because they still reject additions of lower
 trust.
 """
@@ -22,17 +26,23 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import Epoch
-from crdtmem.replica.derived_state import Collectible
+from crdtmem.replica.derived_state import WHOLE_TABLE, Collectible, note_collectible_table
+from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.transaction import Operation, Transaction
 
 KEYS_PER_LOOK: Final = 200
 """How many keys one round checks."""
+
+_PACKED_PER_LOOK: Final = 10
+"""How many packed tables one round decodes to queue their keys, and again to check keys."""
 
 _KEYS_PER_TRANSACTION: Final = 50
 _PLACES_PER_KEY: Final = 2_000
@@ -49,16 +59,52 @@ class Collector:
     def __init__(self) -> None:
         # Per key the fields to check, or ``None`` for all.
         self._queue: dict[_Candidate, dict[Field, None] | None] = {}
+        # The tables whose keys are still to be queued.
+        self._tables: dict[tuple[SpaceName, int], None] = {}
+        self.has_more = False
+        """Whether the last round has left keys or tables that it did not look at."""
 
     def __len__(self) -> int:
-        return len(self._queue)
+        return len(self._queue) + len(self._tables)
 
-    def take_over(self, candidates: Collectible) -> None:
+    def take_over(self, candidates: Collectible, state: State) -> None:
         """Move the places that a replica has recorded into the queue, and clear ``candidates``."""
         for (space, datatype), keys in sorted(candidates.items()):
-            for key in sorted(keys):
+            if keys.pop(WHOLE_TABLE, False) is None:
+                self._tables[space, datatype] = None
+            table = state.find(space, datatype)
+            if table is None or _is_settled(table):
+                continue
+            wanted: Iterable[str] = keys
+            if datatype == FACT and table.packed is None:
+                wanted = _without_claim(table.view(), keys)
+            for key in sorted(wanted):
                 self._add((space, datatype, key), keys[key])
         candidates.clear()
+
+    def note_installed(self, state: State) -> None:
+        """Queue the tables of facts: a snapshot may remove a claim whose labels it never knew."""
+        for space in state.index.spaces(FACT):
+            if not _is_settled(state.tables[space, FACT]):
+                self._tables[space, FACT] = None
+
+    def _queue_tables(self, views: _Views, most_keys: int) -> None:
+        """Queue the keys of the next tables, while the round has room."""
+        for _ in range(min(most_keys, len(self._tables))):
+            place = next(iter(self._tables))
+            table = views.state.tables[place]
+            if not views.has_room(table):
+                return
+            del self._tables[place]
+            if _is_settled(table):
+                continue
+            view = views.of(table)
+            found: Collectible = {}
+            if table.datatype == FACT:
+                found[place] = dict.fromkeys(_without_claim(view, view.slots))
+            else:
+                list(note_collectible_table(found, view))
+            self.take_over(found, views.state)
 
     def _add(self, candidate: _Candidate, fields: dict[Field, None] | None) -> None:
         """Add a key to the end of the queue; if it is there already, add only the fields."""
@@ -76,23 +122,42 @@ class Collector:
         *,
         keys_per_round: int = KEYS_PER_LOOK,
         limits: Limits = DEFAULT_LIMITS,
+        users: UserSpaces | None = None,
     ) -> list[Transaction]:
         """Check the next ``keys_per_round`` keys; return the transactions to write, not sealed.
 
         Every member may call this, but only the live member with the lowest id gets transactions.
         A key stays in the queue until nothing can be collected from it, so a transaction that
-        fails is made again.
+        fails is made again. So does a fact whose claim lies in another table: see ``users``.
         """
         stable = epoch.stable_vector(state.vector)
         writes = epoch.lowest_live_member() == epoch.own
         made: list[Transaction] = []
         latest: dict[int, Transaction] = {}
         most_places = min(_PLACES_PER_KEY, max(1, limits.batch_deltas // 2))
+        views = _Views(state)
+        self._queue_tables(views, keys_per_round)
+        views.room += _PACKED_PER_LOOK
+        self.has_more = bool(self._tables) or len(self._queue) > keys_per_round
         for candidate in list(islice(self._queue, keys_per_round)):
+            table = state.find(*candidate[:2])
+            if table is None or _is_settled(table):
+                del self._queue[candidate]
+                continue
+            if (table.packed is not None and not table.packed.covered_by(stable)) or (
+                users is not None
+                and table.datatype == FACT
+                and users.is_claimed_elsewhere(table.space, candidate[2])
+            ):
+                self._queue[candidate] = self._queue.pop(candidate)
+                continue
+            if not views.has_room(table):
+                self.has_more = True
+                continue
             fields = self._queue.pop(candidate)
             trust_ordered = policy_of(candidate[0]).trust_ordered
             operation, trial, left = _look_at(
-                candidate, fields, state, stable, trust_ordered, most_places
+                candidate[2], fields, views.of(table), stable, trust_ordered, most_places
             )
             if left is None or left:
                 self._add(candidate, left)
@@ -107,6 +172,37 @@ class Collector:
         return made
 
 
+class _Views:
+    """The views of the tables that one round reads; ``room`` is how many more it may decode."""
+
+    def __init__(self, state: State) -> None:
+        self.state = state
+        self.room = _PACKED_PER_LOOK
+        self._views: dict[Table, Table] = {}
+
+    def has_room(self, table: Table) -> bool:
+        """Return whether the round may read a table."""
+        return table.packed is None or self.room > 0 or table in self._views
+
+    def of(self, table: Table) -> Table:
+        """Return the view of a table."""
+        if table not in self._views:
+            self._views[table] = table.view()
+            self.room -= table.packed is not None
+        return self._views[table]
+
+
+def _is_settled(table: Table) -> bool:
+    """Return whether a table is packed, and its summary shows nothing to collect."""
+    return table.packed is not None and not table.packed.collectible
+
+
+def _without_claim(table: Table, keys: Iterable[str]) -> list[str]:
+    """Return those of some facts that have only labels."""
+    slots = table.slots
+    return [key for key in keys if key in slots and CLAIM not in slots[key]]
+
+
 def _has_room(transaction: Transaction, trial: _Trial, limits: Limits) -> bool:
     """Return whether the deltas of one more key fit a transaction, well below its limits."""
     return (
@@ -117,9 +213,9 @@ def _has_room(transaction: Transaction, trial: _Trial, limits: Limits) -> bool:
 
 
 def _look_at(
-    candidate: _Candidate,
+    key: str,
     fields: dict[Field, None] | None,
-    state: State,
+    table: Table,
     stable: VersionVector,
     trust_ordered: bool,
     most_places: int,
@@ -128,10 +224,8 @@ def _look_at(
 
     ``None`` stands for all fields, an empty dictionary for none.
     """
-    space, datatype, key = candidate
-    table = state.find(space, datatype)
-    place = None if table is None else table.slots.get(key)
-    if table is None or place is None:
+    space, datatype, place = table.space, table.datatype, table.slots.get(key)
+    if place is None:
         return None, None, {}
     kind = DATATYPES_BY_CODE[datatype]
     slots = place if kind.nested else {None: place}

@@ -20,7 +20,7 @@ replica reports of erasures are not repeated. Policies of spaces, and erasures, 
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from operator import le
 from typing import Any, NamedTuple
 
@@ -45,16 +45,20 @@ from crdtmem.crdt.entries import (
     VECTOR,
     Entry,
     Field,
+    Slot,
     as_siblings,
     parse_dot,
     unpack_dot,
 )
+from crdtmem.crdt.moves import as_if_unmoved
 from crdtmem.crdt.policy import AUDIT_SPACE, ERASURES_SPACE, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
+from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
 from crdtmem.replica.transaction import RESCUE, Operation, Options
 
@@ -77,7 +81,7 @@ def place_of(delta: PastDelta) -> tuple[Place, Field | None]:
         member = parse_field(delta.field)
         if member is not None and member.datatype in DATATYPES_BY_CODE:
             return Place(segment.space, delta.key, member.path, member.datatype), member.field
-    return Place(segment.space, delta.key, None, segment.datatype), delta.field
+    return Place(home_of(segment.space), delta.key, None, segment.datatype), delta.field
 
 
 def held_at(place: Place, state: State, name: Field | None = None) -> tuple[Entry, ...]:
@@ -86,7 +90,7 @@ def held_at(place: Place, state: State, name: Field | None = None) -> tuple[Entr
     table = state.find(place.space, MapType.code if in_map else place.datatype)
     if place.path is not None:
         name = member_field(place.path, place.datatype, name)
-    return as_siblings(None if table is None else table.slot(place.key, name))
+    return as_siblings(None if table is None else table.view().slot(place.key, name))
 
 
 def columns(total: Any, width: int) -> Amounts:
@@ -165,7 +169,11 @@ class OriginPast:
 
 
 def repeat(
-    part: Sequence[PastDelta], unseen: Container[int], past: OriginPast, state: State
+    part: Sequence[PastDelta],
+    unseen: Container[int],
+    past: OriginPast,
+    state: State,
+    users: UserSpaces,
 ) -> Iterator[Operation]:
     """Yield the operations that repeat a run of lost deltas; raises ``HistoryGap``.
 
@@ -198,7 +206,10 @@ def repeat(
             if place not in whole:
                 whole.add(place)
                 mine = [other for other in part if place_of(other)[0] == place]
-                yield from _fact([d for d in mine if d.dot not in unseen], place, past, state)
+                fields = as_if_unmoved(users.place(place.space, place.key) or {})
+                yield from _fact(
+                    [d for d in mine if d.dot not in unseen], place, fields, past, state
+                )
         elif isinstance(kind, StreamType):
             # Readers see every event, also one that its own transaction superseded.
             if delta.field == EVENT and delta.value is not REMOVED:
@@ -212,16 +223,21 @@ def repeat(
 
 
 def _fact(
-    mine: Iterable[PastDelta], place: Place, past: OriginPast, state: State
+    mine: Iterable[PastDelta],
+    place: Place,
+    fields: Mapping[Any, Slot],
+    past: OriginPast,
+    state: State,
 ) -> Iterator[Operation]:
-    """Yield the operations on one fact: first its claims, then its labels."""
-    claimed = {entry[0] for entry in held_at(place, state, CLAIM)}
+    """Yield the operations on a fact that has ``fields`` now: first claims, then labels."""
+    claims = as_siblings(fields.get(CLAIM))
+    claimed = {entry[0] for entry in claims}
     labels: list[PastDelta] = []
     for delta in mine:
         if delta.field != CLAIM:
             labels.append(delta)
             continue
-        observed = _observed(delta, held_at(place, state, CLAIM), past, state)
+        observed = _observed(delta, claims, past, state)
         gone = frozenset(claimed & observed)
         claimed -= gone
         if delta.value is not REMOVED:
@@ -232,7 +248,7 @@ def _fact(
             yield operation_at(place, "delete", options=Options(observed=gone))
     # A label needs a claim.
     for delta in labels if claimed else ():
-        entries = held_at(place, state, delta.field)
+        entries = as_siblings(fields.get(delta.field))
         is_newer = {entry[0] for entry in entries} - _observed(delta, entries, past, state)
         removes = delta.value is REMOVED
         # A label has one value, and a newer one stays.

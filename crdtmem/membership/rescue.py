@@ -29,6 +29,7 @@ from crdtmem.crdt.datatypes.base import element_field
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet
 from crdtmem.crdt.entries import (
+    MOVED,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Field,
@@ -42,6 +43,7 @@ from crdtmem.crdt.table import State
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import REGISTER, replica_text
 from crdtmem.membership.reconstruct_operations import OriginPast, PastDelta, place_of, repeat
+from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.transaction import RESCUE, Operation, Transaction
 
@@ -139,7 +141,7 @@ class Rescue:
             for part in lost.parts:
                 standing = self._state_of(lost, part, state)
                 # A redacted delta has lost its space and key, so there is nothing to list.
-                kept = [delta for delta in self._without_erased(part, state) if delta.segment.space]
+                kept = [delta for delta in self._wanted(part, state) if delta.segment.space]
                 found += [_describe(delta, standing) for delta in kept]
         return found
 
@@ -165,23 +167,30 @@ class Rescue:
             self._erased = count, erased
         return self._erased[1]
 
-    def _without_erased(self, part: tuple[PastDelta, ...], state: State) -> tuple[PastDelta, ...]:
-        """Return a part without entries of subjects that were erased after they were written."""
-        erased = self._erasures_in(state)
-        if not erased.erasures:
-            return part
-        return tuple([delta for delta in part if not _is_erased(delta, erased, state)])
+    def _wanted(self, part: tuple[PastDelta, ...], state: State) -> tuple[PastDelta, ...]:
+        """Return a part without entries of subjects that were erased after they were written.
 
-    def rescue(self, lost: LostTransaction, state: State) -> list[Transaction]:
+        Removals of moved entries are left out too: the write beside them names the same entries.
+        """
+        erased = self._erasures_in(state)
+        kept = [delta for delta in part if MOVED not in delta.segment.stamp.metadata]
+        if not erased.erasures:
+            return tuple(kept)
+        return tuple([delta for delta in kept if not _is_erased(delta, erased, state)])
+
+    def rescue(
+        self, lost: LostTransaction, state: State, users: UserSpaces | None = None
+    ) -> list[Transaction]:
         """Return the transactions, not sealed, that repeat a lost one; none if it was rescued.
 
         Write them one after the other, each after the one before is published, and only then rescue
         the next lost transaction, which may supersede entries of this one. If one is answered as a
         repetition, its client has retried elsewhere with success: skip the rest of this list.
+        Pass the ``users`` of a replica's own state.
 
         Raises ``HistoryGap`` if the total before a lost increment is no longer held.
         """
-        made: list[Transaction] = []
+        made, users = list[Transaction](), users or UserSpaces(state)
         unseen = {dot for part in lost.parts for delta in part for dot in delta.superseded}
         for index, part in enumerate(lost.parts):
             if self._state_of(lost, part, state) != "lost":
@@ -194,7 +203,7 @@ class Rescue:
                 operation_id=identity if type(identity) is bytes else _identity(origin_dot),
                 metadata={RESCUE: str(unpack_dot(origin_dot))},
             )
-            for operation in repeat(self._without_erased(part, state), unseen, self._past, state):
+            for operation in repeat(self._wanted(part, state), unseen, self._past, state, users):
                 transaction.add(operation)
             mark = (origin_dot & SEQUENCE_MASK,)
             transaction.add(
@@ -228,9 +237,11 @@ def _origin_dot(lost: LostTransaction, part: tuple[PastDelta, ...]) -> int:
 
 
 def _transactions(batch: Batch) -> Iterable[LostTransaction]:
-    """Yield the transactions of one batch."""
+    """Yield the transactions of one batch, except the steps of a move, which change no fact."""
     starts = [first for _, _, _, first in batch.transactions] + [len(batch.segments)]
     for index, (_, _, metadata, first) in enumerate(batch.transactions):
+        if MOVED in metadata:
+            continue
         segments = batch.segments[first : starts[index + 1]]
         author, trust = metadata.get("a", ""), metadata.get("t", 0)
         yield LostTransaction(segments[0].first, author, trust, metadata, _parts(segments))

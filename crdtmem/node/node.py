@@ -58,6 +58,7 @@ from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
 from crdtmem.node.settings import RecallSettings, Settings
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import resident_bytes
+from crdtmem.runtime.allowance import Squeeze, default_bytes, packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.machine_memory import allowed_memory_bytes
@@ -88,7 +89,7 @@ _SWITCH_S: Final = 0.0002
 
 LATE_MODULES: Final = (
     "crdtmem.crdt.dot_hashes",
-    "crdtmem.sync.set_reconciliation",
+    "crdtmem.sync.requester",
     "crdtmem.api.wire.queries",
     "crdtmem.api.facts.facts",
     "crdtmem.crdt.datatypes.yjs_updates",
@@ -157,7 +158,9 @@ class Node:
         self.state_gate.hold_until_caught_up()
         memory.services.after_restart.append(self.state_gate.hold_until_caught_up)
         self.control = ControlServer(SocketPath(control_path(settings)), self.service)
-        self.pressure = Pressure(self.admission, self.service.sweep, self._report_free_memory)
+        make_room = Squeeze(self.runtime, self.admission.bounds.memory_bytes).make_room
+        sweep = self.service.sweep
+        self.pressure = Pressure(self.admission, sweep, self._report_free_memory, make_room)
         self.peers.on_received = self.pressure.note_received
         # Clients reconnect, and learn the new replica id from the greeting.
         memory.services.after_restart.append(self.service.end_connections)
@@ -257,8 +260,10 @@ class Node:
         self.stopping.set()
 
     def _report_free_memory(self) -> None:
-        """Tell the engine how much memory is left for replication, if that has changed."""
+        """Tell the engine how much memory is left for replication, and recall for its indexes."""
         engine, room = self.memory.engine, self.admission.room
+        limit_bytes = self.admission.bounds.memory_bytes
+        self.memory.recall_indexer.note_memory(self.admission.memory_bytes, limit_bytes)
         if engine.sync.intake.room is not room and not self.runtime.closed:
             self.runtime.attempt(lambda: engine.set_room(room, self.runtime.now_us()))
 
@@ -351,11 +356,14 @@ def _recover(store: Store, settings: Settings, identity: str) -> Engine:
             node=replace(node_info(settings), identity=identity),
             limits=settings.limits,
             sync=SyncConfig(credit_bytes=settings.streams.credit_window_bytes),
+            packing=packing_for(store, _allowance_bytes(settings), settings.memory.shelf_folder),
         )
     except BaseException:
         store.close()
         raise
-    keys = sum(len(table.slots) for table in engine.state.tables.values())
+    keys = engine.replica.census.keys()
+    # Sorted now, so that the first status does not stop the event loop.
+    engine.replica.census.names()
     took_s = round((elapsed_us() - began_us) / 1e6, 3)
     _log.info(
         "recovered replica %016x: %d keys, %d records replayed, %.3f s",
@@ -441,6 +449,13 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     except ImportError:
         return None
     return uvloop.new_event_loop
+
+
+def _allowance_bytes(settings: Settings) -> int:
+    """Return the memory for unpacked tables."""
+    if settings.memory.unpacked_bytes != "auto":
+        return settings.memory.unpacked_bytes
+    return default_bytes(settings.admission.bounds(_allowed_memory_bytes()).memory_bytes)
 
 
 def _allowed_memory_bytes() -> int | None:

@@ -396,9 +396,22 @@ class CheckpointSettings(Section):
     """How often the whole state is written, so that recovery replays only recent log."""
 
     log_bytes: Annotated[int, Field(ge=64 * 1024)] = 64 * _MIB
-    """Bytes of log after which the next checkpoint is written. If the last checkpoint was larger
-    than this, the next one waits until the log has grown by that size. A lower value shortens
-    recovery, and writes more."""
+    """Least bytes of log after which the next checkpoint is written. If the last checkpoint was
+    larger than this, the next one waits until replaying the log would take as long as loading it. A
+    lower value shortens recovery, and writes more."""
+
+
+class MemorySettings(Section):
+    """Which tables are unpacked, and where the chunks of the others lie."""
+
+    unpacked_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    """Memory for unpacked tables; beyond it, those that were used longest ago are packed. auto: a
+    quarter of admission.memory_bytes, at most 256 MiB. A higher value keeps more spaces ready at
+    once. The node lowers it while it is short of memory."""
+
+    shelf_folder: str = ""
+    """Folder on a local disk for the temporary file of packed tables. Empty: that of a SQLite
+    store, else TMPDIR or /var/tmp."""
 
 
 class SyncLogSettings(Section):
@@ -553,6 +566,7 @@ class Settings(Section):
     limits: Limits = DEFAULT_LIMITS
     group_commit: GroupCommitSettings = GroupCommitSettings()
     checkpoints: CheckpointSettings = CheckpointSettings()
+    memory: MemorySettings = MemorySettings()
     sync_log: SyncLogSettings = SyncLogSettings()
     history: HistorySettings = HistorySettings()
     clock: ClockSettings = ClockSettings()

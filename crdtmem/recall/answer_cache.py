@@ -7,7 +7,10 @@ recent use, up to three, gives an answer another round. The names of answers tha
 queue, or that a change dropped, are remembered for a while (*ghosts*): an answer that returns under
 such a name enters the main queue at once.
 
-Every change of a space's facts raises the *edition* of the space and drops all its answers.
+Every change of a space's facts raises the *edition* of the space and drops all its answers. A
+user's space shares edition and usage with its home: a change of the user's facts drops the answers
+of that space and of the home, and a change in the home drops all. Spaces without answers are
+forgotten when there are many.
 
 Invariants: ``get`` returns only answers of the current edition that hold at ``now_us``; all answers
 together, with their overhead, take at most ``limit_bytes``.
@@ -21,6 +24,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final, Generic, TypeVar
 
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 
 Question = TypeVar("Question")
@@ -32,6 +36,8 @@ _SMALL_SHARE: Final = 10
 """The small queue gets one part in so many of the room."""
 _MAX_FREQUENCY: Final = 3
 _BYTES_PER_GHOST: Final = 4_096
+_IDLE_SPACES: Final = 2_048
+"""At least so many spaces without answers keep their usage."""
 _REFRESH_USES: Final = 2
 """An answer with so many uses is computed again after a change, before the next question."""
 
@@ -87,13 +93,13 @@ class _CachedAnswer(Generic[Question]):
 
 
 class _SpaceState:
-    """The edition of one space, the names of its answers, and their usage."""
+    """The edition of a home, the names of its and its users' answers, and their usage."""
 
     __slots__ = ("edition", "names", "usage")
 
-    def __init__(self) -> None:
-        self.edition = 0
-        self.names: dict[Name, None] = {}
+    def __init__(self, edition: int) -> None:
+        self.edition = edition
+        self.names: dict[Space, dict[Name, None]] = {}
         self.usage = CacheUsage()
 
 
@@ -124,6 +130,10 @@ class AnswerCache(Generic[Question]):
         # Names of answers that are no longer held; such an answer returns to the main queue.
         self._ghosts: OrderedDict[Name, None] = OrderedDict()
         self._spaces: dict[Space, _SpaceState] = {}
+        self._most_spaces = _IDLE_SPACES
+        # The highest edition so far, and the usage by all spaces.
+        self._edition = 0
+        self._total = CacheUsage()
 
     @property
     def size_bytes(self) -> int:
@@ -135,10 +145,20 @@ class AnswerCache(Generic[Question]):
         return self._state_of(space).edition
 
     def _state_of(self, space: Space) -> _SpaceState:
-        found = self._spaces.get(space)
+        home = home_of(space)
+        found = self._spaces.get(home)
         if found is None:
-            found = self._spaces[space] = _SpaceState()
+            if len(self._spaces) >= self._most_spaces:
+                self._forget_idle_spaces()
+            found = self._spaces[home] = _SpaceState(self._edition)
         return found
+
+    def _forget_idle_spaces(self) -> None:
+        for space in [space for space, state in self._spaces.items() if not state.names]:
+            del self._spaces[space]
+        # Changes of a forgotten space go unnoticed, so answers that were begun before are late.
+        self._edition += 1
+        self._most_spaces = 2 * len(self._spaces) + _IDLE_SPACES
 
     def get(self, name: Name, now_us: int) -> bytes | None:
         """Return the answer of this name that holds at ``now_us``, else ``None``."""
@@ -147,11 +167,13 @@ class AnswerCache(Generic[Question]):
         if held is not None:
             if held.answer.holds(now_us):
                 usage.hits += 1
+                self._total.hits += 1
                 held.uses += 1
                 held.frequency = min(held.frequency + 1, _MAX_FREQUENCY)
                 return held.answer.data
             self._drop(name, keep_name=held.uses > 0)
         usage.misses += 1
+        self._total.misses += 1
         return None
 
     def holds(self, name: Name, now_us: int) -> bool:
@@ -178,7 +200,7 @@ class AnswerCache(Generic[Question]):
             del self._ghosts[name]
         (self._main if keep_name else self._small).push(name, held)
         space = self._state_of(name[0])
-        space.names[name] = None
+        space.names.setdefault(name[0], {})[name] = None
         space.usage.answers += 1
         space.usage.size_bytes += held.size_bytes
         return True
@@ -189,24 +211,27 @@ class AnswerCache(Generic[Question]):
         Returns the questions of the answers with at least ``_REFRESH_USES`` uses, the most used
         first.
         """
-        state = self._spaces.get(space)
+        home = home_of(space)
+        state = self._spaces.get(home)
         if state is None:
             return []
-        state.edition += 1
-        dropped = [(name, self._drop(name, keep_name=True)) for name in [*state.names]]
+        state.edition = self._edition = self._edition + 1
+        spaces = [*state.names] if space == home else [space, home]
+        names = [name for each in spaces for name in state.names.get(each, ())]
+        dropped = [(name, self._drop(name, keep_name=True)) for name in names]
         popular = [held for _, held in dropped if held.uses >= _REFRESH_USES]
         popular.sort(key=lambda held: -held.uses)
         return [held.answer.question for held in popular]
 
     def spaces(self) -> list[Space]:
-        """Return the spaces that had any question."""
+        """Return the spaces that had a question and are not forgotten; none is a user's."""
         return [*self._spaces]
 
     def usage(self, space: Space | None = None) -> CacheUsage:
         """Return the usage of one space, or the sum over all."""
         if space is not None:
             return self._state_of(space).usage + CacheUsage()
-        return sum((each.usage for each in self._spaces.values()), CacheUsage())
+        return self._total + CacheUsage(len(self._small) + len(self._main), self.size_bytes)
 
     # ------------------------------------------------------------------ eviction
 
@@ -231,12 +256,15 @@ class AnswerCache(Generic[Question]):
                 return
         self._drop(name, keep_name=name in self._small)
         self._state_of(name[0]).usage.evicted += 1
+        self._total.evicted += 1
 
     def _drop(self, name: Name, *, keep_name: bool = False) -> _CachedAnswer[Question]:
         """Remove an answer from its queue; with ``keep_name`` its name becomes a ghost."""
         held = (self._main if name in self._main else self._small).take(name)
         space = self._state_of(name[0])
-        del space.names[name]
+        del space.names[name[0]][name]
+        if not space.names[name[0]]:
+            del space.names[name[0]]
         space.usage.answers -= 1
         space.usage.size_bytes -= held.size_bytes
         if keep_name:

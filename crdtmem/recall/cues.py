@@ -68,8 +68,9 @@ def _languages() -> list[dict[str, Any]]:
     return list(tomllib.loads(text).values())
 
 
-def _listed(cues: str) -> set[str]:
-    return {cue.strip() for cue in cues.split(",")} - {""}
+@cache
+def _listed(cues: str) -> frozenset[str]:
+    return frozenset({cue.strip() for cue in cues.split(",")} - {""})
 
 
 @cache

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
 
@@ -24,6 +23,7 @@ from numpy.typing import NDArray
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.spelling import composed
+from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.query_terms import name_words, speaker_before
 
 ONE: Final = 1_000_000
@@ -34,11 +34,11 @@ NONE: Final = -1
 
 Slots = NDArray[np.int64]
 
-_FIRST_CAPACITY: Final = 1024
+_FIRST_CAPACITY: Final = 16
 _RESTORE_BATCH: Final = 10_000
 
 
-@dataclass(frozen=True, slots=True)
+@hashable_dataclass(slots=True)
 class SearchDocument:
     """A searchable text, named by the dot of the delta that wrote it.
 
@@ -64,6 +64,14 @@ class SearchDocument:
     marks: int = 0
     owners: tuple[tuple[str, str], ...] = ()
     vector: Any = None
+
+    def as_indexed(self, marks: int) -> SearchDocument:
+        """Return the document as an index holds it: with further marks, and without its vector."""
+        return SearchDocument(
+            self.key, self.dot, self.text, self.speaker, self.thread, self.position,
+            self.recorded_us, self.trust, self.confidence, self.since_us, self.marks | marks,
+            self.owners,
+        )  # fmt: skip
 
     @property
     def said_by(self) -> str:

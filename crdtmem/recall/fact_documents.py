@@ -2,7 +2,8 @@
 
 Every distinct claim of a fact becomes a document, named by the claim's dot. Its text is the claim's
 text, its statement in words, or both; its speaker is the author. Facts of one session or run form a
-thread, in the order in which they were first claimed, so a fact is also found by its neighbours.
+thread, in the order in which they were first claimed, so a fact is also found by its neighbours. A
+claim that was moved to a user's space keeps the dot of its original, so a move changes no hit.
 
 Invariant: the documents are a pure function of the state, so equal states give equal documents.
 """
@@ -10,10 +11,12 @@ Invariant: the documents are a pure function of the state, so equal states give 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of, is_pinned
 from crdtmem.crdt.entries import VECTOR, Entry, as_siblings
+from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.resolvers.base import recency
 
 if TYPE_CHECKING:
@@ -27,8 +30,10 @@ def documents(fact_id: str, place: Any) -> list[SearchDocument]:
     claims are included: the search leaves them out by the time of the question.
     """
     chosen: dict[bytes, Any] = {}
-    for entry in as_siblings(None if place is None else place.get(CLAIM)):
-        content = content_of(entry[1])
+    place = without_pending(place)
+    claims = as_siblings(None if place is None else place.get(CLAIM))
+    for entry in map(as_original, claims):
+        content = content_of(entry[1]) if len(claims) > 1 else b""
         if content not in chosen or _expiry_order(entry) > _expiry_order(chosen[content]):
             chosen[content] = entry
     pinned = bool(chosen) and is_pinned(place)
@@ -52,27 +57,33 @@ def document(
     pinned: bool = False,
 ) -> SearchDocument:
     """Return the document of one claim."""
-    # Imports numpy, which a memory without recall does not need for ``text_of``.
-    from crdtmem.recall.cues import PINNED
-    from crdtmem.recall.documents import SearchDocument
-
-    thread = [claim[name] for name in SCOPES if claim.get(name) is not None]
+    make, pinned_mark = _late_imports()
+    owners = tuple([(name, claim[name]) for name in SCOPES if claim.get(name) is not None])
     grouped = claim.get("session") or claim.get("run")
-    return SearchDocument(
+    return make(
         key=fact_id,
         dot=dot,
         text=text_of(claim),
         speaker=author,
-        thread="\0".join(thread) if grouped else "",
+        thread="\0".join([owner for _, owner in owners]) if grouped else "",
         position=claim.get("created_at_us") or 0,
         recorded_us=recorded_us,
         trust=trust,
         confidence=float(confidence) if type(confidence) in (int, float) else 0.0,
         vector=vector,
         since_us=claim.get("valid_at_us") or claim.get("created_at_us") or recorded_us,
-        marks=PINNED if pinned else 0,
-        owners=tuple((name, claim[name]) for name in SCOPES if claim.get(name) is not None),
+        marks=pinned_mark if pinned else 0,
+        owners=owners,
     )
+
+
+@cache
+def _late_imports() -> tuple[type[SearchDocument], int]:
+    # Imports numpy, which a memory without recall does not need for ``text_of``.
+    from crdtmem.recall.cues import PINNED
+    from crdtmem.recall.documents import SearchDocument
+
+    return SearchDocument, PINNED
 
 
 def text_of(claim: Mapping[str, Any]) -> str:

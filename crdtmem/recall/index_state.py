@@ -1,14 +1,8 @@
-"""Tracks, on the event loop, what one space's index holds and has yet to read, and its folder.
+"""Tracks, on the event loop, what one space's index holds and has yet to read.
 
 The index itself belongs to a worker thread. Published facts are noted here by their keys alone. An
 update takes keys off, reads what memory holds of them now, and records what the index holds from
 then on.
-
-The files lie in a folder beside the store, with a subfolder for each space, which is named by a
-hash so that it does not reveal the space. A space has two possible subfolders. A rebuild writes
-into the unused one, so the old index can answer meanwhile. The next start uses whichever exists:
-every index is compared with memory before it answers. All files may be deleted while no process has
-them open; they are rebuilt.
 
 Invariant: for every key that is not noted as stale, the index holds exactly what memory holds.
 """
@@ -16,14 +10,10 @@ Invariant: for every key that is not noted as stale, the index holds exactly wha
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import shutil
 from collections.abc import Callable, Iterable
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from crdtmem.crdt.batch import Batch, SpaceName
-from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import Context
 from crdtmem.wall_clock import elapsed_us
 
@@ -48,10 +38,12 @@ class FollowedIndex:
         self.context: Context | None = None
         self.complete = False
         self.closed = False
-        # Whether a task retries the embedding of texts without a vector.
-        self.waits = False
-        # Whether a task removes the words of deleted texts from the files.
-        self.scrubs = False
+        # Whether the state was replaced, so that memory may hold keys that are not yet in
+        # ``stale``.
+        self.lacks_keys = False
+        # Whether no question to this space alone has used the index; and its size as last counted.
+        self.is_visited = False
+        self.size_bytes = 0
         self._late_since_us = 0
 
     @property
@@ -69,6 +61,10 @@ class FollowedIndex:
             one.dot in catalogue and catalogue.speaker_of(one.dot) != one.said_by
             for one in documents
         )
+
+    def dots_of(self, keys: Iterable[str]) -> list[int]:
+        """Return the dots of the documents that the index holds of these facts."""
+        return [dot for key in keys for dot in self.held.get(key, ())]
 
     def note(self, keys: Iterable[str]) -> None:
         """Mark facts as stale: they are read again at the next update."""
@@ -90,41 +86,3 @@ class CallbackSubscription:
 
     def close(self) -> None:
         """Do nothing: there is nothing to release."""
-
-
-# ------------------------------------------------------------------ files
-
-_FOLDER_SUFFIX: Final = "-recall"
-_SECOND_SUFFIX: Final = ".2"
-
-
-def remove_folder(folder: Path | None) -> None:
-    """Delete the files of an index, if there are any."""
-    if folder is not None:
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-class Folders:
-    """The index folders of one store; a store in memory has none."""
-
-    def __init__(self, store_url: str) -> None:
-        kind, _, path = store_url.partition(":///")
-        self._home = Path(path + _FOLDER_SUFFIX) if kind == "sqlite" and path else None
-
-    def of(self, space: SpaceName) -> Path | None:
-        """Return the folder of a space's index, which need not exist; ``None`` in memory."""
-        if self._home is None:
-            return None
-        first = self._home / hashlib.blake2b(pack(space), digest_size=12).hexdigest()
-        second = first.with_suffix(_SECOND_SUFFIX)
-        return second if second.exists() and not first.exists() else first
-
-    def other(self, folder: Path | None) -> Path | None:
-        """Return the other folder of the same space."""
-        return folder and folder.with_suffix("" if folder.suffix else _SECOND_SUFFIX)
-
-    def held(self) -> set[Path]:
-        """Return all folders that exist."""
-        if self._home is None or not self._home.is_dir():
-            return set()
-        return set(self._home.iterdir())

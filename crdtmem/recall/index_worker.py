@@ -6,6 +6,9 @@ not send it again. Texts are written to their file at once; vectors when their n
 quarter, and at ``close``, because missing ones are computed again. The texts' file carries a stamp
 of the state that it represents exactly, or an empty one.
 
+A small index has no file of texts. It saves its vectors only if it had to ask a slow model for
+some, and the next index of the space takes them from the file by their dots.
+
 Invariants: documents without a vector are still found; vectors of another model are never loaded.
 Every method blocks, and only one thread at a time may call any.
 """
@@ -22,10 +25,23 @@ from numpy.typing import NDArray
 from crdtmem.errors import StoreError
 from crdtmem.recall.cues import PINNED
 from crdtmem.recall.documents import Catalogue, SearchDocument
+from crdtmem.recall.embedders import is_quick
 from crdtmem.recall.embedders.base import Embedder, attempted
+from crdtmem.recall.index_folders import (
+    TEXTS,
+    VECTORS,
+    Seal,
+    read_seal,
+    remove_folder,
+    remove_seal,
+    remove_texts,
+    write_seal,
+)
+from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.scoring import Weights
-from crdtmem.recall.space_index import Hit, SpaceIndex
+from crdtmem.recall.space_index import Filter, Hit, SpaceIndex
 from crdtmem.recall.vector_files import load_vectors, save_vectors
+from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows, unpacked
 
 _BATCH: Final = 256
@@ -40,10 +56,33 @@ def model_name(embedder: Embedder) -> str:
     return f"{embedder.name}@{embedder.version}"
 
 
-class IndexKeeper:
-    """An index with its embedder, stored in ``folder``, or in memory without one."""
+def filter_of(scopes: Mapping[str, str] | None, only: Iterable[int] | None) -> Filter:
+    """Return the filter for some scopes; ``only`` are the dots to search, ``None`` for all."""
 
-    def __init__(self, embedder: Embedder, folder: Path | None = None) -> None:
+    def allowed(catalogue: Catalogue) -> NDArray[np.bool_]:
+        mask = catalogue.owners.mask(len(catalogue.live), scopes or {})
+        return mask if only is None else mask & catalogue.only(only)
+
+    return allowed
+
+
+def question_vector(embedder: Embedder, asked: str) -> tuple[Rows | None, bool]:
+    """Return the vector of a question, if it has one, and whether the model was reachable."""
+    if not asked.strip():
+        return None, True
+    attempt = attempted(embedder, [asked])
+    return None if attempt.vectors[0] is None else attempt.vectors[0][0], not attempt.is_away
+
+
+class IndexKeeper:
+    """An index with its embedder, stored in ``folder``, or in memory without one.
+
+    Unless ``is_large``, the index begins as a small one; but a sealed file of texts is used.
+    """
+
+    def __init__(
+        self, embedder: Embedder, folder: Path | None = None, *, is_large: bool = False
+    ) -> None:
         self.embedder = embedder
         self.failure = ""
         """Why some texts have no vector: the latest failure, or empty."""
@@ -54,11 +93,37 @@ class IndexKeeper:
         self.folder = folder
         self._unsaved = 0
         self._refused: set[int] = set()
+        # Whether the file of vectors exists, and whether it may hold those of removed texts.
+        self._has_saved = self._has_saved_removed = False
+        # Saved vectors by dot, until their documents are added.
+        self._waiting: dict[int, Rows | None] = {}
+        if folder is not None and folder.exists():
+            seal = read_seal(folder)
+            remove_seal(folder)
+            is_large = is_large or (seal is not None and seal.has_texts)
+            if not is_large:
+                (remove_folder if is_quick(embedder) else remove_texts)(folder)
+        self.index = SpaceIndex(
+            embedder.dimensions, folder and folder / TEXTS, is_small=not is_large
+        )
         if folder is not None:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.index = SpaceIndex(embedder.dimensions, folder and folder / "texts")
-        if folder is not None:
-            self._load_vectors(folder / "vectors")
+            self._load_vectors(folder / VECTORS)
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the index is small: it then has no open file."""
+        return not isinstance(self.index.texts, LexicalIndex)
+
+    @property
+    def has_files(self) -> bool:
+        """Whether the folder holds files of this index, or will after ``close``."""
+        has_vectors = self._has_saved or self._unsaved > 0
+        return self.folder is not None and (has_vectors or not self.is_small)
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the index takes, roughly."""
+        return self.index.size_bytes
 
     @property
     def model(self) -> str:
@@ -74,19 +139,39 @@ class IndexKeeper:
         """Load the vectors that an earlier process saved, if this model made them."""
         if not path.exists():
             return
+        self._has_saved = self._has_saved_removed = True
         try:
             vectors, stamp = load_vectors(path)
         except StoreError:
             return  # They are computed again from the texts.
-        if stamp == self.model.encode() and vectors.dimensions == self.embedder.dimensions:
+        if stamp != self.model.encode() or vectors.dimensions != self.embedder.dimensions:
+            return
+        saved = len(vectors)
+        if len(self.index):
             # The texts may be newer than the vectors, but a dot never changes its text.
             vectors.keep(self.index.catalogue.live, self.index.catalogue.dots)
             self.index.vectors = vectors
+        else:
+            self._waiting = {dot: vectors.row(slot) for dot, slot in vectors.slots_by_dot().items()}
+            # Slots will differ from those in the file, which a large index relies on.
+            self._unsaved = 0 if self.is_small else saved
+        self._has_saved_removed = len(vectors) < saved
 
     @property
     def holds_removed(self) -> bool:
         """Whether the files may still contain words of removed texts."""
-        return self.folder is not None and self.index.texts.holds_removed
+        texts = self.index.texts
+        return self.folder is not None and isinstance(texts, LexicalIndex) and texts.holds_removed
+
+    def scrub_some(self) -> bool:
+        """Do a step of removing deleted texts from their file; return whether it was the last."""
+        texts = self.index.texts
+        return not isinstance(texts, LexicalIndex) or texts.scrub_some()
+
+    @property
+    def holds_removed_vectors(self) -> bool:
+        """Whether the files may still contain vectors of removed texts, until ``save``."""
+        return self._has_saved_removed
 
     def held(self) -> dict[str, tuple[int, ...]]:
         """Return the dots of all documents by key."""
@@ -117,15 +202,35 @@ class IndexKeeper:
         """
         if gone:
             self._refused.difference_update(gone)
+            self._has_saved_removed = self._has_saved
             self.index.remove(gone, stamp=b"" if new else stamp)
+        was_small = self.is_small
         if new or not gone:
             self.index.add(new, stamp=stamp)
+        if was_small and not self.is_small:
+            self._unsaved += len(self.index.vectors)
+        saved = self._take_saved(new, is_last=bool(stamp))
         if embed:
+            new = [each for each in new if each.dot not in saved]
             received = self.take_written(new)
             self._embed([(each.dot, each.text) for each in new if each.dot not in received])
             if len(self.index.vectors) == len(self.index):
                 # No text is left without a vector.
                 self.failure, self.is_away = "", False
+
+    def _take_saved(self, documents: Iterable[SearchDocument], *, is_last: bool) -> Collection[int]:
+        """Use the saved vectors of documents, and return their dots.
+
+        Vectors that remain after the last documents belong to removed texts.
+        """
+        if not self._waiting:
+            return ()
+        rows = {each.dot: self._waiting.pop(each.dot, None) for each in documents}
+        found = {dot: row for dot, row in rows.items() if row is not None}
+        self._put(found)
+        if is_last and self._waiting:
+            self._waiting, self._has_saved_removed = {}, True
+        return found.keys()
 
     def take_written(self, documents: Iterable[SearchDocument]) -> Collection[int]:
         """Use the vectors that came with documents, as far as this model made them.
@@ -170,16 +275,22 @@ class IndexKeeper:
             self.failure = attempt.failure or self.failure
             self.is_away |= attempt.is_away
             pairs = [(dot, vector) for (dot, _), vector in zip(part, attempt.vectors, strict=True)]
-            self._put({dot: vector[0] for dot, vector in pairs if vector is not None})
+            rows = {dot: vector[0] for dot, vector in pairs if vector is not None}
+            self._put(rows, is_costly=not is_quick(self.embedder))
             if not attempt.is_away:
                 self._refused.update(dot for dot, vector in pairs if vector is None)
 
-    def _put(self, rows: Mapping[int, Rows]) -> None:
+    def _put(self, rows: Mapping[int, Rows], *, is_costly: bool = False) -> None:
         if rows:
             self.index.add_vectors([*rows], np.stack([*rows.values()]))
-            self._unsaved += len(rows)
+            self._unsaved += len(rows) if is_costly or not self.is_small else 0
         if self._unsaved > _SAVE_THRESHOLD + len(self.index.vectors) // 4:
-            self._save()
+            self.save()
+
+    def holds_any(self, scopes: Mapping[str, str] | None) -> bool:
+        """Return whether any document belongs to these scopes."""
+        catalogue = self.index.catalogue
+        return bool((catalogue.live & filter_of(scopes, None)(catalogue)).any())
 
     def search(
         self,
@@ -196,43 +307,42 @@ class IndexKeeper:
 
         ``only`` are the dots of the documents to search, ``None`` for all.
         """
-
-        def allowed(catalogue: Catalogue) -> NDArray[np.bool_]:
-            mask = catalogue.owners.mask(len(catalogue.live), scopes or {})
-            return mask if only is None else mask & catalogue.only(only)
-
-        asked = self.index.to_embed(question)
-        vector = None
-        self.was_reachable = True
-        if asked.strip():
-            attempt = attempted(self.embedder, [asked])
-            self.was_reachable = not attempt.is_away
-            vector = None if attempt.vectors[0] is None else attempt.vectors[0][0]
+        vector, self.was_reachable = question_vector(self.embedder, self.index.to_embed(question))
         return self.index.search(
             question,
             vector,
             count=count,
-            where=allowed,
+            where=filter_of(scopes, only),
             now_us=now_us,
             least=least,
             weights=weights,
         )
 
-    def close(self, *, keep: bool = True) -> None:
+    def close(self, *, keep: bool = True) -> Seal | None:
         """Close the files.
 
-        With ``keep``, first save the vectors and scrub a part of the texts' file.
+        With ``keep``, first save the vectors and scrub a part of the texts' file. Returns the seal,
+        if the files then hold nothing but the facts of the stamp.
         """
         try:
             if keep:
-                self._save()
+                self.save()
                 for _ in range(_SCRUB_STEPS_AT_CLOSE if self.holds_removed else 0):
-                    if self.index.texts.scrub_some():
+                    if self.scrub_some():
                         break
         finally:
             self.index.close()
+            # Vectors that are mapped from their file hold a descriptor.
+            self.index.vectors = VectorIndex(self.embedder.dimensions)
+        if keep and self.folder and self.has_files and self.stamp and not self.holds_removed:
+            return write_seal(self.folder, self.stamp, self.index.catalogue.speakers)
+        return None
 
-    def _save(self) -> None:
-        if self.folder is not None and self._unsaved:
-            save_vectors(self.index.vectors, self.folder / "vectors", self.model.encode())
-        self._unsaved = 0
+    def save(self) -> None:
+        """Write the file of vectors, if it lacks some or holds removed ones."""
+        if self._waiting:
+            return  # The file has vectors that the index has yet to take.
+        if self.folder is not None and (self._unsaved or self._has_saved_removed):
+            save_vectors(self.index.vectors, self.folder / VECTORS, self.model.encode())
+            self._has_saved = True
+        self._unsaved, self._has_saved_removed = 0, False

@@ -9,48 +9,70 @@ An index that is new, damaged or behind is compared with the state and brought u
 needed if the digest of its space is the one that it had at the last shutdown. An index whose files
 fail is deleted, and the next question builds it again. During a rebuild the old index answers.
 
+Indexes are closed when they take too much (see ``open_indexes``). A small one leaves nothing
+behind, unless a slow model made its vectors. The files of a closed index are *outdated* once its
+space has changed. They are *tidied*, so that they hold no removed text: soon after a fact was
+deleted, after a start, and during an erasure.
+
 Invariants:
 
 - The context of an answer is one that its index held exactly. Equal contexts, questions and models
   give equal answers.
 - A question waits for more than ``_MAX_AWAITED_FACTS`` facts only if it demands a context.
 - Recovery of a memory never needs an index, and a failure here never stops a memory.
-- A space without facts has no index, and at most ``_OPEN`` indexes are open.
+- A space without facts has no index. Nothing is kept of a closed index without files.
+- A commit costs what it changed; an erasure opens only indexes whose files may hold erased data.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
+from importlib import import_module
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from weakref import ref
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType, is_pinned
 from crdtmem.crdt.entries import VECTOR, as_siblings
+from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
+from crdtmem.crdt.user_spaces import home_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,
     ConditionFailed,
     ConfigError,
     CrdtmemError,
+    Overloaded,
     StoreError,
     StoreFull,
     StoreLocked,
     StoreReadOnly,
 )
-from crdtmem.recall.embedders import DEFAULT_EMBEDDER, make_embedder, travels
+from crdtmem.recall.embedders import DEFAULT_EMBEDDER, is_quick, make_embedder, travels
 from crdtmem.recall.fact_documents import documents
-from crdtmem.recall.index_state import CallbackSubscription, Folders, FollowedIndex, remove_folder
+from crdtmem.recall.index_folders import (
+    SMALL_FACTS,
+    VECTORS,
+    Folders,
+    Seal,
+    read_seal,
+    remove_folder,
+    remove_texts,
+    write_seal,
+)
+from crdtmem.recall.index_state import CallbackSubscription, FollowedIndex
+from crdtmem.recall.open_indexes import OpenIndexes
 from crdtmem.replica.effects import Alarm
+from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.paging import in_parts
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.wall_clock import elapsed_us
 
 # The modules of an index are imported with the first one, on the indexes' thread.
 if TYPE_CHECKING:
@@ -74,8 +96,9 @@ _LONGEST_RETRY_S: Final = 600.0
 _MODEL_BYTES: Final = 100 << 20
 """What loading the default model takes at its peak."""
 
-_OPEN: Final = 64
-"""At most so many indexes are open. Each holds its vectors, and up to four descriptors."""
+_OPENED_AT_START: Final = 8
+_AWAITED_SPACES: Final = 64
+"""At most so many spaces without facts open an index with their first fact."""
 _SCRUB_S: Final = 60.0
 """About how long words of removed texts may stay in the files."""
 
@@ -84,23 +107,32 @@ class RecallIndexer:
     """The recall indexes of a memory. Belongs to its event loop; opens indexes on demand."""
 
     def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+        self.runtime = runtime
         self._folders = Folders(runtime.store.url)
         self._embedder: str | Embedder | None = DEFAULT_EMBEDDER
         self._thread: ThreadPoolExecutor | None = None
-        self._indexes: dict[SpaceName, FollowedIndex] = {}
-        # Spaces whose index was closed to make room for others.
-        self._evicted: set[SpaceName] = set()
-        # Spaces that ``_follow`` opens: evicted ones that lost facts, others with their first.
+        self._indexes = OpenIndexes()
+        # Spaces whose open index has changes to read, removed texts to scrub, texts to embed.
+        self._behind: dict[SpaceName, None] = {}
+        self._to_scrub: dict[SpaceName, None] = {}
+        self._to_embed: dict[SpaceName, None] = {}
+        # Spaces whose closed index has files, with the speakers in them; and the outdated of these.
+        # Before the survey, only those are known that this process has closed.
+        self._stored: dict[SpaceName, tuple[str, ...]] = {}
+        self._outdated: dict[SpaceName, None] = {}
+        self._is_surveyed = False
+        # Spaces that ``_follow`` attends to: stored ones that lost facts, others with their first.
         self._to_open: dict[SpaceName, None] = {}
         # Spaces without facts that had a question: their first fact opens an index.
         self._without_facts: dict[SpaceName, None] = {}
         # New indexes that replace others once they are complete.
         self._rebuilding: dict[SpaceName, FollowedIndex] = {}
-        self._opening, self._loading = asyncio.Lock(), asyncio.Lock()
+        self._opening, self._loading, self._surveying = (asyncio.Lock() for _ in range(3))
         self._listener = CallbackSubscription(self._published)
-        self._following = False
-        self._closed = False
+        self._following = self._scrubbing = self._retrying = False
+        self._has_opened = self._has_model = self._closed = False
+        self.steps = 0
+        """Grows whenever work for any question or index begins or ends."""
         # Called with a number of bytes before the model takes them; may raise ``Overloaded``.
         self.require_room: Callable[[int], None] = lambda _: None
         # Called with a space whose answers may have changed; with ``None`` for all spaces.
@@ -120,18 +152,41 @@ class RecallIndexer:
         assert not self._indexes, "indexes are open, and of another model"
         self._embedder = embedder
 
+    def note_memory(self, used_bytes: int, limit_bytes: int) -> None:
+        """Adapt the memory for indexes to that of the process; a limit of 0 means none."""
+        if limit_bytes:
+            self._indexes.note_memory(used_bytes, limit_bytes, elapsed_us())
+            self._begin_following()
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory of the open indexes."""
+        return self._indexes.size_bytes
+
     async def close(self) -> None:
         """Save and close all indexes. Idempotent."""
-        self._closed = True
+        was_closed, self._closed = self._closed, True
         self._to_open.clear()
         self._notify_changed(None)
-        for space in [*self._indexes]:
-            await self._close_index(self._indexes.pop(space))
+        if self._has_opened and not was_closed:
+            await self._write_latest()
+        for index in self._indexes.all():
+            self._indexes.remove(index.space)
+            await self._close_index(index)
         for space in [*self._rebuilding]:
             await self._close_index(self._rebuilding.pop(space), keep=False)
         thread, self._thread = self._thread, None
         if thread is not None:
             thread.shutdown()
+
+    async def _write_latest(self) -> None:
+        """Record the spaces whose indexes the next start opens; large ones come first."""
+        asked = (index.space for index in reversed(self._indexes.all()) if not index.is_visited)
+        latest = list(islice(filter(self.has_facts, asked), _OPENED_AT_START))
+        try:
+            await self.on_thread(self._folders.write_latest, latest)
+        except StoreError as error:
+            self._warn(error)
 
     async def _close_index(self, index: FollowedIndex, *, keep: bool = True) -> None:
         """Close an index that is no longer in use, after the last question that holds it.
@@ -143,7 +198,11 @@ class RecallIndexer:
             if index.closed:
                 return
             index.closed = True
+            if index.keeper.is_small and not index.keeper.has_files:
+                return
+            seal = None
             try:
+                self._note_lacking(index)
                 if keep and len(index.stale) <= _SLICE:
                     # The next process computes the vectors.
                     removed, new = self._changes(index, [*index.stale])
@@ -151,21 +210,53 @@ class RecallIndexer:
                     await self.on_thread(
                         partial(index.keeper.apply, removed, new, stamp, embed=False)
                     )
-                await self.on_thread(partial(index.keeper.close, keep=keep))
+                seal = await self.on_thread(partial(index.keeper.close, keep=keep))
             except StoreError as error:
                 # Nothing is lost: the next process builds the index again from the state.
                 self._warn(error)
+            finally:
+                if keep and index.keeper.has_files:
+                    self._note_stored(index.space, seal)
+
+    def _note_stored(self, space: SpaceName, seal: Seal | None) -> None:
+        """Note that a closed index has files, and whether they are outdated."""
+        self._stored[space] = () if seal is None else seal.speakers
+        if seal is not None and seal.stamp == self._digest(space):
+            self._outdated.pop(space, None)
+        else:
+            self._outdated[space] = None
+
+    def _forget_stored(self, space: SpaceName) -> None:
+        self._stored.pop(space, None)
+        self._outdated.pop(space, None)
 
     def _warn(self, error: CrdtmemError) -> None:
-        self._runtime.alarm(Alarm("recall", str(error), {"code": error.code}))
+        self.runtime.alarm(Alarm("recall", str(error), {"code": error.code}))
 
     async def on_thread(self, work: Callable[..., T], *arguments: Any) -> T:
         """Run a function on the indexes' thread and return its result."""
         if self._thread is None:
             self._thread = ThreadPoolExecutor(1, thread_name_prefix="crdtmem-recall")
         loop = asyncio.get_running_loop()
-        # Shielded: what is recorded as indexed must be indexed even if the caller is cancelled.
-        return await asyncio.shield(loop.run_in_executor(self._thread, partial(work, *arguments)))
+        self.steps += 1
+        try:
+            # Shielded: what is recorded as indexed must be indexed even if the caller is cancelled.
+            return await asyncio.shield(
+                loop.run_in_executor(self._thread, partial(work, *arguments))
+            )
+        finally:
+            self.steps += 1
+
+    async def in_turns(self, work: Generator[None, None, T]) -> T:
+        """Run work on the event loop, a slice at a time, and return its result."""
+        while True:
+            try:
+                next(work)
+            except StopIteration as done:
+                result: T = done.value
+                return result
+            self.steps += 1
+            await asyncio.sleep(0)
 
     async def work_on(self, index: FollowedIndex, work: Callable[..., T], *arguments: Any) -> T:
         """Run a function of an index on the thread; discard the index on a ``StoreError``."""
@@ -181,7 +272,8 @@ class RecallIndexer:
             return
         index.closed = True
         if self._indexes.get(index.space) is index:
-            del self._indexes[index.space]
+            self._indexes.remove(index.space)
+            self._note_stored(index.space, None)
         is_damaged = not isinstance(error, StoreFull | StoreLocked | StoreReadOnly)
         try:
             # At once, because the next index opens the same files.
@@ -203,54 +295,74 @@ class RecallIndexer:
             for segment in batch.segments:
                 keys = (segment.keys,) if type(segment.keys) is str else segment.keys
                 if segment.datatype == _FACT.code:
-                    for indexes in (self._indexes, self._rebuilding):
-                        index = indexes.get(segment.space)
-                        if index is not None:
-                            index.note(keys)
-                    if segment.space in (
-                        self._evicted if segment.values is None else self._without_facts
-                    ):
-                        self._to_open[segment.space] = None
-                    self._notify_changed(segment.space)
+                    self._note_facts(segment.space, keys, removes=segment.values is None)
                 elif segment.space == SYSTEM_SPACE:
                     # A policy changes how facts are read, also below its space.
                     if any(map(policy_space, keys)):
                         self._notify_changed(None)
         if not has_batches:
-            for index in (*self._indexes.values(), *self._rebuilding.values()):
-                index.note(self._all_keys(index))
-            self._to_open.update(dict.fromkeys([*self._evicted, *self._without_facts]))
-            self._notify_changed(None)
+            self._note_joined_state()
         self._begin_following()
+
+    def _note_facts(self, space: SpaceName, keys: Iterable[str], *, removes: bool) -> None:
+        for index in (self._indexes.get(space), self._rebuilding.get(space)):
+            if index is not None:
+                index.note(keys)
+                self._behind[space] = None
+        if space in self._stored:
+            self._outdated[space] = None
+        if space in (self._stored if removes else self._without_facts):
+            self._to_open[space] = None
+        self._notify_changed(space)
+
+    def _note_joined_state(self) -> None:
+        """Mark all facts as stale in the spaces that a new state may have changed."""
+        for index in (*self._indexes.all(), *self._rebuilding.values()):
+            is_equal = index.context is not None and index.keeper.stamp == self._digest(index.space)
+            if not is_equal or self._names_erased_author(index.speakers):
+                # The keys in memory follow later: reading a thousand tables would stall the loop.
+                index.note(index.held)
+                index.lacks_keys = True
+                self._behind[index.space] = None
+        self._outdated.update(dict.fromkeys(self._stored))
+        self._to_open.update(dict.fromkeys([*self._stored, *self._without_facts]))
+        self._notify_changed(None)
+
+    def _note_lacking(self, index: FollowedIndex) -> None:
+        if index.lacks_keys:
+            index.lacks_keys = False
+            table = self.runtime.engine.replica.state.find(index.space, _FACT.code)
+            index.note(() if table is None else keys_in(table))
 
     def _begin_following(self) -> None:
         if self._following or self._closed:
             return
-        if self._to_open or any(index.stale for index in self._indexes.values()):
+        if self._to_open or self._behind or self._indexes.excess() is not None:
             self._following = True
-            self._runtime.spawn(self._follow())
+            self.runtime.spawn(self._follow())
 
     async def _follow(self) -> None:
         """Index the changes after a short delay, in which writers can go on."""
         try:
             await asyncio.sleep(_FOLLOW_DELAY_S)
-            for index in list(self._indexes.values()):
-                if index.stale:
+            for space in [*self._behind]:
+                index = self._indexes.get(space)
+                if index is not None and (index.stale or index.lacks_keys):
                     await self._catch_up(index)
                     await self._notify_settled(index)
-                if index.keeper.is_away and not index.waits:
-                    index.waits = True
-                    self._runtime.spawn(self._retry_embedding(ref(index)))
+                else:
+                    self._behind.pop(space, None)
+            await self._make_room()
             while self._to_open and not self._closed:
                 # Facts that were removed from memory must not stay in files for long.
                 space, _ = self._to_open.popitem()
-                if space in self._evicted or self.has_facts(space):
-                    index = await self._open(space)
-                    await self._catch_up(index)
-                    await self._notify_settled(index)
+                is_first = space in self._without_facts and self.has_facts(space)
+                if is_first or await self._tidy_without_index(space):
+                    async with self.holding(space, is_visit=not is_first):
+                        await self._notify_settled(await self.ready(space, whole=True))
         except Closed:
             return
-        except StoreError as error:
+        except (StoreError, Overloaded) as error:
             self._warn(error)
         finally:
             self._following = False
@@ -266,12 +378,16 @@ class RecallIndexer:
     @property
     def backlog(self) -> int:
         """The number of facts that the open indexes have yet to read."""
-        return sum(len(index.stale) for index in self._indexes.values())
+        return sum(len(self._indexes[each].stale) for each in self._behind if each in self._indexes)
 
-    def facts_read(self, space: SpaceName) -> int:
-        """Return how many facts the index of a space has read since it was opened."""
-        index = self._indexes.get(space)
-        return 0 if index is None else index.facts_read
+    @property
+    def is_loading(self) -> bool:
+        """Whether the model is being loaded."""
+        return self._loading.locked()
+
+    def is_open(self, space: SpaceName) -> bool:
+        """Return whether the index of a space is open."""
+        return space in self._indexes
 
     def watermark(self, space: SpaceName) -> Context | None:
         """Return the context that a space's index holds exactly, ``None`` if there is none."""
@@ -283,29 +399,50 @@ class RecallIndexer:
 
         All facts are compared again, because the new state may lack some that the old one held.
         """
-        if self._indexes or self._rebuilding or self._evicted or self._without_facts:
-            self._runtime.subscriptions.append(self._listener)
+        if self._has_opened or self._stored or self._without_facts:
+            self._subscribe()
             self._published(())
 
-    async def _retry_embedding(self, held: ref[FollowedIndex]) -> None:
+    async def _retry_embedding(self) -> None:
         """Embed the waiting texts again, with growing pauses, until the model is back.
 
         Without this, they would wait for the next write or question.
         """
         pause_s = _FIRST_RETRY_S
-        while (index := await _index_after_pause(pause_s, held)) is not None:
+        while self._to_embed:
+            await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_RETRY_S)
-            await self._embed_missing(index)
-            self._notify_changed(index.space)
-            await self._notify_settled(index)
-            if not index.keeper.is_away:
-                index.waits = False
-                return
-            del index
+            for space in [*self._to_embed]:
+                await self._retry(space)
+        self._retrying = False
 
-    def _all_keys(self, index: FollowedIndex) -> Iterable[str]:
-        table = self._runtime.engine.replica.state.find(index.space, _FACT.code)
-        return {**index.held, **(table.slots if table is not None else {})}
+    async def _retry(self, space: SpaceName) -> None:
+        index = self._indexes.get(space)
+        if index is not None:
+            try:
+                await self._embed_missing(index)
+            except StoreError as error:
+                self._warn(error)
+            self._notify_changed(space)
+            await self._notify_settled(index)
+        if index is None or not index.keeper.is_away:
+            self._to_embed.pop(space, None)
+
+    def facts_in(self, space: SpaceName) -> Mapping[str, Any]:
+        """Return the fields of a space's facts by key, for reading before the next ``await``.
+
+        A table that one slice can read stays packed.
+        """
+        table = self.runtime.engine.replica.state.find(space, _FACT.code)
+        if table is None:
+            return {}
+        return table.view().slots if table.size <= _SLICE else table.slots
+
+    def _note_all(self, index: FollowedIndex) -> None:
+        index.note(index.held)
+        index.lacks_keys = True
+        self._note_lacking(index)
+        self._behind[index.space] = None
 
     async def _catch_up(self, index: FollowedIndex, progress: Progress | None = None) -> None:
         """Index all changes noted by now.
@@ -313,50 +450,80 @@ class RecallIndexer:
         Works in slices, so that questions may hold the index in between. Several tasks may do this
         at once. Each ends when the changes that it found are indexed, whichever task did it.
         """
+        self._note_lacking(index)
         before = index.facts_read
         goal = before + len(index.stale)
         while True:
             async with index.lock:
                 if index.closed:
                     return
+                self._note_lacking(index)
                 if index.facts_read >= goal and (index.stale or index.context is not None):
                     break
                 keys = list(islice(index.stale, _SLICE))
                 index.facts_read += len(keys)
                 removed, new = self._changes(index, keys)
                 # Only an index without a backlog holds a state that memory was in.
-                context = None if index.stale else self._runtime.engine.replica.context
+                context = None if index.stale else self.runtime.engine.replica.context
                 index.context = None
                 stamp = b"" if context is None else self._digest(index.space)
                 await self.work_on(index, index.keeper.apply, removed, new, stamp)
                 index.context = context
-                self._runtime.note_long_lived(len(new))
+                self._indexes.note_size(index)
+                self.runtime.note_long_lived(len(new))
             if progress is not None:
                 await progress(min(index.facts_read, goal) - before, goal - before)
         if not index.complete:
-            # A process that was killed left texts without vectors.
-            await self._embed_missing(index)
+            if not index.keeper.is_small:
+                # A process that was killed left texts without vectors.
+                await self._embed_missing(index)
+            elif index.keeper.has_files:
+                # It may stay open for days, and a crash would lose what the slow model computed.
+                await self._save(index)
             index.complete = True
-        self._schedule_scrub(index)
+        self._schedule_work(index)
 
-    def _schedule_scrub(self, index: FollowedIndex) -> None:
-        if index.keeper.holds_removed and not (index.scrubs or index.closed):
-            index.scrubs = True
-            self._runtime.spawn(self._scrub(ref(index)))
+    async def _save(self, index: FollowedIndex) -> None:
+        """Save the vectors; the index goes on without the file if the disk fails."""
+        try:
+            async with index.lock:
+                if not index.closed:
+                    await self.on_thread(index.keeper.save)
+        except StoreError as error:
+            self._warn(error)
 
-    async def _scrub(self, held: ref[FollowedIndex]) -> None:
-        """Remove the words of deleted texts from the files, between questions."""
-        index = await _index_after_pause(_SCRUB_S, held)
-        if index is None:
+    def _schedule_work(self, index: FollowedIndex) -> None:
+        """Plan the scrub and the embedding that an index needs. One task does each for all."""
+        if index.closed:
             return
+        if self._indexes.get(index.space) is index and not (index.stale or index.lacks_keys):
+            self._behind.pop(index.space, None)
+        if index.keeper.holds_removed:
+            self._to_scrub[index.space] = None
+            if not self._scrubbing:
+                self._scrubbing = True
+                self.runtime.spawn(self._scrub())
+        if index.keeper.is_away:
+            self._to_embed[index.space] = None
+            if not self._retrying:
+                self._retrying = True
+                self.runtime.spawn(self._retry_embedding())
+
+    async def _scrub(self) -> None:
+        """Remove the words of deleted texts from the files, between questions."""
+        while self._to_scrub:
+            await asyncio.sleep(_SCRUB_S)
+            for space in [*self._to_scrub]:
+                self._to_scrub.pop(space, None)
+                if space in self._indexes:
+                    await self._try_scrub(self._indexes[space])
+        self._scrubbing = False
+
+    async def _try_scrub(self, index: FollowedIndex) -> None:
         try:
             await self._scrub_all(index)
         except StoreError as error:
             self._warn(error)
-            return
-        finally:
-            index.scrubs = False
-        self._schedule_scrub(index)
 
     async def _scrub_all(self, index: FollowedIndex) -> None:
         is_done = not index.keeper.holds_removed
@@ -364,7 +531,7 @@ class RecallIndexer:
             async with index.lock:
                 if index.closed:
                     return
-                is_done = await self.work_on(index, index.keeper.index.texts.scrub_some)
+                is_done = await self.work_on(index, index.keeper.scrub_some)
 
     async def _take_written(self, index: FollowedIndex) -> None:
         """Give documents without a vector the one that was written with their claim."""
@@ -374,8 +541,8 @@ class RecallIndexer:
             async with index.lock:
                 if index.closed:
                     return
-                table = self._runtime.engine.replica.state.table(index.space, _FACT.code)
-                found = [each for key in keys for each in documents(key, table.slots.get(key))]
+                slots = self.facts_in(index.space)
+                found = [each for key in keys for each in documents(key, slots.get(key))]
                 await self.work_on(index, index.keeper.take_written, found)
 
     async def _embed_missing(self, index: FollowedIndex) -> None:
@@ -388,24 +555,25 @@ class RecallIndexer:
                 if index.closed:
                     return
                 before, left = left, await self.work_on(index, index.keeper.embed_missing)
+                self._indexes.note_size(index)
             if left == before or index.keeper.is_away:
                 return
 
     def _digest(self, space: SpaceName) -> bytes:
         """Return the digest of a space's state, which is equal in the next process."""
-        return self._runtime.engine.replica.state.digest_of(space).hex().encode()
+        return self.runtime.engine.replica.state.digest_of(space).hex().encode()
 
     def _changes(
         self, index: FollowedIndex, keys: Iterable[str]
     ) -> tuple[list[int], list[SearchDocument]]:
         """Return the dots to remove and the documents to add for these keys; clear their notes."""
-        table = self._runtime.engine.replica.state.find(index.space, _FACT.code)
+        slots = self.facts_in(index.space)
         removed: list[int] = []
         new: list[SearchDocument] = []
-        renames = self._runtime.engine.replica.erased.has_authors
+        renames = self.runtime.engine.replica.erased.has_authors
         for key in keys:
             index.stale.pop(key, None)
-            place = None if table is None else table.slots.get(key)
+            place = slots.get(key)
             before = index.held.pop(key, ())
             now = documents(key, place)
             changes = (place is not None and bool(now) and is_pinned(place)) != (
@@ -430,40 +598,64 @@ class RecallIndexer:
         """Return the index of a space; one opened here has yet to be compared with memory."""
         index = self._indexes.get(space)
         if index is None:
+            await self._make_room()
             async with self._opening:
-                index = self._indexes.get(space)
-                if index is None:
-                    # Within the lock, so that an evicted index is closed before it is opened again.
-                    await self._make_room()
-                    index = await self._open_new(space)
-        else:
-            # The dict is ordered by the latest use.
-            self._indexes[space] = self._indexes.pop(space)
+                index = self._indexes.get(space) or await self._open_new(space)
         return index
 
+    @asynccontextmanager
+    async def holding(
+        self, space: SpaceName, *, is_visit: bool = False
+    ) -> AsyncIterator[FollowedIndex]:
+        """Open the index of a space, and keep it from being closed for others within the block.
+
+        A visit does not count as a use: see ``open_indexes``.
+        """
+        held = self._indexes.held
+        held[space] += 1
+        try:
+            index = await self._open(space)
+            if not is_visit:
+                self._indexes.note_use(index)
+            yield index
+        finally:
+            held[space] -= 1
+            if not held[space]:
+                del held[space]
+        await self._make_room()
+
     async def _make_room(self) -> None:
-        """Close the least recently used indexes until one more may open."""
-        while len(self._indexes) >= _OPEN:
-            space, index = next(iter(self._indexes.items()))
-            del self._indexes[space]
-            self._evicted.add(space)
-            try:
-                # It may stay closed for long, and deleted texts must not stay in its files.
-                await self._scrub_all(index)
-            except StoreError as error:
-                self._warn(error)
+        """Close the least recently used indexes until the others are within their allowance."""
+        while self._indexes.excess() is not None:
+            async with self._opening:
+                index = self._indexes.excess()
+                if index is not None:
+                    await self._evict(index)
+
+    async def _evict(self, index: FollowedIndex) -> None:
+        """Close an index. The caller holds ``_opening``, so that it is not opened meanwhile."""
+        self._indexes.remove(index.space)
+        for planned in (self._behind, self._to_scrub, self._to_embed):
+            planned.pop(index.space, None)
+        if index.keeper.has_files:
+            # Already now, so that a delete during the closing is noticed.
+            self._stored[index.space] = ()
+        try:
+            # It may stay closed for long, and deleted texts must not stay in its files.
+            await self._try_scrub(index)
+        finally:
             await self._close_index(index)
 
     def has_facts(self, space: SpaceName) -> bool:
         """Return whether a space holds facts; otherwise it needs no index."""
-        table = self._runtime.engine.replica.state.find(space, _FACT.code)
-        return table is not None and bool(table.slots)
+        table = self.runtime.engine.replica.state.find(space, _FACT.code)
+        return table is not None and table.size > 0
 
     async def nothing_found(self, space: SpaceName) -> tuple[Context, str]:
         """Return context and model for the answer about a space without facts."""
         model = await self.model_name()
         self._expect_facts(space)
-        return self._runtime.engine.replica.context, model
+        return self.runtime.engine.replica.context, model
 
     @property
     def replicates_vectors(self) -> bool:
@@ -486,20 +678,29 @@ class RecallIndexer:
             if isinstance(self._embedder, str):
                 self.require_room(_MODEL_BYTES)
                 self._embedder = await self.on_thread(make_embedder, self._embedder)
+            if not self._has_model:
+                await self.on_thread(import_module, "crdtmem.recall.index_worker")
+                self._has_model = True
         return self._embedder
 
     async def model_name(self) -> str:
         """Return the embedder's name and version."""
+        embedder = await self.model()
         from crdtmem.recall.index_worker import model_name
 
-        return model_name(await self.model())
+        return model_name(embedder)
 
-    def written_vector(self, space: SpaceName, fact_id: str, dot: int) -> Any:
+    def written_vector(self, home: SpaceName, user: str | None, fact_id: str, dot: int) -> Any:
         """Return the vector written with a claim; ``None`` if the claim is gone or has none."""
-        table = self._runtime.engine.replica.state.find(space, _FACT.code)
-        place: Any = None if table is None else table.slots.get(fact_id)
-        claims = as_siblings(None if place is None else place.get(CLAIM))
-        return next((said[2].metadata.get(VECTOR) for said in claims if said[0] == dot), None)
+        if not self.replicates_vectors:
+            return None
+        for space in (home, user_space(home, user)) if user else (home,):
+            table = self.runtime.engine.replica.state.find(space, _FACT.code)
+            place: Any = None if table is None else table.slots.get(fact_id)
+            for said in as_siblings(None if place is None else place.get(CLAIM)):
+                if first_dot(said) == dot:
+                    return said[2].metadata.get(VECTOR)
+        return None
 
     async def temporary(self) -> IndexKeeper:
         """Return an empty index in memory, for one question."""
@@ -508,93 +709,178 @@ class RecallIndexer:
     async def _open_new(self, space: SpaceName) -> FollowedIndex:
         await self.model()
         self._subscribe()
-        index = self._indexes[space] = await self._load_index(space, self._folders.of(space))
-        self._evicted.discard(space)
+        if not self._has_opened:
+            self._has_opened = True
+            if not self._folders.exist:
+                # Even after a crash, the next start then loads the model before any question.
+                await self._write_latest()
+        index = await self._load_index(space, self._folders.of(space))
+        index.is_visited = True
+        self._indexes.add(index)
+        self._forget_stored(space)
         self._without_facts.pop(space, None)
         self._to_open.pop(space, None)
         return index
 
     def _subscribe(self) -> None:
-        if self._listener not in self._runtime.subscriptions:
-            self._runtime.subscriptions.append(self._listener)
+        if self._listener not in self.runtime.subscriptions:
+            self.runtime.subscriptions.append(self._listener)
 
     def _expect_facts(self, space: SpaceName) -> None:
-        """Open an index with the first fact of this space; at most ``_OPEN`` spaces wait so."""
+        """Open an index with the first fact of this space."""
         self._subscribe()
         self._without_facts.pop(space, None)
         self._without_facts[space] = None
-        while len(self._without_facts) > _OPEN:
+        while len(self._without_facts) > _AWAITED_SPACES:
             del self._without_facts[next(iter(self._without_facts))]
 
     async def _load_index(self, space: SpaceName, folder: Path | None) -> FollowedIndex:
         """Load the index in a folder, and mark all facts as stale unless its stamp is current."""
-        embedder = await self.model()
+        make = partial(_new_keeper, await self.model(), folder, is_large=self.is_large(space))
         try:
-            keeper = await self.on_thread(_new_keeper, embedder, folder)
+            keeper = await self.on_thread(make)
         except StoreError:
             # Nothing is lost with a damaged index: the next one is built from the state.
             assert folder is not None, "only files fail"
             await self.on_thread(remove_folder, folder)
-            keeper = await self.on_thread(_new_keeper, embedder, folder)
+            keeper = await self.on_thread(make)
         index = FollowedIndex(space, keeper)
-        self._runtime.note_long_lived(len(index.held))
+        self.runtime.note_long_lived(len(index.held))
         # No ``await`` from here until the caller stores the index: changes would go unnoticed.
-        if keeper.stamp != self._digest(space):
-            index.note(self._all_keys(index))
-        self._reindex_if_author_erased(index)
+        if keeper.stamp != self._digest(space) or self._names_erased_author(index.speakers):
+            self._note_all(index)
         return index
 
-    def _reindex_if_author_erased(self, index: FollowedIndex) -> None:
-        """Read all facts again if the index has an author whose name is erased."""
-        erased = self._runtime.engine.replica.erased
-        if erased.has_authors and any(map(erased.is_author_erased, index.speakers)):
-            index.note(self._all_keys(index))
+    def is_large(self, space: SpaceName) -> bool:
+        """Return whether a space has too many facts for a small index."""
+        table = self.runtime.engine.replica.state.find(space, _FACT.code)
+        return table is not None and table.size >= SMALL_FACTS
+
+    def _names_erased_author(self, speakers: Iterable[str]) -> bool:
+        erased = self.runtime.engine.replica.erased
+        return erased.has_authors and any(map(erased.is_author_erased, speakers))
+
+    # ------------------------------------------------------------------ files of closed indexes
 
     async def reopen(self) -> None:
-        """Open the indexes beside the store, so that the first question finds them ready.
+        """Load the model and the latest indexes, so that the first question finds them ready.
 
-        Deletes the folders of spaces that no longer exist. Failures raise an alarm only.
+        Then tidies the outdated files of the others, and deletes those of spaces that no longer
+        exist. Failures raise an alarm only.
         """
+        if self._embedder is None or not self._folders.exist:
+            return
         try:
-            await self._open_stored()
+            await self.model()
+            latest = await self._survey(finds_latest=True)
+            stored = filter(self.is_large, self._stored)
+            for space in [*dict.fromkeys([*latest, *stored])][:_OPENED_AT_START]:
+                if self.has_facts(space):
+                    async with self.holding(space):
+                        await self.ready(space, whole=True)
+            large = [each for each in [*self._outdated] if await self._tidy_without_index(each)]
+            if large:
+                await asyncio.sleep(_SCRUB_S)
+            for space in large:
+                if space in self._outdated:
+                    await self._tidy(space)
         except Closed:
             return
         except CrdtmemError as error:
             self._warn(error)
 
-    async def _open_stored(self, *, scrubs: bool = False) -> None:
-        unused = self._folders.held()
-        if not unused or self._embedder is None:
+    async def _survey(self, *, finds_latest: bool = False) -> list[SpaceName]:
+        """Find the files of earlier processes, once; may return the spaces that were asked last."""
+        async with self._surveying:
+            # The folders first: a space that is missing afterwards has no facts.
+            held = () if self._is_surveyed else await self.on_thread(self._folders.held)
+            if not (held or finds_latest):
+                self._is_surveyed = True
+                return []
+            self._subscribe()
+            spaces = [*self.runtime.engine.replica.state.index.spaces(_FACT.code)]
+            survey = await self.on_thread(self._folders.survey, held, spaces)
+            for part in in_parts([*survey.seals], _SLICE):
+                for space in part:
+                    if space not in self._indexes:
+                        self._note_stored(space, survey.seals[space])
+                await asyncio.sleep(0)
+            async with self._opening:
+                indexes = (*self._indexes.all(), *self._rebuilding.values())
+                for folder in set(survey.unused) - {index.keeper.folder for index in indexes}:
+                    await self.on_thread(remove_folder, folder)
+            self._is_surveyed = True
+            return survey.latest
+
+    async def _tidy_without_index(self, space: SpaceName) -> bool:
+        """Tidy the files of a closed index, unless that needs the index; return whether it does.
+
+        Of a small space only the vectors of its facts remain, and only those of a slow model.
+        """
+        async with self._opening:
+            if self._closed:
+                raise Closed("this memory is closed", hint="open it again")
+            folder = self._folders.of(space) if space in self._stored else None
+            if folder is None:
+                return False
+            seal = await self.on_thread(read_seal, folder)
+            self._note_stored(space, seal)
+            if space not in self._outdated and not self._names_erased_author(self._stored[space]):
+                return False
+            has_texts = self.is_large(space) or (seal is not None and seal.has_texts)
+            if has_texts and self.has_facts(space):
+                return True
+            places = () if is_quick(self._embedder) else self.facts_in(space).values()
+            dots = {first_dot(entry) for place in places for entry in as_siblings(place.get(CLAIM))}
+            seal = await self.on_thread(_keep_only_vectors, folder, dots, self._digest(space))
+            if seal is None:
+                self._forget_stored(space)
+            else:
+                self._note_stored(space, seal)
+            return False
+
+    async def _tidy(self, space: SpaceName) -> None:
+        """Remove all that memory no longer holds from the index of a space, open or closed."""
+        if not (await self._tidy_without_index(space) or space in self._indexes):
             return
-        tables = self._runtime.engine.replica.state.tables
-        for space in [space for space, code in tables if code == _FACT.code]:
-            folder = self._folders.of(space)
-            if folder in unused:
-                unused.discard(folder)
-                index = await self._open(space)
-                await self._catch_up(index)
-                if scrubs:
-                    await self._scrub_all(index)
-        for folder in unused:
-            await self.on_thread(remove_folder, folder)
+        was_open = space in self._indexes
+        async with self.holding(space, is_visit=True) as index:
+            if self._names_erased_author(index.speakers):
+                self._note_all(index)
+            await self._catch_up(index)
+            await self._scrub_all(index)
+            async with index.lock:
+                if index.keeper.holds_removed_vectors and not index.closed:
+                    await self.work_on(index, index.keeper.save)
+        async with self._opening:
+            is_unused = index.is_visited and not self._indexes.held[space]
+            if is_unused and not was_open and self._indexes.get(space) is index:
+                await self._evict(index)
+
+    def _may_hold_erased(self, index: FollowedIndex) -> bool:
+        is_behind = bool(index.stale) or index.lacks_keys or index.context is None
+        return is_behind or index.keeper.has_files or self._names_erased_author(index.speakers)
 
     async def _purge_erased(self) -> None:
-        """Remove erased texts from all index files.
-
-        Opening an index compares it with memory. Without an embedder, the files are deleted.
-        """
-        for index in list(self._indexes.values()):
-            self._reindex_if_author_erased(index)
-            await self._catch_up(index)
-            if index.keeper.holds_removed and not index.closed:
-                await self._scrub_all(index)
-        if self._rebuilding:
+        """Remove erased texts from all indexes. Without an embedder, the files are deleted."""
+        if self._embedder is None:
+            await self.on_thread(self._folders.remove_all)
             return
-        if self._embedder is not None:
-            await self._open_stored(scrubs=True)
-            return
-        for folder in self._folders.held():
-            await self.on_thread(remove_folder, folder)
+        if self._folders.exist:
+            await self._survey()
+        # Within the lock, each index is either open or noted as stored.
+        async with self._opening:
+            spaces = [index.space for index in self._indexes.all() if self._may_hold_erased(index)]
+            spaces += self._outdated
+            if self.runtime.engine.replica.erased.has_authors:
+                stored = self._stored.items()
+                spaces += [each for each, names in stored if self._names_erased_author(names)]
+        for space in dict.fromkeys(spaces):
+            await self._tidy(space)
+            await asyncio.sleep(0)
+        if self._folders.exist:
+            # The hash of a space's name may be that of an erased user's name.
+            await self._write_latest()
 
     # ------------------------------------------------------------------ questions
 
@@ -605,6 +891,7 @@ class RecallIndexer:
         is new.
         """
         index = await self._open(space)
+        self._note_lacking(index)
         if whole or len(index.stale) <= _MAX_AWAITED_FACTS or not index.complete:
             await self._catch_up(index)
         return index
@@ -614,11 +901,14 @@ class RecallIndexer:
         """Hold the lock of a space's index; if the index was replaced meanwhile, of the new one."""
         while True:
             index = await self._open(space)
+            if not index.complete:
+                await self._catch_up(index)
             async with index.lock:
                 if not index.closed:
+                    self._note_lacking(index)
                     if index.context is not None and not index.stale:
                         # No fact of this space was published since, so it holds this context too.
-                        index.context = self._runtime.engine.replica.context
+                        index.context = self.runtime.engine.replica.context
                     yield index
                     return
 
@@ -627,10 +917,28 @@ class RecallIndexer:
     async def verify(
         self, space: SpaceName, *, repair: bool = False, progress: Progress | None = None
     ) -> IndexReport:
-        """Compare the index of a space with memory, and correct it with ``repair``."""
-        if not (space in self._indexes or self.has_facts(space)):
-            return await self._empty_report(space)
-        index = await self._open(space)
+        """Compare the index of a space with memory, and correct it with ``repair``.
+
+        This includes the indexes of its users' spaces that are open or have files.
+        """
+        reports = []
+        for each in await self._indexed_spaces(space):
+            async with self.holding(each, is_visit=each != space) as index:
+                reports.append(await self._verify(index, repair, progress))
+        return await self._united(space, reports)
+
+    async def _indexed_spaces(self, home: SpaceName) -> list[SpaceName]:
+        """Return a space if it has facts or an index, and its users' spaces that have an index."""
+        await self.model()
+        await self._survey()
+        indexed = [*(index.space for index in self._indexes.all()), *self._stored]
+        found = {space for space in indexed if home in (space, home_of(space))}
+        return sorted(found | {home} if self.has_facts(home) else found)
+
+    async def _verify(
+        self, index: FollowedIndex, repair: bool, progress: Progress | None
+    ) -> IndexReport:
+        self._note_lacking(index)
         if index.context is None:
             # A new index is compared with memory anyway.
             await self._catch_up(index, progress)
@@ -638,12 +946,12 @@ class RecallIndexer:
         async with index.lock:
             index.held = await self.work_on(index, index.keeper.held)
             differing, orphaned = await self._compare(index)
-        report = await self._report(index, behind, len(differing), len(orphaned))
+        report = self._report(index, behind, len(differing), len(orphaned))
         if repair:
             index.note((*differing, *orphaned))
             await self._catch_up(index, progress)
             await self._embed_missing(index)
-            self._notify_changed(space)
+            self._notify_changed(index.space)
         return report
 
     async def _compare(self, index: FollowedIndex) -> tuple[list[str], list[str]]:
@@ -651,8 +959,7 @@ class RecallIndexer:
 
         Facts that change meanwhile are marked as stale and left out.
         """
-        table = self._runtime.engine.replica.state.find(index.space, _FACT.code)
-        slots: Mapping[str, Any] = {} if table is None else table.slots
+        slots = self.facts_in(index.space)
         differing: list[str] = []
         orphaned: list[str] = []
         for part in in_parts([*{**index.held, **slots}], _SLICE):
@@ -668,54 +975,73 @@ class RecallIndexer:
     async def rebuild(self, space: SpaceName, *, progress: Progress | None = None) -> IndexReport:
         """Build the index of a space again; the old one answers until the new one is complete.
 
-        Raises ``ConditionFailed`` if a rebuild is running already.
+        This includes its users' spaces, as ``verify`` does. Raises ``ConditionFailed`` if a rebuild
+        is running already.
         """
-        if not (space in self._indexes or self.has_facts(space)):
-            return await self._empty_report(space)
-        old = await self._open(space)
+        reports = []
+        for each in await self._indexed_spaces(space):
+            async with self.holding(each, is_visit=each != space) as old:
+                await self._rebuild(old, progress)
+                reports.append(await self._verify(await self._open(each), False, None))
+        return await self._united(space, reports)
+
+    async def _rebuild(self, old: FollowedIndex, progress: Progress | None) -> None:
+        space = old.space
         if space in self._rebuilding:
             raise ConditionFailed(
                 "this index is already being rebuilt", hint="see its progress: index status"
             )
-        old_folder = self._folders.of(space)
+        old_folder = old.keeper.folder
         place = self._folders.other(old_folder)
         await self.on_thread(remove_folder, place)
         new = self._rebuilding[space] = await self._load_index(space, place)
         try:
             await self._catch_up(new, progress)
-            self._indexes[space] = new
+            new.is_visited = old.is_visited
+            self._indexes.add(new)
             self._notify_changed(space)
         finally:
             del self._rebuilding[space]
             removed, where = (old, old_folder) if self._indexes.get(space) is new else (new, place)
             await self._close_index(removed, keep=False)
             await self.on_thread(remove_folder, where)
-        return await self.verify(space)
 
     async def status(self) -> list[IndexReport]:
-        """Return a report on each open index."""
-        return [
-            await self._report(index, len(index.stale), 0, 0) for index in self._indexes.values()
-        ]
+        """Return a report on each open index; those of users' spaces count for their home."""
+        reports: dict[SpaceName, list[IndexReport]] = {}
+        for index in self._indexes.all():
+            report = self._report(index, len(index.stale), 0, 0)
+            reports.setdefault(home_of(index.space), []).append(report)
+        return [await self._united(home, each) for home, each in reports.items()]
 
-    async def _empty_report(self, space: SpaceName) -> IndexReport:
-        """Return the report on a space without facts."""
+    async def _united(self, space: SpaceName, reports: list[IndexReport]) -> IndexReport:
+        """Return one report for the indexes of a space and of its users, which may be none."""
         from crdtmem.api.facts.search_query import IndexReport
 
-        return IndexReport(space, await self.model_name(), 0, 0, 0, 0, 0, 0, "")
+        return IndexReport(
+            space,
+            reports[0].model if reports else await self.model_name(),
+            sum(report.documents for report in reports),
+            sum(report.without_vector for report in reports),
+            sum(report.behind for report in reports),
+            max((report.lag_ms for report in reports), default=0),
+            sum(report.missing for report in reports),
+            sum(report.orphaned for report in reports),
+            max((report.failure for report in reports), default=""),
+        )
 
-    async def _report(
+    def _report(
         self, index: FollowedIndex, behind: int, missing: int, orphaned: int
     ) -> IndexReport:
         from crdtmem.api.facts.search_query import IndexReport
 
         lag_ms = index.lag_ms
-        without = await self.on_thread(index.keeper.index.without_vector)
+        documents = len(index.keeper.index)
         return IndexReport(
             index.space,
             index.keeper.model,
-            len(index.keeper.index),
-            len(without),
+            documents,
+            max(documents - len(index.keeper.index.vectors), 0),
             behind,
             lag_ms,
             missing,
@@ -724,14 +1050,18 @@ class RecallIndexer:
         )
 
 
-async def _index_after_pause(pause_s: float, held: ref[FollowedIndex]) -> FollowedIndex | None:
-    """Return an index after a pause; ``None`` if it was closed meanwhile.
+def _keep_only_vectors(folder: Path, dots: set[int], stamp: bytes) -> Seal | None:
+    """Reduce a folder to the vectors of these dots and seal it; delete it if none remains."""
+    if not folder.exists():
+        return None
+    remove_texts(folder)
+    if dots:
+        from crdtmem.recall.vector_files import keep_vectors
 
-    The reference is weak, since a closed index keeps its vectors and their descriptor until freed.
-    """
-    await asyncio.sleep(pause_s)
-    index = held()
-    return None if index is None or index.closed else index
+        if keep_vectors(folder / VECTORS, dots):
+            return write_seal(folder, stamp, ())
+    remove_folder(folder)
+    return None
 
 
 def _abandon(keeper: IndexKeeper, is_damaged: bool) -> None:
@@ -743,7 +1073,9 @@ def _abandon(keeper: IndexKeeper, is_damaged: bool) -> None:
             remove_folder(keeper.folder)
 
 
-def _new_keeper(embedder: Embedder, folder: Path | None = None) -> IndexKeeper:
+def _new_keeper(
+    embedder: Embedder, folder: Path | None = None, *, is_large: bool = False
+) -> IndexKeeper:
     from crdtmem.recall.index_worker import IndexKeeper
 
-    return IndexKeeper(embedder, folder)
+    return IndexKeeper(embedder, folder, is_large=is_large)

@@ -12,10 +12,10 @@ that a long text with the only rare word outranks short ones with common words. 
 share of the information in the question's words, so it means the same for every question; words
 that no text contains count as not found.
 
-Invariants: scores depend only on the documents of this index. Filters apply before scoring. A
-removed text is in no answer from then on, and after a scrub its words are not in the file either.
-FTS5's own secure deletion is not used: versions before 3.42 cannot read such a file, and the
-write-ahead log would keep the words all the same.
+Invariants: scores depend only on the documents of this index, or on the ``Statistics`` given.
+Filters apply before scoring. A removed text is in no answer from then on, and after a scrub its
+words are not in the file either. FTS5's own secure deletion is not used: versions before 3.42
+cannot read such a file, and the write-ahead log would keep the words all the same.
 
 The index can be rebuilt from the state, so commits are not fsynced. A ``stamp`` is written in the
 same transaction as the change that it describes.
@@ -28,8 +28,11 @@ merging and secure deletion.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import field
 from math import log2
 from pathlib import Path
 from typing import Any, Final
@@ -41,9 +44,11 @@ from numpy.typing import NDArray
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.look_alikes import searchable
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
+from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
+from crdtmem.recall.terms import TOKENIZER
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import create_private
 from crdtmem.store.sqlite.connection import SqliteConnection
@@ -60,7 +65,8 @@ _LOG_ERROR: Final = 1e-6  # bound on the error of a logarithm, in units
 _NO_SCORES: Final = np.zeros(0, np.int32)
 _HINT: Final = "remove the file: an index is built again from what the store holds"
 _PAGES_AT_ONCE: Final = 200
-_TOKENIZER: Final = "porter unicode61"
+_CACHE_BYTES: Final = 2 << 20  # the pages that SQLite caches by default
+_BYTES_PER_WORD: Final = 24
 _SCHEMA: Final = f"""
 CREATE TABLE documents(
     slot INTEGER PRIMARY KEY, words INTEGER, key TEXT, dot BLOB, text TEXT, speaker TEXT,
@@ -68,7 +74,7 @@ CREATE TABLE documents(
     since_us INTEGER, marks INTEGER, owners BLOB) STRICT;
 CREATE TABLE stamp(value BLOB) STRICT;
 CREATE VIRTUAL TABLE texts USING fts5(
-    text, content='documents', content_rowid='slot', tokenize='{_TOKENIZER}');
+    text, content='documents', content_rowid='slot', tokenize='{TOKENIZER}');
 """
 _INDEX_AGAIN: Final = """
 UPDATE documents SET words = length_of(text);
@@ -92,7 +98,7 @@ def word_weight(count: int, holding: int) -> int:
     return max(power.bit_length() - 1, 1)
 
 
-def _length(text: str) -> int:
+def length_of(text: str) -> int:
     """Return the number of words in a text; one without words counts as one word long."""
     return len(words(text)) or 1
 
@@ -101,40 +107,27 @@ def _row(slot: int, document: SearchDocument) -> tuple[Any, ...]:
     """Return the table row of a document."""
     fields = [getattr(document, name) for name in SearchDocument.__slots__]
     key, dot, text, *others, owners, _ = fields
-    return slot, _length(text), key, dot.to_bytes(_DOT_BYTES), text, *others, pack(owners)
+    return slot, length_of(text), key, dot.to_bytes(_DOT_BYTES), text, *others, pack(owners)
 
 
-class LexicalIndex:
-    """The texts of one space, in a file, or in memory without a path.
+@lean_dataclass(slots=True)
+class Statistics:
+    """What scores depend on: the number of texts, of their words, and of texts with each word."""
 
-    Any thread may use it, one at a time. A file that cannot be used raises ``StoreError``; the
-    index can then be built again from the state.
-    """
+    texts: int = 0
+    words: int = 0
+    holding: Counter[str] = field(default_factory=Counter)
 
-    def __init__(self, path: Path | None = None) -> None:
-        self._path = str(path or ":memory:")
+
+class Texts(ABC):
+    """The texts of one space by slot, and their scores. Subclasses store and find the texts."""
+
+    def __init__(self) -> None:
         self._lengths: NDArray[np.int64] = np.zeros(1, np.int64)
         self._count = 0
         self._words = 0
         self._stamp = b""
         self._score_buffer = _NO_SCORES
-        self._has_removed = False
-        self._is_scrubbing = False
-        with self._translating("opening"):
-            if path and not path.exists():
-                create_private(path)
-            # Without an isolation level, transactions are begun explicitly.
-            self._database = sqlite3.connect(
-                self._path, isolation_level=None, check_same_thread=False, factory=SqliteConnection
-            )
-        self._postings = Postings(_TOKENIZER, self._holders)
-        try:
-            with self._translating("opening"):
-                self._prepare()
-        except BaseException:
-            self._postings.close()
-            self._database.close()
-            raise
 
     def __len__(self) -> int:
         return self._count
@@ -144,14 +137,140 @@ class LexicalIndex:
         """The stamp that the caller gave with the last change; empty at first."""
         return self._stamp
 
+    @property
+    @abstractmethod
+    def size_bytes(self) -> int:
+        """The memory that the texts take, roughly."""
+
+    @abstractmethod
     def documents(self) -> Iterator[tuple[int, SearchDocument]]:
         """Yield every document with its slot, in ascending order of slots."""
+
+    @abstractmethod
+    def document(self, slot: int) -> SearchDocument:
+        """Return the document in a slot that is in use."""
+
+    @abstractmethod
+    def text(self, slot: int) -> str:
+        """Return the text in a slot, or an empty string if the slot is free."""
+
+    @abstractmethod
+    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
+        """Add documents to free slots, all or none."""
+
+    @abstractmethod
+    def remove(self, slots: Iterable[int], *, stamp: bytes = b"") -> None:
+        """Remove the documents in slots, all or none; free slots are skipped."""
+
+    @abstractmethod
+    def _holders_of(self, asked: Sequence[str]) -> Iterable[Holders]:
+        """Return for each word the slots of the texts that contain it."""
+
+    def add_to(self, statistics: Statistics, asked: Sequence[str]) -> None:
+        """Add these texts to the statistics of several indexes, for the words of a question."""
+        statistics.texts += self._count
+        statistics.words += self._words
+        for word, holding in zip(asked, self._holders_of(asked), strict=True):
+            statistics.holding[word] += len(holding)
+
+    def scores(
+        self, asked: Sequence[str], allowed: NDArray[np.bool_], statistics: Statistics | None = None
+    ) -> tuple[Slots, NDArray[np.int64]]:
+        """Return the slots that contain any of the words, and their scores in millionths.
+
+        ``asked`` are the words that ``question_words`` returned; ``allowed`` says for every slot
+        whether it may be searched. ``statistics`` replace those of this index, and count at least
+        one text. Short texts may score more than 1,000,000.
+        """
+        found, whole = self._score_buffer, 0
+        # The buffer is all 0 between two calls. After a failure the next call makes a new one.
+        self._score_buffer = _NO_SCORES
+        if len(found) != len(allowed):
+            found = np.zeros(len(allowed), np.int32)
+        texts, words = self._count, self._words
+        if statistics is not None:
+            texts, words = statistics.texts, statistics.words
+        for word, holding in zip(asked, self._holders_of(asked), strict=True):
+            holders = len(holding) if statistics is None else statistics.holding[word]
+            weight_of_word = word_weight(texts, holders)
+            whole += weight_of_word
+            if len(holding):
+                found[holding[allowed.take(holding)]] += weight_of_word
+        slots = np.flatnonzero(found != 0)  # many times faster than on the integers
+        # 4 / (3 + length / average length) in integers, and at least a half.
+        weight = np.minimum(3 * words + self._lengths[slots] * texts, 8 * words)
+        shares = found[slots] * (4 * words * ONE // weight) // max(whole, 1)
+        found[slots] = 0
+        self._score_buffer = found
+        return slots, shares
+
+    def _add_lengths(self, lengths: list[tuple[int, int]]) -> None:
+        if not lengths:
+            return
+        added = np.array(lengths, np.int64)
+        needed = int(added[:, 0].max()) + 1
+        if needed >= len(self._lengths):
+            self._lengths = grown(self._lengths, max(needed, 2 * len(self._lengths)))
+        self._lengths[added[:, 0]] = added[:, 1]
+        self._count += len(added)
+        self._words += int(added[:, 1].sum())
+
+    def _remove_lengths(self, slots: list[int]) -> None:
+        self._count -= len(slots)
+        self._words -= int(self._lengths[slots].sum())
+        self._lengths[slots] = 0
+
+
+class LexicalIndex(Texts):
+    """The texts of one space in SQLite: in a file, or in memory without a path.
+
+    Any thread may use it, one at a time. A file that cannot be used raises ``StoreError``; the
+    index can then be built again from the state.
+    """
+
+    def __init__(self, path: Path | None = None) -> None:
+        super().__init__()
+        self._path = str(path or ":memory:")
+        self._has_removed = False
+        self._is_scrubbing = False
+        with self._translating("opening"):
+            if path and not path.exists():
+                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                create_private(path)
+            # Without an isolation level, transactions are begun explicitly.
+            self._database = sqlite3.connect(
+                self._path, isolation_level=None, check_same_thread=False, factory=SqliteConnection
+            )
+        self._postings = Postings(self._holders)
+        try:
+            with self._translating("opening"):
+                self._prepare()
+        except BaseException:
+            self._postings.forget()
+            self._database.close()
+            raise
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the database takes, roughly."""
+        return _CACHE_BYTES + (_BYTES_PER_WORD * self._words if self._path == ":memory:" else 0)
+
+    def documents(self) -> Iterator[tuple[int, SearchDocument]]:
+        """See ``Texts``."""
         with self._translating("reading"):
-            for slot, _, key, dot, *rest in self._database.execute(
-                "SELECT * FROM documents ORDER BY slot"
-            ):
-                rest[-1] = self._owners(rest[-1])
-                yield slot, SearchDocument(key, int.from_bytes(dot), *rest)
+            for row in self._database.execute("SELECT * FROM documents ORDER BY slot"):
+                yield row[0], self._document(row)
+
+    def document(self, slot: int) -> SearchDocument:
+        """See ``Texts``."""
+        with self._translating("reading"):
+            asked = "SELECT * FROM documents WHERE slot = ?"
+            return self._document(self._database.execute(asked, (slot,)).fetchone())
+
+    def _document(self, row: Sequence[Any]) -> SearchDocument:
+        _, _, key, dot, *rest = row
+        rest[-1] = self._owners(rest[-1])
+        return SearchDocument(key, int.from_bytes(dot), *rest)
 
     def _owners(self, data: bytes) -> tuple[tuple[str, str], ...]:
         try:
@@ -162,14 +281,14 @@ class LexicalIndex:
             ) from error
 
     def text(self, slot: int) -> str:
-        """Return the text in a slot, or an empty string if the slot is free."""
+        """See ``Texts``."""
         with self._translating("reading"):
             asked = "SELECT text FROM documents WHERE slot = ?"
             found = self._database.execute(asked, (slot,)).fetchone()
         return str(found[0]) if found else ""
 
     def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
-        """Add documents to free slots, in one transaction."""
+        """See ``Texts``."""
         rows = [_row(slot, document) for slot, document in documents]
         texts = [(row[0], searchable(row[4])) for row in rows]
         with self._transaction(stamp) as database:
@@ -179,7 +298,7 @@ class LexicalIndex:
         self._add_lengths([(row[0], row[1]) for row in rows])
 
     def remove(self, slots: Iterable[int], *, stamp: bytes = b"") -> None:
-        """Remove the documents in slots, in one transaction; free slots are skipped."""
+        """See ``Texts``."""
         removed = [(slot,) for slot in slots if slot < len(self._lengths) and self._lengths[slot]]
         texts = (
             [(slot, searchable(self.text(slot))) for (slot,) in removed]
@@ -198,39 +317,12 @@ class LexicalIndex:
             self._postings.forget()
         else:
             self._postings.remove(texts)
-        for (slot,) in removed:
-            self._words -= int(self._lengths[slot])
-            self._lengths[slot] = 0
-        self._count -= len(removed)
+        self._remove_lengths([slot for (slot,) in removed])
         self._has_removed |= bool(removed)
 
-    def scores(
-        self, asked: Iterable[str], allowed: NDArray[np.bool_]
-    ) -> tuple[Slots, NDArray[np.int64]]:
-        """Return the slots that contain any of the words, and their scores in millionths.
-
-        ``asked`` are the words that ``question_words`` returned; ``allowed`` says for every slot
-        whether it may be searched. Short texts may score more than 1,000,000.
-        """
-        found, whole = self._score_buffer, 0
-        # The buffer is all 0 between two calls. After a failure the next call makes a new one.
-        self._score_buffer = _NO_SCORES
-        if len(found) != len(allowed):
-            found = np.zeros(len(allowed), np.int32)
+    def _holders_of(self, asked: Sequence[str]) -> list[Holders]:
         with self._translating("searching"):
-            for word in asked:
-                holding = self._postings.holders(searchable(word))
-                weight_of_word = word_weight(self._count, len(holding))
-                whole += weight_of_word
-                found[holding[allowed.take(holding)]] += weight_of_word
-        slots = np.flatnonzero(found != 0)  # many times faster than on the integers
-        # 4 / (3 + length / average length) in integers, and at least a half.
-        weight = 3 * self._words + self._lengths[slots] * self._count
-        weight = np.minimum(weight, 8 * self._words)
-        shares = found[slots] * (4 * self._words * ONE // weight) // max(whole, 1)
-        found[slots] = 0
-        self._score_buffer = found
-        return slots, shares
+            return [self._postings.holders(searchable(word)) for word in asked]
 
     def _holders(self, word: str) -> Holders:
         asked = "SELECT group_concat(rowid, ' ') FROM texts WHERE texts MATCH ?"
@@ -268,7 +360,7 @@ class LexicalIndex:
     def close(self) -> None:
         """Close the file."""
         with self._translating("closing"):
-            self._postings.close()
+            self._postings.forget()
             self._database.close()
 
     def _translating(self, doing: str) -> AbstractContextManager[None]:
@@ -285,7 +377,7 @@ class LexicalIndex:
         unicode = database.execute("PRAGMA application_id").fetchone()[0]
         current = f"PRAGMA user_version={_FORMAT}; PRAGMA application_id={_UNICODE}; COMMIT;"
         if version == _FORMAT and unicode != _UNICODE:
-            database.create_function("length_of", 1, _length, deterministic=True)
+            database.create_function("length_of", 1, length_of, deterministic=True)
             database.executescript(f"BEGIN IMMEDIATE; {_INDEX_AGAIN} {current}")
         elif version not in (0, _FORMAT):
             raise StoreVersion(
@@ -301,17 +393,6 @@ class LexicalIndex:
         self._add_lengths(database.execute("SELECT slot, words FROM documents").fetchall())
         # An earlier process may have ended before its scrub.
         self._has_removed = bool(version)
-
-    def _add_lengths(self, lengths: list[tuple[int, int]]) -> None:
-        if not lengths:
-            return
-        added = np.array(lengths, np.int64)
-        needed = int(added[:, 0].max()) + 1
-        if needed >= len(self._lengths):
-            self._lengths = grown(self._lengths, max(needed, 2 * len(self._lengths)))
-        self._lengths[added[:, 0]] = added[:, 1]
-        self._count += len(added)
-        self._words += int(added[:, 1].sum())
 
     @contextmanager
     def _transaction(self, stamp: bytes) -> Iterator[sqlite3.Connection]:

@@ -2,7 +2,7 @@
 
 SQLite's FTS5 takes milliseconds to list the thousands of texts that contain a common word, and
 questions repeat the same words. A list is cached under the word's term, as FTS5's own tokenizer
-gives it: an FTS5 table in memory serves as the tokenizer. Small changes of the index update the
+gives it (see ``terms``). Small changes of the index update the
 cached lists; a large one clears them.
 
 Invariants: a cached list equals what the index would return now. All lists take at most
@@ -11,45 +11,39 @@ Invariants: a cached list equals what the index would return now. All lists take
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
+
+from crdtmem.recall.terms import terms_of, terms_of_word
 
 Holders = NDArray[np.int32]
 
 _LIMIT_BYTES: Final = 8 << 20
 _MAX_UPDATED: Final = 64
 """Changes of more texts clear the cache: updating the lists would cost more than new queries."""
-_CACHED_WORDS: Final = 4_096
 
 
 class Postings:
     """The cached posting lists of one index. Any thread may use it, one at a time."""
 
-    def __init__(self, tokenizer: str, look_up: Callable[[str], Holders]) -> None:
+    def __init__(self, look_up: Callable[[str], Holders]) -> None:
         """``look_up`` queries the index for the slots of the texts that contain a word."""
         self._look_up = look_up
-        self._lists: dict[str, Holders] = {}
+        self._lists: dict[bytes, Holders] = {}
         self._free_bytes = _LIMIT_BYTES
-        self._terms = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
-        self._terms.execute(
-            f"CREATE VIRTUAL TABLE texts USING fts5(text, content='', tokenize='{tokenizer}')"
-        )
-        self._terms.execute("CREATE VIRTUAL TABLE terms USING fts5vocab(texts, 'instance')")
-        self._term = lru_cache(_CACHED_WORDS)(self._term_of)
 
     def holders(self, word: str) -> Holders:
         """Return the slots of the texts that contain a word, each once."""
-        term = self._term(word)
+        terms = terms_of_word(word)
+        if len(terms) != 1:
+            return self._look_up(word)
+        (term,) = terms
         held = self._lists.pop(term, None)
         if held is None:
             held = self._look_up(word)
-            if not term:
-                return held
             self._free_bytes -= held.nbytes
         # The dict is ordered by the latest use.
         self._lists[term] = held
@@ -73,42 +67,26 @@ class Postings:
         self._lists.clear()
         self._free_bytes = _LIMIT_BYTES
 
-    def close(self) -> None:
-        """Close the tokenizer, and free the caches, which a reference cycle would keep."""
-        self.forget()
-        self._term.cache_clear()
-        self._terms.close()
-
     @staticmethod
     def takes(count: int) -> bool:
         """Return whether a change of so many texts updates the lists instead of clearing them."""
         return count <= _MAX_UPDATED
 
-    def _put(self, term: str, holders: Holders) -> None:
+    def _put(self, term: bytes, holders: Holders) -> None:
         self._free_bytes += self._lists[term].nbytes - holders.nbytes
         self._lists[term] = holders
 
-    def _cached_terms(self, texts: Sequence[tuple[int, str]]) -> Iterable[tuple[int, str]]:
+    def _cached_terms(self, texts: Sequence[tuple[int, str]]) -> Iterable[tuple[int, bytes]]:
         """Return (slot, term) for each term of the texts that has a cached list."""
         if not self._lists:
             return ()
         if not self.takes(len(texts)):
             self.forget()
             return ()
-        found = dict.fromkeys(self._tokenized(texts))
-        return [(slot, term) for slot, term in found if term in self._lists]
-
-    def _term_of(self, word: str) -> str:
-        """Return the term of a word, or an empty string if it has none or several."""
-        found = self._tokenized([(1, word)])
-        return found[0][1] if len(found) == 1 else ""
-
-    def _tokenized(self, texts: Sequence[tuple[int, str]]) -> list[tuple[int, str]]:
-        """Return (number of the text, term) for every term in the texts."""
-        run = self._terms.execute
-        run("BEGIN")
-        try:
-            self._terms.executemany("INSERT INTO texts(rowid, text) VALUES(?, ?)", texts)
-            return run("SELECT doc, term FROM terms").fetchall()
-        finally:
-            run("ROLLBACK")
+        found = zip(texts, terms_of([text for _, text in texts]), strict=True)
+        return [
+            (slot, term)
+            for (slot, _), terms in found
+            for term in dict.fromkeys(terms)
+            if term in self._lists
+        ]

@@ -6,6 +6,10 @@ all cached answers of the space, because each text affects the scores of all. Wh
 computed, the reader notes the next expiry among the entries that it shows: until then the answer
 holds.
 
+The facts of a home may lie in its users' spaces. A question for one user is answered by the index
+of that user's space, so its scores depend on no other user. A question that needs several spaces
+goes to ``search_spaces``. Answers are cached under the user's space, or else under the home.
+
 Equal questions that arrive during a computation share its result. Answers with at least two uses
 that a change dropped are computed again once the index is up to date, before the next question.
 
@@ -18,7 +22,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -27,10 +31,14 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
+from crdtmem.crdt.moves import first_dot, without_pending
 from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
 from crdtmem.recall.indexer import RecallIndexer
+from crdtmem.recall.search_spaces import PresentSpaces, shortlisted
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.runtime.asyncio_runtime import Runtime
@@ -40,6 +48,7 @@ from crdtmem.wall_clock import now_us
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
     from crdtmem.api.wire.queries import PlainPage
+    from crdtmem.recall.scoring import Weights
     from crdtmem.recall.space_index import Hit
 
 CACHE_BYTES: Final = 16 * 1024 * 1024
@@ -50,6 +59,7 @@ ASKED_KEPT: Final = 500
 _FACT: Final = FactType()
 _MAX_REFRESHED: Final = 16
 """At most so many answers of a space are computed again after a change."""
+_REFRESHED_SPACES: Final = 1_024
 
 
 class _Validity:
@@ -138,7 +148,7 @@ class SearchService:
 
         Raises ``InvalidValue`` for an invalid question, and ``StoreError``.
         """
-        name = _answer_name(space, query)
+        name = self._answer_name(space, query)
         if name is None:
             return _decoded((await self._compute(space, query)).data)
         data = self._cache.get(name, self._now_us())
@@ -185,7 +195,7 @@ class SearchService:
 
     async def _compute_and_cache(self, name: Name, edition: int, query: RecallQuery) -> bytes:
         """Compute an answer, and cache it if the next one would be equal."""
-        data, validity, is_settled = await self._compute(name[0], query)
+        data, validity, is_settled = await self._compute(home_of(name[0]), query)
         if is_settled:
             answer = EncodedAnswer(query, data, validity.since_us, validity.until_us)
             self._cache.put(name, edition, answer)
@@ -197,12 +207,37 @@ class SearchService:
         """Drop the answers of a space, or of all, and note the popular questions."""
         for each in self._cache.spaces() if space is None else (space,):
             popular = self._cache.forget(each)
-            if popular:
-                again = self._to_refresh.setdefault(each, {})
-                for query in popular[: _MAX_REFRESHED - len(again)]:
-                    name = _answer_name(each, query)
-                    assert name is not None, "a cached answer has a name"
-                    again[name] = query
+            if popular and self._indexer.is_open(each):
+                self._note_popular(each, popular)
+
+    def _note_popular(self, space: SpaceName, popular: list[RecallQuery]) -> None:
+        # A question to all users' spaces would delay the indexes for too long.
+        if self._runtime.engine.replica.facts.users.of(space):
+            return
+        again = self._to_refresh.setdefault(space, {})
+        for query in popular:
+            name = self._answer_name(home_of(space), query)
+            if name is not None and name[0] == space and len(again) < _MAX_REFRESHED:
+                again[name] = query
+        if len(self._to_refresh) > _REFRESHED_SPACES:
+            del self._to_refresh[next(iter(self._to_refresh))]
+
+    def _answer_name(self, space: SpaceName, query: RecallQuery) -> Name | None:
+        """Return the cache's name for a question, or ``None`` if its answer is not cached."""
+        if is_user_space(space):
+            return None
+        scopes = None if query.scopes is None else sorted(query.scopes.items())
+        rest = (query.where, query.count, query.least, sorted(query.weights.items()))
+        try:
+            return self._own_space(space, query) or space, pack((query.question, scopes, *rest))
+        except InvalidValue:
+            return None
+
+    def _own_space(self, home: SpaceName, query: RecallQuery) -> SpaceName | None:
+        """Return the space of the user that a question names, if the home has users' spaces."""
+        user = (query.scopes or {}).get("user")
+        has_users = self._runtime.engine.replica.facts.users.of(home)
+        return user_space(home, user) if user and has_users else None
 
     async def _refresh(self, space: SpaceName) -> None:
         """Compute the popular answers of a space again, before the next question."""
@@ -227,27 +262,57 @@ class SearchService:
 
     async def _find(self, space: SpaceName, query: RecallQuery) -> _Computed:
         validity = _Validity()
-        if not self._indexer.has_facts(space):
-            return await self._find_nothing(space, query, validity)
-        index = await self._indexer.ready(space, whole=query.at_least is not None)
-        # Imported late: the index has loaded most of it on its own thread.
-        from crdtmem.api.facts.search_query import RecallPage
-        from crdtmem.api.wire.queries import encode_page
+        searched = await self._searched_space(space, query)
+        if searched is None:
+            return await self._find_in_several(space, query, validity)
+        if not self._indexer.has_facts(searched):
+            return await self._find_nothing(searched, query, validity)
+        # The hits need the unpacked table anyway, and a new index then reads it at no cost.
+        self._runtime.engine.replica.state.table(searched, _FACT.code).slots  # noqa: B018
+        async with self._indexer.holding(searched):
+            return await self._find_in(space, searched, query, validity)
+
+    async def _searched_space(self, home: SpaceName, query: RecallQuery) -> SpaceName | None:
+        """Return the one space with all facts that a question asks for; ``None`` if several."""
+        indexer = self._indexer
+        if not self._runtime.engine.replica.facts.users.of(home):
+            return home
+        own = self._own_space(home, query)
+        if own is None:
+            return None
+        if not indexer.has_facts(home):
+            return own
+        async with indexer.holding(home):
+            await indexer.ready(home, whole=query.at_least is not None)
+            async with indexer.locked_index(home) as index:
+                scopes = {"user": (query.scopes or {})["user"]}
+                if not (
+                    await indexer.work_on(index, index.keeper.holds_any, scopes) or index.stale
+                ):
+                    return own
+        return None if indexer.has_facts(own) else home
+
+    def _weights(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> Weights:
+        """Return the weights of a question; if facts fade, the answer holds until midnight."""
+        # Imported late: the indexer has loaded most of it on its own thread.
         from crdtmem.recall.scoring import DAY_US, chosen
-        from crdtmem.recall.space_index import MOST_HITS
 
         half_life_days = self._runtime.engine.replica.policy(space).half_life_days or 0
-        weights = chosen(query.weights, half_life_days)
         if half_life_days:
             validity.until_us = (self._now_us() // DAY_US + 1) * DAY_US
+        return chosen(query.weights, half_life_days)
+
+    async def _find_in(
+        self, space: SpaceName, searched: SpaceName, query: RecallQuery, validity: _Validity
+    ) -> _Computed:
+        """Answer a question to a space from one index: its own, or that of a user's space."""
+        index = await self._indexer.ready(searched, whole=query.at_least is not None)
+        weights = self._weights(space, query, validity)
         only: list[int] | None = None
         if query.where:
-            wanted = await self._matching(space, query, validity)
-            only = [dot for key in wanted for dot in index.held.get(key, ())]
-        requested = query.count
-        while True:
-            requested = min(2 * requested, MOST_HITS)
-            async with self._indexer.locked_index(space) as index:
+            only = index.dots_of(await self._matching(searched, query, validity))
+        for requested in _requested_counts(query.count):
+            async with self._indexer.locked_index(searched) as index:
                 context, behind = index.context, len(index.stale)
                 found = await self._indexer.work_on(
                     index,
@@ -262,11 +327,38 @@ class SearchService:
                     behind or weights.recency or keeper.is_away
                 )
             hits = self._current_hits(space, query, found, validity)
-            if len(hits) >= query.count or len(found) < requested or requested == MOST_HITS:
-                page = RecallPage(hits, context, behind, index.keeper.model)
-                return _Computed(
-                    pack(encode_page(page)), validity, is_settled and context is not None
-                )
+            if len(hits) >= query.count or len(found) < requested:
+                break
+        data = _encoded(hits, context, behind, index.keeper.model)
+        return _Computed(data, validity, is_settled and context is not None)
+
+    async def _find_in_several(
+        self, home: SpaceName, query: RecallQuery, validity: _Validity
+    ) -> _Computed:
+        """Answer a question from a home and its users' spaces."""
+        indexer = self._indexer
+        FactQuery(query.scopes, query.where).compiled()
+        model = await indexer.model_name()
+        weights = self._weights(home, query, validity)
+        matching = partial(self._matching, query=query, validity=validity)
+        for requested in _requested_counts(query.count):
+            spaces = PresentSpaces(indexer, query, matching)
+            best, was_reachable = await shortlisted(
+                indexer, home, spaces, query, requested, weights
+            )
+            found = await indexer.on_thread(
+                partial(best.hits, least=query.least, now_us=self._now_us())
+            )
+            if self._own_space(home, query) is None:
+                await indexer.in_turns(self._runtime.engine.replica.facts.users.catch_up(home))
+            hits = self._current_hits(home, query, found, validity)
+            if len(hits) >= query.count or len(found) < requested:
+                break
+        is_settled = was_reachable and not (
+            spaces.behind or weights.recency or spaces.lacks_vectors
+        )
+        data = _encoded(hits, spaces.context, spaces.behind, model)
+        return _Computed(data, validity, is_settled and spaces.context is not None)
 
     async def _find_nothing(
         self, space: SpaceName, query: RecallQuery, validity: _Validity
@@ -275,29 +367,19 @@ class SearchService:
         if query.where:
             FactQuery(query.scopes, query.where).compiled()
         context, model = await self._indexer.nothing_found(space)
-        from crdtmem.api.facts.search_query import RecallPage
-        from crdtmem.api.wire.queries import encode_page
-
-        return _Computed(
-            pack(encode_page(RecallPage([], context, 0, model))), validity, is_settled=False
-        )
+        return _Computed(_encoded([], context, 0, model), validity, is_settled=False)
 
     async def _matching(
         self, space: SpaceName, query: RecallQuery, validity: _Validity
     ) -> list[str]:
+        """Return the ids in one table that the question's scopes and filter admit."""
         replica = self._runtime.engine.replica
-        work: Generator[None, None, list[str]] = replica.facts.matching(
+        work = replica.facts.matching_in(
             space,
             FactQuery(query.scopes, query.where),
             lambda: validity.reader(self._now_us(), replica.policy(space)),
         )
-        while True:
-            try:
-                next(work)
-            except StopIteration as done:
-                wanted: list[str] = done.value
-                return wanted
-            await asyncio.sleep(0)
+        return await self._indexer.in_turns(work)
 
     def _current_hits(
         self, space: SpaceName, query: RecallQuery, found: Iterable[Hit], validity: _Validity
@@ -307,14 +389,14 @@ class SearchService:
 
         replica = self._runtime.engine.replica
         reader = validity.reader(self._now_us(), replica.policy(space))
-        table = replica.state.table(space, _FACT.code)
+        place_of = replica.facts.users.finder(space, query.scopes)
         hits: dict[str, RecallHit] = {}
         for hit in found:
             if hit.key in hits:
                 continue
-            place = table.slots.get(hit.key)
+            place = without_pending(place_of(hit.key))
             live = reader.live(None if place is None else place.get(CLAIM))
-            if all(entry[0] != hit.dot for entry in live):
+            if all(first_dot(entry) != hit.dot for entry in live):
                 continue
             fact = replica.facts.show(space, hit.key, query.scopes, reader)
             if fact is not None:
@@ -326,14 +408,20 @@ class SearchService:
         return list(hits.values())
 
 
-def _answer_name(space: SpaceName, query: RecallQuery) -> Name | None:
-    """Return the cache's name for a question, or ``None`` if it cannot be encoded."""
-    scopes = None if query.scopes is None else sorted(query.scopes.items())
-    rest = (query.where, query.count, query.least, sorted(query.weights.items()))
-    try:
-        return space, pack((query.question, scopes, *rest))
-    except InvalidValue:
-        return None
+def _requested_counts(count: int) -> Iterator[int]:
+    """Yield growing numbers of documents to search for, since some may turn out to be gone."""
+    from crdtmem.recall.space_index import MOST_HITS
+
+    while count < MOST_HITS:
+        count = min(2 * count, MOST_HITS)
+        yield count
+
+
+def _encoded(hits: list[RecallHit], context: Context | None, behind: int, model: str) -> bytes:
+    from crdtmem.api.facts.search_query import RecallPage
+    from crdtmem.api.wire.queries import encode_page
+
+    return pack(encode_page(RecallPage(hits, context, behind, model)))
 
 
 def _decoded(data: bytes) -> PlainPage:

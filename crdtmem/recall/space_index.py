@@ -14,21 +14,21 @@ Only one thread at a time may use an index; it should not be the event loop's.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.recall.cues import WISH, marks_of
+from crdtmem.recall.cues import WISH, Wanted, marks_of
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.documents import Catalogue, SearchDocument, Slots, ranked
-from crdtmem.recall.lexical import LexicalIndex
+from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import focused, question_words
 from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts
+from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.updates import inherited_scores, replaced
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows
@@ -45,7 +45,10 @@ _COMPARED_HITS: Final = 50
 """The number of best hits that are compared, to find those that replace another."""
 
 
-_NO_SLOTS: Final = np.zeros(0, np.int64)
+_BYTES: Final = 8_000
+_BYTES_PER_DOCUMENT: Final = 650
+"""The memory of the catalogue and of the event loop's notes, as measured."""
+
 _NO_SCORES: Final = np.zeros((2, 0), np.int64)
 
 Filter = Callable[[Catalogue], NDArray[np.bool_]]
@@ -67,11 +70,27 @@ class Hit:
     instead_of: str = ""
 
 
-class SpaceIndex:
-    """The documents, texts and vectors of one space; ``path`` is the file of the texts."""
+class Seeds(NamedTuple):
+    """The candidates of one kind: the up to ``most`` documents with the highest ``values``."""
 
-    def __init__(self, dimensions: int, path: Path | None = None) -> None:
-        self.texts = LexicalIndex(path)
+    kind: str
+    most: int
+    slots: Slots
+    values: Callable[[], NDArray[np.int64]]
+
+
+class SpaceIndex:
+    """The documents, texts and vectors of one space; ``path`` is the file of the texts.
+
+    With ``is_small`` the index begins empty, and uses neither SQLite nor the file while it is
+    small.
+    """
+
+    def __init__(
+        self, dimensions: int, path: Path | None = None, *, is_small: bool = False
+    ) -> None:
+        self._path = path
+        self.texts: Texts = SmallTexts() if is_small else LexicalIndex(path)
         self.vectors = VectorIndex(dimensions)
         self.catalogue = Catalogue()
         self.catalogue.restore(self.texts.documents())
@@ -80,13 +99,21 @@ class SpaceIndex:
     def __len__(self) -> int:
         return len(self.catalogue)
 
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the index takes, roughly."""
+        parts_bytes = self.texts.size_bytes + self.vectors.size_bytes
+        return _BYTES + _BYTES_PER_DOCUMENT * len(self) + parts_bytes
+
     def add(self, documents: Iterable[SearchDocument], *, stamp: bytes = b"") -> None:
         """Add documents; those already present are skipped."""
         new = {
-            each.dot: replace(each, marks=each.marks | marks_of(each.text))
+            each.dot: each.as_indexed(marks_of(each.text))
             for each in documents
             if each.dot not in self.catalogue
         }
+        if isinstance(self.texts, SmallTexts) and not self.texts.has_room_for([*new.values()]):
+            self._move_texts()
         self.catalogue.add_all(new.values())
         placed = [(self.catalogue.slot(dot), each) for dot, each in new.items()]
         try:
@@ -94,6 +121,16 @@ class SpaceIndex:
         except BaseException:
             self.catalogue.free([self.catalogue.remove(each.dot) for _, each in placed])
             raise
+
+    def _move_texts(self) -> None:
+        """Move the texts of an index that is no longer small into SQLite."""
+        texts = LexicalIndex(self._path)
+        try:
+            texts.add(self.texts.documents())
+        except BaseException:
+            texts.close()
+            raise
+        self.texts = texts
 
     def add_vectors(self, dots: Sequence[int], rows: Rows) -> None:
         """Add the vectors of documents; vectors of unknown documents are skipped."""
@@ -132,12 +169,14 @@ class SpaceIndex:
         now_us: int = 0,
         least: int = 1,
         weights: Weights = DEFAULT_WEIGHTS,
+        statistics: Statistics | None = None,
     ) -> list[Hit]:
         """Return the ``count`` best documents for a question, the best first.
 
         ``vector`` is the row that the embedder made of ``to_embed(question)``; without it only
         words count. ``where`` returns the slots that may be searched; ``least`` is the lowest score
-        of a hit. Raises ``InvalidValue`` for a ``count`` outside 1 to ``MOST_HITS``.
+        of a hit; ``statistics`` replace those of this index. Raises ``InvalidValue`` for a
+        ``count`` outside 1 to ``MOST_HITS``.
         """
         if not 0 < count <= MOST_HITS:
             raise InvalidValue(f"{count} hits", hint=f"ask for 1 to {MOST_HITS}")
@@ -149,18 +188,11 @@ class SpaceIndex:
         if buffer.shape[1] != len(live):
             buffer = np.zeros((2, len(live)), np.int64)
         lexical, semantic = buffer
-        wanted = max(CANDIDATES, 2 * count)
-        holding, shares = self.texts.scores(asked, live)
+        holding, shares = self.texts.scores(asked, live, statistics)
         lexical[holding] = shares
-        candidates = holding[ranked(holding, shares, catalogue.dots, wanted)]
+        seeds = self.seeds(sought, vector, count, live, (holding, shares))
         steps = len(weights.neighbours)
-        if vector is not None:
-            candidates = np.append(candidates, self.vectors.nearest(vector, wanted, live))
-            if sought.wishes:
-                wishes = live & (catalogue.marks & WISH != 0)
-                candidates = np.append(candidates, self.vectors.nearest(vector, WISHES, wishes))
-        changed = self._texts_reporting_change(sought.changes, live)
-        candidates = around(catalogue, np.append(candidates, changed), steps)
+        candidates = around(catalogue, np.concatenate([each.slots for each in seeds]), steps)
         candidates = candidates[live[candidates]]
         if vector is not None:
             compared = around(catalogue, candidates, steps)
@@ -174,7 +206,7 @@ class SpaceIndex:
         self._score_buffer = buffer
         scores = rows.sum(axis=0)
         if sought.present and weights.update:
-            is_changed = np.isin(candidates, changed)
+            is_changed = np.isin(candidates, seeds[-1].slots)
             shares = inherited_scores(catalogue, self.vectors, candidates, scores, is_changed)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
@@ -182,13 +214,39 @@ class SpaceIndex:
         best = best[scores[best] >= least]
         return self._hits(candidates[best], rows[:, best])
 
-    def _texts_reporting_change(self, words: Sequence[str], live: NDArray[np.bool_]) -> Slots:
-        """Return the slots of the newest texts with a word of change, such as "moved"."""
-        if not words:
-            return _NO_SLOTS
-        found, _ = self.texts.scores(words, live)
-        since_us, dots = self.catalogue.since_us[found], self.catalogue.dots
-        return found[ranked(found, since_us, dots, _CHANGE_CANDIDATES)]
+    def seeds(
+        self,
+        sought: Wanted,
+        vector: Rows | None,
+        count: int,
+        live: NDArray[np.bool_],
+        scored: tuple[Slots, NDArray[np.int64]],
+    ) -> list[Seeds]:
+        """Return the candidates for ``count`` hits, without their neighbours.
+
+        ``scored`` is the result of ``Texts.scores``. The last kind are the newest texts with a word
+        of change, such as "moved".
+        """
+        catalogue, most = self.catalogue, max(CANDIDATES, 2 * count)
+        holding, shares = scored
+        best = ranked(holding, shares, catalogue.dots, most)
+        seeds = [Seeds("words", most, holding[best], lambda: shares[best])]
+        if vector is not None:
+            seeds.append(self._nearest("meaning", vector, most, live))
+            if sought.wishes:
+                wishes = live & (catalogue.marks & WISH != 0)
+                seeds.append(self._nearest("wishes", vector, WISHES, wishes))
+        changed = holding[:0]
+        if sought.changes:
+            found, _ = self.texts.scores(sought.changes, live)
+            since_us = catalogue.since_us[found]
+            changed = found[ranked(found, since_us, catalogue.dots, _CHANGE_CANDIDATES)]
+        newest = Seeds("changes", _CHANGE_CANDIDATES, changed, lambda: catalogue.since_us[changed])
+        return [*seeds, newest]
+
+    def _nearest(self, kind: str, vector: Rows, most: int, allowed: NDArray[np.bool_]) -> Seeds:
+        slots = self.vectors.nearest(vector, most, allowed)
+        return Seeds(kind, most, slots, lambda: self.vectors.cosines(slots, vector))
 
     def _hits(self, slots: Slots, rows: NDArray[np.int64]) -> list[Hit]:
         """Return the hits in some slots, with the parts of their scores."""
@@ -209,5 +267,6 @@ class SpaceIndex:
         return focused(question, self.catalogue.named(question_words(question)))
 
     def close(self) -> None:
-        """Close the file of texts."""
-        self.texts.close()
+        """Close the file of texts, if there is one."""
+        if isinstance(self.texts, LexicalIndex):
+            self.texts.close()

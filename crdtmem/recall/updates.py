@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from crdtmem.recall.cues import CHANGE, OWN, marks_of
 from crdtmem.recall.documents import ONE, Catalogue, Slots, ranked
-from crdtmem.recall.lexical import LexicalIndex
+from crdtmem.recall.lexical import Texts
 from crdtmem.recall.query_terms import STOP_WORDS, words
 from crdtmem.recall.vector_index import VectorIndex
 
@@ -103,7 +103,7 @@ def _may_update_matrix(catalogue: Catalogue, slots: Slots, earlier: Slots) -> ND
 
 
 def replaced(
-    catalogue: Catalogue, texts: LexicalIndex, vectors: VectorIndex, slots: Slots
+    catalogue: Catalogue, texts: Texts, vectors: VectorIndex, slots: Slots
 ) -> dict[int, int]:
     """Return the indexes of hits that replace an earlier hit, each with the index of that hit."""
     is_change = catalogue.marks[slots] & CHANGE != 0

@@ -20,6 +20,7 @@ from __future__ import annotations
 import mmap
 import os
 import zlib
+from collections.abc import Container
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.errors import StoreCorrupt, StoreVersion
+from crdtmem.errors import StoreCorrupt, StoreError, StoreVersion
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import create_private, sync_directory, sync_file
@@ -54,6 +55,7 @@ def save_vectors(index: VectorIndex, path: Path, stamp: bytes = b"") -> None:
         body += array.tobytes()
     beside = path.with_name(f"{path.name}.new")
     with translated("writing the index of vectors", str(path)):
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         beside.unlink(missing_ok=True)
         create_private(beside)
         with beside.open("wb") as file:
@@ -87,6 +89,22 @@ def load_vectors(path: Path) -> tuple[VectorIndex, bytes]:
             raise StoreCorrupt(f"{path} is damaged", hint=_HINT)
     stamp, dimensions, shapes = unpack(mapped[_HEADER_START : _HEADER_START + length])
     return VectorIndex.of_arrays(dimensions, _arrays(mapped, shapes, _HEADER_START + length)), stamp
+
+
+def keep_vectors(path: Path, dots: Container[int]) -> bool:
+    """Remove the vectors of all other documents from a file; return whether any vector is left.
+
+    Nothing is left of a file that is missing or damaged. Raises ``StoreError`` if writing fails.
+    """
+    try:
+        index, stamp = load_vectors(path)
+    except StoreError:
+        return False
+    gone = [slot for dot, slot in index.slots_by_dot().items() if dot not in dots]
+    index.remove(gone)
+    if gone and len(index):
+        save_vectors(index, path, stamp)
+    return len(index) > 0
 
 
 def _arrays(mapped: mmap.mmap, shapes: Any, start: int) -> list[NDArray[Any]]:

@@ -23,6 +23,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.documents import Slots, dot_rows, grown, ranked
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
@@ -113,6 +114,16 @@ class VectorIndex:
         kept = np.zeros(len(self._held), np.bool_)
         kept[:width] = same
         self.remove(np.flatnonzero(self._held & ~kept).tolist())
+
+    def row(self, slot: int) -> Rows | None:
+        """Return a copy of the vector in a slot, ``None`` if the slot is empty."""
+        return np.array(self._rows[slot]) if slot in self else None
+
+    def slots_by_dot(self) -> dict[int, int]:
+        """Return the slots of all vectors, by the dots of their documents."""
+        slots = np.flatnonzero(self._held)
+        dots = [pack_dot(*halves) for halves in self._dots[slots].tolist()]
+        return dict(zip(dots, slots.tolist(), strict=True))
 
     def cosines(self, slots: Slots, question: Rows) -> NDArray[np.int64]:
         """Return the cosines of the vectors in slots with one question or more, in millionths.

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Any, Self
 
 from crdtmem.crdt.batch import Batch, BatchHeader, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
-from crdtmem.crdt.entries import SEQUENCE_MASK, unpack_dot
+from crdtmem.crdt.entries import MOVED, SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Context
 
 if TYPE_CHECKING:
@@ -187,14 +188,17 @@ def filter_visible_segments(
 ) -> Iterator[Segment]:
     """Yield the segments that a change feed of ``space`` shows; ``None`` means all visible spaces.
 
-    Any Unicode form of the space's name matches. Segments that only prolong an expiry are yielded
-    only if ``prolonged`` is true. Redacted deltas are never yielded.
+    Any Unicode form of the space's name matches, and so do its users' spaces. Segments that only
+    prolong an expiry are yielded only if ``prolonged`` is true. Redacted deltas are never yielded,
+    nor those that only move a fact to its user's space.
     """
     names = () if space is None else (space, *other_forms(space))
     for segment in segments:
         if not segment.space or (PROLONGS in segment.stamp.metadata and not prolonged):
             continue
-        if segment.space in names if names else segment.space not in HIDDEN_SPACES:
+        if MOVED in segment.stamp.metadata:
+            continue
+        if home_of(segment.space) in names if names else segment.space not in HIDDEN_SPACES:
             yield segment
 
 
@@ -211,13 +215,13 @@ def changes_of(
     Either of one space, or of all spaces that are not ``HIDDEN_SPACES``.
     """
     for segment in visible_segments(batch, space, prolonged=prolonged):
-        stamp = segment.stamp
+        stamp, home = segment.stamp, home_of(segment.space)
         name = DATATYPES_BY_CODE[segment.datatype].name
         removed = segment.values is None
         keys = segment.keys
         for index in range(_skipped(segment, after), segment.count):
             yield Change(
-                segment.space,
+                home,
                 name,
                 keys if type(keys) is str else keys[index],
                 str(unpack_dot(segment.first + index)),

@@ -31,11 +31,15 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import hashed_operation_id
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import SpaceReader
 
 Collectible: TypeAlias = "dict[tuple[SpaceName, int], dict[str, dict[Field, None] | None]]"
 """Keys by space and datatype, each with the fields to examine, or ``None`` for all fields."""
+
+WHOLE_TABLE: Final = ""
+"""In a ``Collectible``, stands for all keys of a table; no key is empty."""
 
 KNOWN_OPERATIONS: Final = 100_000
 _SLICE_KEYS: Final = 4_000
@@ -52,8 +56,12 @@ class Policies:
         """The policies that also count for the spaces below."""
         self.with_history_limit: dict[SpaceName, Policy] = {}
         """The policies that limit the history of their space."""
+        self.with_quota: dict[SpaceName, None] = {}
+        """The spaces whose own policy sets a quota."""
         self.has_quotas = False
         """Whether any policy sets a quota."""
+        self.quota_changes = 0
+        """Rises whenever the quota of any space may have changed."""
         self.as_lists: set[SpaceName] = set()
         """The spaces whose registers read as lists, even with a single value."""
 
@@ -62,6 +70,8 @@ class Policies:
         policy = self._own.get(space)
         if policy is not None:
             return policy
+        if self._own and is_user_space(space):
+            return self.of(space[:-1])
         return self._inherited_policy(space) if self._below else DEFAULT_POLICY
 
     def _inherited_policy(self, space: SpaceName) -> Policy:
@@ -75,35 +85,43 @@ class Policies:
         """Return whether a policy is set for the space itself."""
         return space in self._own
 
-    def quotas(self, spaces: Iterable[SpaceName] | None = None) -> dict[SpaceName, Policy]:
-        """Return the policies that set a quota, by space, for some spaces or for all."""
-        if not self.has_quotas:
-            return {}
-        if spaces is None:
-            spaces = {*self._own, *(self._state.in_space if self._below else ())}
+    def quotas(self, spaces: Iterable[SpaceName]) -> dict[SpaceName, Policy]:
+        """Return the policies of those of some spaces that have a quota."""
         return {space: policy for space in spaces if (policy := self.of(space)).has_quota}
 
     def note(self, keys: str | Iterable[str]) -> None:
         """Read the policies under these keys of the system space again."""
         spaces = map(policy_space, (keys,) if isinstance(keys, str) else keys)
-        changed = [space for space in spaces if space is not None]
-        reaches_below = False
-        for space in changed:
-            reaches_below |= self._below.pop(space, None) is not None
-            self._own.pop(space, None)
-            self.with_history_limit.pop(space, None)
-            policy = own_policy(self._state, space)
-            if policy is None:
+        changed, reaches_below = list[SpaceName](), False
+        for space in spaces:
+            if space is None:
                 continue
-            self._own[space] = policy
-            if policy.below and space not in HIDDEN_SPACES:
-                self._below[space] = policy
-                reaches_below = True
-            if policy.history_days is not None and space not in HIDDEN_SPACES:
-                self.with_history_limit[space] = policy
-        if changed:
-            self.has_quotas = any(policy.has_quota for policy in self._own.values())
-            self._update_as_lists([*self._own, *self._state.in_space] if reaches_below else changed)
+            before, policy = self._own.get(space), own_policy(self._state, space)
+            if policy == before:
+                continue
+            changed.append(space)
+            reaches_below |= any(one is not None and one.below for one in (before, policy))
+            for held in (self._own, self._below, self.with_history_limit, self.with_quota):
+                held.pop(space, None)
+            if policy is not None:
+                self._add(space, policy)
+        if not changed:
+            return
+        self.quota_changes += self.has_quotas or bool(self.with_quota)
+        self.has_quotas = bool(self.with_quota)
+        self._update_as_lists(changed)
+        # Few policies read as lists, and without one no space below has to be looked at.
+        if reaches_below and self.as_lists:
+            self._update_as_lists([*self.as_lists, *self._state.in_space])
+
+    def _add(self, space: SpaceName, policy: Policy) -> None:
+        self._own[space] = policy
+        if policy.has_quota:
+            self.with_quota[space] = None
+        if policy.below and space not in HIDDEN_SPACES:
+            self._below[space] = policy
+        if policy.history_days is not None and space not in HIDDEN_SPACES:
+            self.with_history_limit[space] = policy
 
     def note_space(self, space: SpaceName) -> None:
         """Update ``as_lists`` for a possibly new space, which may inherit a parent's policy."""
@@ -129,6 +147,9 @@ class Policies:
         if system is not None:
             # Also those that are gone.
             self.note({*system.slots, *map(policy_key, self._own)})
+        if self._below and self.as_lists:
+            # A snapshot may have brought new spaces.
+            self._update_as_lists(self._state.in_space)
 
     def with_resolver_ignoring_trust(self) -> list[tuple[SpaceName, Policy]]:
         """Return the policies that order writes by trust, but whose resolver ignores trust."""
@@ -259,18 +280,31 @@ def collectible_keys(state: State) -> Collectible:
 def collectible_in_slices(state: State) -> Generator[None, None, Collectible]:
     """Return the same as ``collectible_keys``, in slices; the state must not change meanwhile."""
     found: Collectible = {}
+    examined = 0
     for table in state.tables.values():
-        if not DATATYPES_BY_CODE[table.datatype].collectible:
-            continue
-        keys = iter(table.slots)
-        while part := list(islice(keys, _SLICE_KEYS)):
-            # Most keys have no such place, and one check of many keys is quicker than one each.
-            if DATATYPES_BY_CODE[table.datatype].leaves_behind(_segment_of(table, part)):
-                for key in part:
-                    note_collectible(found, _segment_of(table, (key,)))
-            if len(part) == _SLICE_KEYS:
-                yield
+        examined += 1
+        if table.packed is not None:
+            if table.packed.collectible:
+                found[table.space, table.datatype] = {WHOLE_TABLE: None}
+        elif DATATYPES_BY_CODE[table.datatype].collectible:
+            yield from note_collectible_table(found, table.view())
+            examined += table.size % _SLICE_KEYS
+        if examined >= _SLICE_KEYS:
+            examined = 0
+            yield
     return found
+
+
+def note_collectible_table(found: Collectible, table: Table) -> Iterator[None]:
+    """Add the places of an unpacked table that may need garbage collection, in slices."""
+    keys = iter(table.slots)
+    while part := list(islice(keys, _SLICE_KEYS)):
+        # Most keys have no such place, and one check of many keys is quicker than one each.
+        if DATATYPES_BY_CODE[table.datatype].leaves_behind(_segment_of(table, part)):
+            for key in part:
+                note_collectible(found, _segment_of(table, (key,)))
+        if len(part) == _SLICE_KEYS:
+            yield
 
 
 def _segment_of(table: Table, keys: Sequence[str]) -> Segment:

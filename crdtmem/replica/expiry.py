@@ -8,25 +8,37 @@ eviction is final, its *heir* does: the lowest live member (see ``Membership``).
 A removal supersedes exactly the expired dot. A concurrent write or a renewal survives, and
 removals by two heirs at once do no harm. Where there are other replicas, the removal waits for
 ``GRACE_US``, because a prolongation may be on its way: see ``crdt.prolonging``.
+
+A packed table has one item in the queue for all its entries, at their earliest expiry. Only then is
+it read, through a view, and only a removal unpacks it.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection, Iterator
+from operator import itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
-from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.entries import SEQUENCE_BITS, Field, Slot, as_siblings
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
 from crdtmem.crdt.prolonging import prolonged
-from crdtmem.crdt.table import State
+from crdtmem.crdt.table import State, Table
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.transaction import Operation, Transaction
 
 _BATCH: Final = 1_000
 _LEAST_SWEPT: Final = 1_000
 _SWEPT_AT_ONCE: Final = 4
+_PACKED_AT_ONCE: Final = 20
+"""How many packed tables are read for one transaction."""
+
+_QUEUED_PART: Final = 16
+"""When a table's item is due, this part of its later entries is queued too, and it is read less."""
+
+_WHOLE_TABLE: Final = 0
+"""The dot of an item that stands for all entries of a table from its time on."""
 
 GRACE_US: Final = 2_000_000
 """How long after its expiry an entry is removed where other replicas may prolong it."""
@@ -35,6 +47,7 @@ _LOOK_AGAIN_US: Final = 3_600_000_000
 """How long an expired version is kept that is merged with one that does not expire."""
 
 _Item = tuple[int, int, SpaceName, int, str, Any]
+_time_and_dot: Final = itemgetter(0, 1)
 
 
 class ExpiryQueue:
@@ -49,6 +62,9 @@ class ExpiryQueue:
         # A second heap, with the entries that the running sweep has not looked at yet.
         self._unswept: list[_Item] = []
         self._sweep_at = _LEAST_SWEPT
+        # The time of each table's item; other items for that table are outdated.
+        self._tables: dict[tuple[SpaceName, int], int] = {}
+        self._origins: set[int] = set()
 
     def __len__(self) -> int:
         return len(self._heap) + len(self._unswept)
@@ -69,7 +85,16 @@ class ExpiryQueue:
         """Move a few items from ``_unswept`` to the heap, dropping those whose entry is gone."""
         for _ in range(min(_SWEPT_AT_ONCE, len(self._unswept))):
             item = self._unswept.pop()
-            if _is_held(item, state):
+            at_us, dot, space, datatype, _, _ = item
+            table = state.find(space, datatype)
+            if dot == _WHOLE_TABLE:
+                if self._tables.get((space, datatype)) == at_us:
+                    heapq.heappush(self._heap, item)
+            elif table is not None and table.packed is not None:
+                self._origins.add(dot >> SEQUENCE_BITS)
+                if table.packed.expires_us is not None:
+                    self._add_table(table, min(at_us, table.packed.expires_us))
+            elif table is not None and _is_held(item, table.view()):
                 heapq.heappush(self._heap, item)
         self._sweep_at = max(_LEAST_SWEPT, 2 * len(self._heap))
 
@@ -84,17 +109,41 @@ class ExpiryQueue:
         """Queue one entry."""
         heapq.heappush(self._heap, (expires_at_us, dot, *place))
 
+    def _add_table(self, table: Table, at_us: int) -> None:
+        """Queue an item for the entries of a table, unless it has an earlier one."""
+        place = table.space, table.datatype
+        if at_us < self._tables.get(place, at_us + 1):
+            self._tables[place] = at_us
+            heapq.heappush(self._heap, (at_us, _WHOLE_TABLE, *place, "", None))
+
+    def _queue_entries(self, view: Table, now_us: int) -> None:
+        """Replace the item of a table by its expired entries, some more, and one for the rest."""
+        del self._tables[view.space, view.datatype]
+        items = sorted(_expiring(view, self._origins), key=_time_and_dot)
+        count = sum([item[0] <= now_us for item in items]) + len(items) // _QUEUED_PART
+        for item in items[:count]:
+            heapq.heappush(self._heap, item)
+        if count < len(items):
+            self._add_table(view, items[count][0])
+
     def recover(self, state: State, replica: int) -> None:
         """Replace the queue by all entries with an expiry that this replica wrote.
 
         For a recovery: entries from a checkpoint are in the state, but come in no segment.
         """
-        self._heap, self._unswept = list(_expiring(state, (replica,))), []
-        heapq.heapify(self._heap)
+        self._heap, self._unswept, self._tables, self._origins = [], [], {}, set()
+        self.inherit(state, (replica,))
 
     def inherit(self, state: State, origins: Collection[int]) -> None:
         """Queue also the entries with an expiry that these evicted replicas wrote."""
-        self._heap += _expiring(state, origins)
+        self._origins.update(origins)
+        for table in state.tables.values():
+            packed = table.packed
+            if packed is None:
+                self._heap += _expiring(table.view(), origins)
+            elif packed.expires_us is not None:
+                if any(dot >> SEQUENCE_BITS in origins for dot in packed.highest):
+                    self._add_table(table, packed.expires_us)
         heapq.heapify(self._heap)
 
     def next_us(self) -> int | None:
@@ -114,29 +163,43 @@ class ExpiryQueue:
         """
         transaction = Transaction()
         grace_us = GRACE_US if len(state.vector) > 1 else 0
+        views: dict[Table, Table] = {}
+        # An entry may be queued twice: by itself, and through its table.
+        seen: set[int] = set()
+        decoded = 0
         while len(transaction.steps) < _BATCH and (heap := self._heap_expiring_first()):
             if heap[0][0] > now_us:
                 break
-            _, dot, space, datatype, key, field = item = heapq.heappop(heap)
-            if not _is_held(item, state):
+            at_us, dot, space, datatype, key, field = item = heap[0]
+            table = state.find(space, datatype)
+            is_outdated = dot == _WHOLE_TABLE and self._tables.get((space, datatype)) != at_us
+            if table is not None and table not in views and not is_outdated:
+                decoded += table.packed is not None
+                if decoded > _PACKED_AT_ONCE:
+                    break
+                views[table] = table.view()
+            heapq.heappop(heap)
+            if table is None or is_outdated or dot in seen:
                 continue
-            table = state.table(space, datatype)
-            slot = table.slot(key, field)
-            reader = SpaceReader(now_us, policy_of(space)).of_key(table.slots.get(key))
-            later_us = _later_us(dot, slot, reader, grace_us)
-            if later_us > now_us:
-                self.add(later_us, dot, (space, datatype, key, field))
-            else:
-                arguments = (field, frozenset((dot,)), now_us)
-                transaction.add(Operation(space, datatype, key, "_remove", arguments))
+            view = views[table]
+            if dot == _WHOLE_TABLE:
+                self._queue_entries(view, now_us)
+            elif _is_held(item, view):
+                seen.add(dot)
+                reader = SpaceReader(now_us, policy_of(space)).of_key(view.slots.get(key))
+                later_us = _later_us(dot, view.slot(key, field), reader, grace_us)
+                if later_us > now_us:
+                    self.add(later_us, dot, (space, datatype, key, field))
+                else:
+                    arguments = (field, frozenset((dot,)), now_us)
+                    transaction.add(Operation(space, datatype, key, "_remove", arguments))
         return transaction if transaction.steps else None
 
 
-def _is_held(item: _Item, state: State) -> bool:
-    """Return whether the state still has a queued entry."""
-    _, dot, space, datatype, key, field = item
-    table = state.find(space, datatype)
-    return table is not None and any(one[0] == dot for one in as_siblings(table.slot(key, field)))
+def _is_held(item: _Item, table: Table) -> bool:
+    """Return whether its table still has a queued entry."""
+    _, dot, _, _, key, field = item
+    return any(one[0] == dot for one in as_siblings(table.slot(key, field)))
 
 
 def _later_us(dot: int, slot: Slot | None, reader: SpaceReader, grace_us: int) -> int:
@@ -152,9 +215,8 @@ def _later_us(dot: int, slot: Slot | None, reader: SpaceReader, grace_us: int) -
     return 0
 
 
-def _expiring(state: State, origins: Collection[int]) -> Iterator[_Item]:
-    for table in state.tables.values():
-        for key, field, slot in table.places():
-            for dot, _, stamp in as_siblings(slot):
-                if stamp.expires_at_us is not None and stamp.replica in origins:
-                    yield stamp.expires_at_us, dot, table.space, table.datatype, key, field
+def _expiring(table: Table, origins: Collection[int]) -> Iterator[_Item]:
+    for key, field, slot in table.places():
+        for dot, _, stamp in as_siblings(slot):
+            if stamp.expires_at_us is not None and stamp.replica in origins:
+                yield stamp.expires_at_us, dot, table.space, table.datatype, key, field

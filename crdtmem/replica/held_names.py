@@ -42,10 +42,10 @@ class HeldNames:
         return held_form(space, self._holds)
 
     def _holds(self, space: SpaceName) -> bool:
-        if self._policies.has_own(space):
+        if self._policies.has_own(space) or self._facts.users.hold_facts(space):
             return True
         tables = (self._state.find(space, code) for code in self._state.shapes)
-        return any(table is not None and table.slots for table in tables)
+        return any(table is not None and table.size for table in tables)
 
     def is_held(self, space: SpaceName) -> bool:
         """Return whether a space has entries or a policy, under any form of its name."""
@@ -53,6 +53,9 @@ class HeldNames:
 
     def key(self, space: SpaceName, datatype: int, key: str) -> str:
         """Return the stored form of a key, or the given form if no form is stored."""
+        users = self._facts.users
+        if datatype == FactType.code and users.of(space):
+            return held_form(key, lambda form: bool(users.holders(space, form)))
         table = self._state.find(space, datatype)
         return key if table is None else held_form(key, table.slots.__contains__)
 
@@ -86,7 +89,8 @@ class HeldNames:
         if not others:
             return arguments
         changes = arguments[0]
-        held = {name: self._facts.form_of(space, name, scope) for name, scope in others.items()}
+        user = changes[CLAIM].get("user")
+        held = {name: self._facts.form_of(space, name, one, user) for name, one in others.items()}
         return ({**changes, CLAIM: {**changes[CLAIM], **held}}, *arguments[1:])
 
     def _key_of(self, space: SpaceName, datatype: int, key: str) -> str:

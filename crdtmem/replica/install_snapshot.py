@@ -11,33 +11,39 @@ never joined its dot. With the vectors L here and V at the peer, there are three
 * ``CORRECTION``: the result of a repair at equal vectors: entries to restore and dots to drop,
   although the vectors cover them. At any other vector it does nothing, and the repair starts again.
 
-An installation is stored as *markers*, one per chunk, in one commit. Recovery feeds them to an
+An installation is stored as *markers*, one per chunk, in one commit, which reads the chunks of
+packed tables one by one. Recovery feeds them to an
 ``Assembler`` in log order and installs the result again. Installing is idempotent. Only a
 correction restores an entry that the local vector covers. ``merge_states`` has the join itself.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from enum import IntEnum
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Batch, SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.differences import late_dots
+from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
-from crdtmem.crdt.merge_states import Merge, add_entries, drop_entries, late_dots, merge_states
+from crdtmem.crdt.merge_states import Dots, Merge, merge_difference, merge_states
+from crdtmem.crdt.pack_tables import load_packed
 from crdtmem.crdt.redaction import AuthorOf, HideId, LiveDots, redact_batch, redact_chunk
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import (
     SnapshotHeader,
     decode_header,
-    encode_chunks,
     encode_header,
+    encode_table,
     load_chunk,
 )
 from crdtmem.crdt.streams.event import event_rows
-from crdtmem.crdt.table import Shape, State
+from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.lean_dataclass import lean_dataclass
@@ -67,7 +73,8 @@ class Installation:
     and ``header.vector``. For a ``DIFFERENCE``, ``base`` is L0, ``compared`` is V, ``wanted`` are
     the dots beyond L0 that were live at V, ``dropped`` the dots to drop, and ``batches`` lead from
     V to the header's vector. A ``CORRECTION`` has only ``state`` and ``dropped``, and is valid at
-    the header's vector.
+    the header's vector. ``dropped_from`` limits the search for the dropped dots to some spaces; it
+    only saves time, and is not stored.
     """
 
     kind: Kind
@@ -75,9 +82,10 @@ class Installation:
     state: State
     base: VersionVector = field(default_factory=VersionVector)
     compared: VersionVector = field(default_factory=VersionVector)
-    wanted: set[int] = field(default_factory=set)
-    dropped: set[int] = field(default_factory=set)
+    wanted: Dots = field(default_factory=DotBitmap)
+    dropped: Dots = field(default_factory=DotBitmap)
     batches: list[Batch] = field(default_factory=list)
+    dropped_from: Container[SpaceName] | None = None
     # Places that may need garbage collection later; filled in by ``work``.
     collectible: Collectible = field(default_factory=dict)
 
@@ -97,8 +105,7 @@ class Installation:
             yield from self._join_difference(merge)
         elif local.vector == self.header.vector:
             # A correction is valid only at the vector at which it was decided.
-            yield from drop_entries(merge, self.dropped)
-            yield from add_entries(merge, self.state, None)
+            yield from merge_difference(merge, self._dropped_in, self.state, None)
         yield from merge.settle()
         self.collectible = yield from collectible_in_slices(self.state)
 
@@ -114,13 +121,23 @@ class Installation:
         if arrived:
             # Entries that arrived since L0 stay only if they were live at V.
             yield from late_dots(local, arrived, late)
-        yield from drop_entries(merge, self.dropped | (late - self.wanted))
-        yield from add_entries(merge, self.state, local.vector)
-        for batch in self.batches:
-            if batch.header.last > local.vector.get(batch.header.replica, 0):
-                for segment in batch.segments:
-                    merge.join(segment)
-                yield
+        late -= self.wanted.intersection(late)
+
+        def gone(table: Table) -> list[Dots]:
+            is_older = table.packed is not None and table.packed.covered_by(self.base)
+            return self._dropped_in(table) + ([] if is_older else [late])
+
+        segments = [
+            segment
+            for batch in self.batches
+            if batch.header.last > local.vector.get(batch.header.replica, 0)
+            for segment in batch.segments
+        ]
+        yield from merge_difference(merge, gone, self.state, local.vector, segments)
+
+    def _dropped_in(self, table: Table) -> list[Dots]:
+        spaces = self.dropped_from
+        return [self.dropped] if spaces is None or table.space in spaces else []
 
     def vector(self, local: Mapping[int, int]) -> VersionVector:
         """Return the vector after installing into a state at ``local``."""
@@ -150,17 +167,22 @@ class Installation:
 
     def markers(self) -> Iterator[bytes]:
         """Yield the durable form, to be appended in one commit, in order."""
-        parts: list[tuple[str, Any]] = []
-        parts += [("chunk", chunk) for chunk in encode_chunks(self.state)]
-        for name, dots in (("wanted", self.wanted), ("dropped", self.dropped)):
-            listed = sorted(dots)
-            for start in range(0, len(listed), _DOTS_PER_PART):
-                parts.append((name, flat_dots(listed[start : start + _DOTS_PER_PART])))
-        parts += [("batch", batch.data) for batch in self.batches]
+        # The first marker names the number of parts, so unpacked tables are encoded ahead.
+        contents = [one.packed or list(encode_table(one)) for one in self.state.tables.values()]
+        sets = {"wanted": self.wanted, "dropped": self.dropped}
+        count = len(self.batches)
+        count += sum([len(one if isinstance(one, list) else one.blobs) for one in contents])
+        count += sum([-(-len(dots) // _DOTS_PER_PART) for dots in sets.values()])
         head = (encode_header(self.header), self.base.flat(), self.compared.flat())
-        yield pack((_MARKER_VERSION, "install", int(self.kind), len(parts), *head))
-        for part in parts:
-            yield pack((_MARKER_VERSION, *part))
+        yield pack((_MARKER_VERSION, "install", int(self.kind), count, *head))
+        for content in contents:
+            for chunk in content if isinstance(content, list) else content.chunks():
+                yield pack((_MARKER_VERSION, "chunk", chunk))
+        for name, dots in sets.items():
+            for some in sliced(sorted(dots) if isinstance(dots, set) else dots, _DOTS_PER_PART):
+                yield pack((_MARKER_VERSION, name, flat_dots(some)))
+        for batch in self.batches:
+            yield pack((_MARKER_VERSION, "batch", batch.data))
 
 
 def redacted_marker(
@@ -200,9 +222,12 @@ def redacted_marker(
 class Assembler:
     """Decodes installations from their markers, in log order."""
 
-    def __init__(self, shapes: dict[int, Shape], known_fields: Mapping[int, bool]) -> None:
-        self._shapes = shapes
-        self._known_fields = known_fields
+    def __init__(self, local: State | None) -> None:
+        """Entries are held with the shelf and the allowance of ``local``.
+
+        Without a state, chunks are checked and then dropped: the installations lack their entries.
+        """
+        self._local = local
         self._building: Installation | None = None
         self._missing = 0
         self.met_redacted = False
@@ -228,7 +253,7 @@ class Assembler:
             self._building = Installation(
                 Kind(kind),
                 decode_header(header),
-                State(self._shapes),
+                State(SHAPES) if self._local is None else self._local.beside(),
                 VersionVector.from_flat(base),
                 VersionVector.from_flat(compared),
             )
@@ -247,14 +272,16 @@ class Assembler:
         building = self._building
         if building is None:
             raise ValueError(f"a {name!r} part without its beginning")
-        if name == "chunk":
-            load_chunk(building.state, content)
+        if name == "chunk" and self._local is None:
+            load_chunk(State(SHAPES), content)
+        elif name == "chunk":
+            load_packed(building.state, content, check=False)
         elif name == "wanted":
             building.wanted.update(dots_from_flat(content))
         elif name == "dropped":
             building.dropped.update(dots_from_flat(content))
         elif name == "batch":
-            batch = decode_batch(content, known_fields=self._known_fields, from_log=True)
+            batch = decode_batch(content, known_fields=NESTED, from_log=True)
             building.batches.append(batch)
         else:
             raise ValueError(f"a part called {name!r}")

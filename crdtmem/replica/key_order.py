@@ -52,6 +52,11 @@ class KeyOrders:
         if order is not None and not order.note(keys):
             del self._orders[place]
 
+    def drop(self, table: Table) -> None:
+        """Drop the order of a table that is packed."""
+        for orders in (self._orders, self.unbuilt):
+            orders.pop((table.space, table.datatype), None)
+
     def forget(self) -> None:
         """Drop all orders, after the state was replaced."""
         self._orders.clear()
@@ -253,6 +258,6 @@ class SpaceOrder:
         for name in names.irange(after, inclusive=(False, True)):
             if name not in hidden:
                 for table in in_space[name].values():
-                    if table.slots:
+                    if table.size:
                         yield name
                         break

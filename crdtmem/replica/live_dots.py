@@ -57,18 +57,19 @@ class LiveDotsSurvey:
         self,
         spaces: Iterable[SpaceName],
         begins: VersionVector,
-        admits: Callable[[SpaceName], bool] = lambda _: False,
+        followed_as: Callable[[SpaceName], SpaceName] = lambda space: space,
     ) -> None:
         """``begins`` is the version vector before the first stored record.
 
-        ``admits`` returns whether a space below one of the ``spaces`` is followed too. It is asked
-        when the log first names that space.
+        ``followed_as`` returns one of the ``spaces`` for a space below them that stops together
+        with it, and any other space unchanged. The two share a set: the dots of a single user's
+        space are scattered, and would take a hundred bytes each.
         """
         self.live = {space: DotBitmap() for space in spaces}
         self.vector = begins.copy()
         """The version vector after the last record that was fed."""
         self._following = {space: _labels(space) for space in self.live}
-        self._admits = admits
+        self._followed_as = followed_as
         self._begins = begins
         # Superseded dots from before the log begins.
         self._removed_early = DotBitmap()
@@ -82,13 +83,6 @@ class LiveDotsSurvey:
         """Return whether a record may name a followed space, without decoding the record."""
         sought = self._following.values()
         return len(sought) > _MOST_SEARCHED or any(packed in data for packed in sought)
-
-    def _ensure_tracked(self, space: SpaceName) -> bool:
-        """Return whether the survey tracks a space, adding it first if ``_admits`` agrees."""
-        if space not in self.live and self._admits(space):
-            self.live[space] = DotBitmap()
-            self._following[space] = _labels(space)
-        return space in self._following
 
     def feed_batch(self, replica: int, last: int, data: bytes) -> bool:
         """Join the next batch; return whether it may name a followed space.
@@ -104,8 +98,8 @@ class LiveDotsSurvey:
     def _join(self, batch: Batch) -> None:
         """Update the live dots of the followed spaces by a batch."""
         for segment in batch.segments:
-            if self._ensure_tracked(segment.space):
-                live = self.live[segment.space]
+            if (space := self._followed_as(segment.space)) in self._following:
+                live = self.live[space]
                 if segment.values is not None:
                     live.add_run(segment.first, segment.count)
                 # After ``add_run``: a delta may supersede another of the same segment.
@@ -158,7 +152,7 @@ class LiveDotsSurvey:
             load_chunk(state, content)
             # A chunk is of one space.
             for space in {table.space for table in state.tables.values()}:
-                shown = arriving.shown.setdefault(space, DotBitmap())
+                shown = arriving.shown.setdefault(self._followed_as(space), DotBitmap())
                 shown.update(entry[0] for *_, entry in state.entries())
         elif name == "wanted":
             arriving.wanted.update(dots_from_flat(content))
@@ -170,8 +164,6 @@ class LiveDotsSurvey:
     def _install(self, arrived: _Arriving) -> None:
         """Join a complete installation, by the rules of ``install_snapshot``."""
         theirs = arrived.header.vector
-        for space in arrived.shown:
-            self._ensure_tracked(space)
         if arrived.kind is Kind.CORRECTION and theirs != self.vector:
             return
         for space in self._following:

@@ -176,6 +176,12 @@ class LogOrders:
         """Return whether a log has an order."""
         return (space, key) in self._orders
 
+    def drop(self, table: Table) -> None:
+        """Drop the orders of a table that is packed: counting their entries would unpack it."""
+        if table.datatype == LogType.code:
+            for name in [name for name in self._orders if name[0] == table.space]:
+                del self._orders[name]
+
     def forget(self) -> None:
         """Drop all orders, after the state was replaced."""
         self._orders.clear()

@@ -17,6 +17,7 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.base import live_entries
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import VECTOR, Entry, Slot, as_siblings, unpack_dot, without_copies
+from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
 from crdtmem.crdt.prolonging import PROLONGS, Span, prolonged, spans_of_key
@@ -66,7 +67,7 @@ class EntryView:
 
 def describe(entry: Entry) -> EntryView:
     """Return an entry in the form that users see."""
-    dot, value, stamp = entry
+    dot, value, stamp = as_original(entry)
     return EntryView(
         thaw(value),
         stamp.author,

@@ -11,6 +11,8 @@ Equal state and ``now_us`` give equal readings. A returned value never aliases t
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
+from functools import partial
+from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
@@ -21,14 +23,19 @@ from crdtmem.crdt.datatypes.base import NestedType, live_entries
 from crdtmem.crdt.datatypes.codes import LOG, MAP
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
+from crdtmem.crdt.moves import as_if_unmoved, has_copies
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, resolver_text
 from crdtmem.crdt.slices import SLICE, emptied_in_slices, finish, sliced
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import selected_groups
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.replica.census import Census
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.index import FactIndex, FactPage, FactQuery
+from crdtmem.replica.facts.listings import contested_facts, fact_ids
 from crdtmem.replica.held_names import HeldNames
 from crdtmem.replica.key_order import ContestedKeys, KeyOrders, SpaceOrder
 from crdtmem.replica.lazy_order import FEW
@@ -50,6 +57,14 @@ REGISTER: Final = 1
 """The code of the datatype of plain values."""
 
 
+def _drop_order(orders: dict[tuple[SpaceName, int], ContestedKeys], table: Table) -> None:
+    orders.pop((table.space, table.datatype), None)
+
+
+def _slot_of(table: Table, key: str) -> Any:
+    return table.slots.get(key)
+
+
 class ReadSide:
     """The published state of a replica, and the methods that read it."""
 
@@ -61,10 +76,15 @@ class ReadSide:
         self.facts = FactIndex(self.state)
         self.names = HeldNames(self.state, self._policies, self.facts)
         self.spaces = SpaceOrder(self.state)
+        self.census = Census(self.state, self._policies)
         self.subjects = SubjectIndex(self.state)
+        self.views = TableViews(self.state)
+        """For reads that unpack nothing; the next page of a selection finds its table here."""
         self.key_orders = KeyOrders()
+        self.state.packing.on_pack.append(self.key_orders.drop)
         self.log_orders = LogOrders()
         self._contested: dict[tuple[SpaceName, int], ContestedKeys] = {}
+        self.state.packing.on_pack.append(partial(_drop_order, self._contested))
 
     @property
     def context(self) -> Context:
@@ -84,21 +104,43 @@ class ReadSide:
         """The policies of all spaces."""
         return self._policies
 
-    @property
-    def quotas(self) -> Mapping[SpaceName, Policy]:
-        """The policies that set a quota, by space."""
-        return self._policies.quotas()
-
     def read(self, space: SpaceName, datatype: int, key: str, now_us: int) -> Reading:
         """Return the reading of one key."""
-        kind = DATATYPES_BY_CODE[datatype]
         table = self.state.find(space, datatype)
         place = None if table is None else table.slots.get(key)
-        if place is None and type(key) is str and not "".join((*space, key)).isascii():
+        if datatype == FactType.code and type(key) is str and self._has_users(space):
+            space = self.names.space(space)
+            key = self.names.key(space, datatype, key)
+            place = self.facts.users.place(space, key)
+            if place is not None and has_copies(place):
+                place = as_if_unmoved(place)
+        elif place is None and type(key) is str and not "".join((*space, key)).isascii():
             space = self.names.space(space)
             key = self.names.key(space, datatype, key)
             table = self.state.find(space, datatype)
             place = None if table is None else table.slots.get(key)
+        return self._reading(
+            space, datatype, place, self._also(space, datatype, key, now_us), now_us
+        )
+
+    def _has_users(self, space: SpaceName) -> bool:
+        """Return whether a space, in any form of its name, may be a home or a user's."""
+        return self.facts.users.include(space) or not "".join(space).isascii()
+
+    def read_viewed(
+        self, space: SpaceName, datatype: int, key: str, place: Any, now_us: int
+    ) -> Generator[None, None, Reading]:
+        """Read a key whose slot ``place`` comes from a view, in slices; unpacks no table."""
+        also = self._also(space, datatype, key, now_us, self.views.unlikely_slot)
+        if place is None or not DATATYPES_BY_CODE[datatype].nested or len(place) <= SLICE:
+            return self._reading(space, datatype, place, also, now_us)
+        reader = self._reader(space, now_us).of_key(place)
+        return (yield from self._read_place(datatype, place, reader, also))
+
+    def _reading(
+        self, space: SpaceName, datatype: int, place: Any, names: list[str], now_us: int
+    ) -> Reading:
+        """Return the reading of a key's slot; ``names`` are the other datatypes under the key."""
         if (
             datatype == REGISTER
             and place is not None
@@ -113,13 +155,13 @@ class ReadSide:
                 (place,),
                 contested=False,
                 resolver=resolver_text(policy.resolver, policy.resolver_version),
-                also=tuple(self._also(space, datatype, key, now_us)),
+                also=tuple(names),
                 vector=self.state.vector,
             )
+        kind = DATATYPES_BY_CODE[datatype]
         reader = self._reader(space, now_us).of_key(place)
         if kind.nested and datatype != FactType.code:
-            return finish(self._read_fields(space, datatype, key, reader))
-        names = self._also(space, datatype, key, now_us)
+            return finish(self._read_place(datatype, place or {}, reader, names))
         if kind.nested:
             # A fact has few fields: they are quicker to read without slices.
             fields = [] if place is None else list(place.values())
@@ -147,6 +189,9 @@ class ReadSide:
         if not DATATYPES_BY_CODE[datatype].nested:
             return None
         space = self.names.space(space)
+        if datatype == FactType.code and self.facts.users.of(space):
+            is_ready = self.facts.users.tries_catching_up(space)
+            return None if is_ready else self._read_located(space, key, now_us)
         key = self.names.key(space, datatype, key)
         table = self.state.find(space, datatype)
         if table is None or len(table.slots.get(key, ())) <= SLICE:
@@ -156,14 +201,25 @@ class ReadSide:
         next(work)
         return work
 
+    def _read_located(
+        self, home: SpaceName, key: str, now_us: int
+    ) -> Generator[None, None, Reading]:
+        """Read a fact once the ids of all users' spaces are known."""
+        yield from self.facts.users.catch_up(home)
+        return self.read(home, FactType.code, key, now_us)
+
     def _read_fields(
         self, space: SpaceName, datatype: int, key: str, reader: SpaceReader
     ) -> Generator[None, None, Reading]:
         """Read a key with fields, a slice at a time."""
         table = self.state.find(space, datatype)
         place: Mapping[Field, Slot] = {} if table is None else table.slots.get(key, {})
-        reader = reader.of_key(place)
         also = self._also(space, datatype, key, reader.now_us)
+        return (yield from self._read_place(datatype, place, reader.of_key(place), also))
+
+    def _read_place(
+        self, datatype: int, place: Mapping[Field, Slot], reader: SpaceReader, also: list[str]
+    ) -> Generator[None, None, Reading]:
         held = list(place), list(place.values())
         reading = yield from self._read_held(datatype, held, reader, also)
         yield from emptied_in_slices(*held)
@@ -251,18 +307,24 @@ class ReadSide:
         whole = yield from self._read_fields(space, datatype, key, reader)
         return member_of(whole, datatype, member)
 
-    def _also(self, space: SpaceName, datatype: int, key: str, now_us: int) -> list[str]:
+    def _also(
+        self,
+        space: SpaceName,
+        datatype: int,
+        key: str,
+        now_us: int,
+        slot_of: Callable[[Table, str], Any] = _slot_of,
+    ) -> list[str]:
         """Return the names of the other datatypes that hold something under a key."""
         tables = self.state.in_space.get(space)
         if not tables or (len(tables) == 1 and datatype in tables):
             return []
-        reader = self._reader(space, now_us)
         also = [
             other
             for other, held in tables.items()
             if other != datatype
-            and key in held.slots
-            and DATATYPES_BY_CODE[other].exists(held.slots[key], reader.of_key(held.slots[key]))
+            and (place := slot_of(held, key)) is not None
+            and DATATYPES_BY_CODE[other].exists(place, self._reader(space, now_us).of_key(place))
         ]
         return [DATATYPES_BY_CODE[other].name for other in sorted(also)]
 
@@ -323,6 +385,8 @@ class ReadSide:
         self, space: SpaceName, datatype: int, now_us: int, after: str, limit: int | None
     ) -> Generator[None, None, list[str]]:
         """Return the sorted keys after ``after`` that exist, at most ``limit``, in slices."""
+        if datatype == FactType.code and self.facts.users.of(space):
+            return (yield from self._fact_ids(space, now_us, after.__lt__, limit, reverse=False))
         table = self.state.find(space, datatype)
         if table is None:
             return []
@@ -342,6 +406,12 @@ class ReadSide:
         limit: int | None,
     ) -> Generator[None, None, list[str]]:
         """Return the last keys that exist, in slices: see ``key_order.last_of``."""
+
+        def is_listed(key: str) -> bool:
+            return key.startswith(prefix) and (not before or key < before)
+
+        if datatype == FactType.code and self.facts.users.of(space):
+            return (yield from self._fact_ids(space, now_us, is_listed, limit, reverse=True))
         table = self.state.find(space, datatype)
         if table is None:
             return []
@@ -351,6 +421,24 @@ class ReadSide:
                 table, exists, prefix=prefix, before=before, limit=limit
             )
         )
+
+    def _fact_ids(
+        self,
+        home: SpaceName,
+        now_us: int,
+        is_listed: Callable[[str], bool],
+        limit: int | None,
+        *,
+        reverse: bool,
+    ) -> Generator[None, None, list[str]]:
+        """Return the first ids of the facts in a home and in its users' spaces, in slices."""
+        kind, reader = DATATYPES_BY_CODE[FactType.code], self._reader(home, now_us)
+        # The home first, and the list that grows: a fact that moves meanwhile is not missed.
+        spaces = chain((home,), self.facts.users.of(home))
+        return fact_ids(
+            self.state, spaces, is_listed, lambda place: kind.exists(place, reader.of_key(place)),
+            limit=limit, reverse=reverse,
+        )  # fmt: skip
 
     def _existence(self, table: Table, now_us: int) -> Callable[[str], bool]:
         """Return a function that tells whether a key of a table exists."""
@@ -362,6 +450,7 @@ class ReadSide:
         """Drop the derived orders and indexes, after the tables were replaced."""
         self.facts.forget()
         self.subjects.forget()
+        self.views.forget()
         self.key_orders.forget()
         self.log_orders.forget()
         self._contested.clear()
@@ -385,16 +474,47 @@ class ReadSide:
 
     def _contested_tables(
         self, space: SpaceName | None
-    ) -> list[tuple[tuple[SpaceName, int], Table]]:
-        """Return the tables in which some place may be contested, by space and datatype."""
+    ) -> dict[tuple[SpaceName, int], list[Table]]:
+        """Return the tables in which some place may be contested, by space and datatype.
+
+        Those of users' spaces are listed under their home.
+        """
+        users = self.facts.users
         if space is None:
-            tables = self.state.tables.items()
-            held = [(place, table) for place, table in tables if place[0] not in HIDDEN_SPACES]
+            tables = [one for one in self.census.contested() if one.space not in HIDDEN_SPACES]
+        elif users.of(space):
+            tables = [one for one in self.census.contested() if home_of(one.space) == space]
         else:
-            held = [
-                ((space, code), table) for code, table in self.state.in_space.get(space, {}).items()
-            ]
-        return sorted([one for one in held if one[1].contested and one[0][0] != SYSTEM_SPACE])
+            tables = list(self.state.in_space.get(space, {}).values())
+        held: dict[tuple[SpaceName, int], list[Table]] = {
+            (home, FactType.code): [] for home in users.homes() if space in (None, home)
+        }
+        for table in tables:
+            if table.contested and table.space != SYSTEM_SPACE:
+                held.setdefault((home_of(table.space), table.datatype), []).append(table)
+        return held
+
+    def _contested_places(
+        self, space: SpaceName, datatype: int, tables: list[Table], first: str
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the keys from ``first`` on that may be contested, each with its present content."""
+        if datatype == FactType.code and self.facts.users.of(space):
+            yield from contested_facts(self.state, self.facts.users, space, tables, first)
+            return
+        table = tables[0]
+        if table.packed is not None or len(table.contested) <= FEW:
+            # An order for each table with a conflict would take memory for ever.
+            self._contested.pop((space, datatype), None)
+            for key in sorted({key for key, _ in table.contested if key >= first}):
+                yield key, self.views.slot(space, datatype, key)
+            return
+        keys = self._contested.setdefault((space, datatype), ContestedKeys(table))
+        for key in keys.since(first):
+            place = self.views.slot(space, datatype, key)
+            slots = place.values() if table.nested and place is not None else (place,)
+            if table.packed is None and not any(type(slot) is Siblings for slot in slots):
+                keys.note_settled()
+            yield key, place
 
     def conflicts(
         self,
@@ -411,7 +531,7 @@ class ReadSide:
         Writes may happen between two conflicts: each is shown in its state when yielded.
         """
         first = None if after is None else after[:2]
-        for (name, code), table in self._contested_tables(space):
+        for (name, code), tables in sorted(self._contested_tables(space).items()):
             if first is not None and (name, code) < first:
                 continue
             if among is not None and not among(name):
@@ -419,14 +539,10 @@ class ReadSide:
             begun = after if after is not None and (name, code) == first else None
             kind, reader = DATATYPES_BY_CODE[code], SpaceReader(now_us, self.policy(name))
             resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
-            keys = self._contested.setdefault((name, code), ContestedKeys(table))
-            for key in keys.since("" if begun is None else begun[2]):
-                place = table.slots.get(key)
+            start = "" if begun is None else begun[2]
+            for key, place in self._contested_places(name, code, tables, start):
                 found = kind.conflicts(place, reader.of_key(place))
-                contested = sorted(found, key=_by_field)
-                if not contested:
-                    keys.note_settled()
-                for field, entries in contested:
+                for field, entries in sorted(found, key=_by_field):
                     if begun is not None and key == begun[2]:
                         if _by_field((field, None)) <= _by_field((begun[3], None)):
                             continue

@@ -30,11 +30,12 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import SUBJECTS
-from crdtmem.crdt.table import Overlay
+from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, ForkDetected, LocalError
 from crdtmem.replica.causal_delivery import NO_TIP, Inbox, OfferResult, Tip, written_elsewhere
@@ -57,6 +58,7 @@ from crdtmem.replica.group_commit import (
 )
 from crdtmem.replica.install_snapshot import Installation, InstallationStage
 from crdtmem.replica.long_updates import is_large
+from crdtmem.replica.packer import Packer
 from crdtmem.replica.reader import ReadSide
 from crdtmem.replica.staging.apply_operation import (
     STAGED_AT_ONCE,
@@ -67,6 +69,7 @@ from crdtmem.replica.staging.put_group import PutGroup
 from crdtmem.replica.staging.quotas import begin_quota_check
 from crdtmem.replica.staging.single import only_put_of, put_slots, stage_single
 from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.staging.user_facts import route_facts
 from crdtmem.replica.subjects.derived_writes import check_sources, has_sources
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.superseded_dots import SupersededDots
@@ -90,6 +93,9 @@ _LOCAL_SHARE: Final = 4
 
 _STAGED_WEIGHT: Final = 2 * STAGED_AT_ONCE
 """Staged in one slice: each transaction counts for one more than its deltas."""
+_FLIGHT_UNPACKS: Final = 32
+"""A flight ends once it has unpacked so many tables: each takes as long as a hundred writes."""
+
 _order_of: Final = itemgetter(0)
 
 
@@ -130,6 +136,8 @@ class Replica(ReadSide):
         self.erased = ErasedSubjects(identity.replica, limits)
         self.operations = KnownOperations(self.erased.secrets)
         self._dependencies_sent: VersionVector = VersionVector()
+        self.packer = Packer(self.state)
+        self.state.packing.on_pack.append(self.log_orders.drop)
 
     # ------------------------------------------------------------------ commands
 
@@ -247,10 +255,13 @@ class Replica(ReadSide):
         flight = self.flight = Flight(Overlay(self.state), self.state.vector.copy())
         tips = dict(self.tips)
         effects: list[Effect] = []
+        packed: dict[Table, None] = {}
         try:
             for batch in self.inbox.take_ready(flight.vector, tips, self.flight_deltas):
                 for segment in batch.segments:
                     flight.overlay.join(segment)
+                if self.state.packing.packed_tables:
+                    packed.update(self._packed_tables_of(batch))
                 self.superseded.note(batch.segments, self.state)
                 flight.batches.append(batch)
                 flight.weight += batch.header.count
@@ -259,8 +270,15 @@ class Replica(ReadSide):
                     # Its consequences, such as a halt, come before any later batch.
                     flight.touches_system = True
                     break
+                if len(packed) >= _FLIGHT_UNPACKS:
+                    break
         except ForkDetected as fork:
             effects.append(Alarm("fork", str(fork), fork.details))
+        for number, table in enumerate(packed, 1):
+            # Publishing would unpack them all in one step.
+            table.unpack()
+            if number % _FLIGHT_UNPACKS == 0:
+                yield
         for batch in flight.batches:
             self.clock.receive(max(map(_order_of, batch.transactions)))
         if self.writable and (
@@ -287,6 +305,11 @@ class Replica(ReadSide):
         self.flight = None
         return effects + self._answers(flight)
 
+    def _packed_tables_of(self, batch: Batch) -> dict[Table, None]:
+        """Return the packed tables that a batch changes."""
+        tables = [self.state.table(one.space, one.datatype) for one in batch.segments]
+        return {table: None for table in tables if table.packed is not None}
+
     def _stage_installation(self, now_us: int) -> list[Effect]:
         """Stage a slice of an installation; requests another turn until the last."""
         installation, stage = self.installations[0], self._installation_stage
@@ -307,7 +330,9 @@ class Replica(ReadSide):
         self.operations.expect(flight.batches)
         batch: LocalBatch | None = None
         slice_ends = flight.weight + _STAGED_WEIGHT
-        while self._queue and flight.weight < most:
+        packing = self.state.packing
+        most_misses = packing.misses + _FLIGHT_UNPACKS
+        while self._queue and flight.weight < most and packing.misses < most_misses:
             if flight.weight >= slice_ends:
                 slice_ends = flight.weight + _STAGED_WEIGHT
                 yield
@@ -461,7 +486,9 @@ class Replica(ReadSide):
             return True
         if not batch.has_room(transaction.weight, transaction.size, self.limits):
             return False
+        route_facts(transaction, self.facts.users, flight.overlay, self.policy)
         stage = TransactionStage(batch, flight.overlay, transaction, stamps, self.policy)
+        stage.users = self.facts.users
         # Quotas do not bind the replica's own transactions.
         if pending.ticket is not None and self._policies.has_quotas:
             quotas = self._policies.quotas({step.space for step in transaction.steps})
@@ -518,7 +545,17 @@ class Replica(ReadSide):
             # The seen records follow the queued writes, whose callers did not know of the erasure.
             self._queue.extend(Pending(None, record) for record in self.erased.take_seen_records())
         effects += self._wake(now_us)
+        self.packer.catch_up()
         return effects
+
+    def pack(self) -> bool:
+        """Pack a slice of the tables beyond the allowance; return whether more are to be packed.
+
+        It waits for the end of a flight, unless that takes so long that the excess is overdue.
+        """
+        if self._staging is not None or (self.flight is not None and not self.packer.is_overdue):
+            return False
+        return self.packer.pack()
 
     def failed(self, flight: Flight, error: CrdtmemError) -> list[Effect]:
         """Drop a flight that is known not to be durable; its callers get the error."""
@@ -564,11 +601,16 @@ class Replica(ReadSide):
         for identity, first, count in installation.header.operations:
             self.operations.learn(identity, first, count)
         merge_collectible(self.collectible, installation.collectible)
+        packing, theirs = self.state.packing, installation.state
+        for table in packing.unpacked():
+            if (merged := theirs.find(table.space, table.datatype)) is not None:
+                packing.grow(table, theirs.packing.bytes_of(merged))
         for batch in installation.batches:
             self._note_published(batch)
         self._policies.note_all()
         self.erased.recover(self.state)
         self.erased.late_arrivals += 1
+        self.facts.users.note_installed(installation.state, installation.batches)
         self.replaced()
 
     def _note_published(self, batch: Batch) -> None:
@@ -576,7 +618,11 @@ class Replica(ReadSide):
         own = batch.header.replica == self.identity.replica
         # Orders rise from one transaction of a batch to the next.
         self.latest_order = max(self.latest_order, batch.transactions[-1][0])
+        tables, grow = self.state.tables, self.state.packing.grow
+        delta_bytes = estimated_bytes(1, len(batch.data) // (batch.header.count or 1))
         for segment in batch.segments:
+            if (table := tables.get((segment.space, segment.datatype))) is not None:
+                grow(table, delta_bytes * segment.count)
             if segment.space == SYSTEM_SPACE:
                 self._policies.note(segment.keys)
             elif segment.space == ERASURES_SPACE:
@@ -708,6 +754,7 @@ class Replica(ReadSide):
         if header.replica == self.identity.replica:
             self.clock.recover(*batch.transactions[-1][:2])
         self._note_published(batch)
+        self.packer.catch_up()
 
     def recover_installation(self, installation: Installation) -> None:
         """Join a stored installation again, in arrival order."""
@@ -716,6 +763,7 @@ class Replica(ReadSide):
         self.tips = installation.tips(self.tips)
         self.state.vector = installation.vector(self.state.vector)
         self.note_installed(installation)
+        self.packer.catch_up()
 
     def recovered(self, metadata: Mapping[str, bytes]) -> None:
         """Finish a recovery: restore digests, policies, the clock, and the queues of upkeep."""

@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import Stamp
-from crdtmem.crdt.features import NEEDS, TASK_SCHEDULING, TASKS_LABEL
+from crdtmem.crdt.features import NEEDS, TASK_SCHEDULING
+from crdtmem.crdt.table_index import TASKS_LABEL
 
 SPACE_LABEL: Final = TASKS_LABEL
 """The last label of the space that holds the tasks of the space above it."""

@@ -33,10 +33,11 @@ from crdtmem.crdt.codec import (
 )
 from crdtmem.crdt.columns import pack_keys
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import REGISTERS
+from crdtmem.crdt.datatypes.codes import FACT, REGISTERS
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
-from crdtmem.crdt.entries import NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
+from crdtmem.crdt.entries import MOVED, NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.summary import is_unmarked_summary
@@ -47,6 +48,7 @@ from crdtmem.crdt.subjects import (
     subjects_of,
     with_persons,
 )
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, MOST_LABELS, is_user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -92,12 +94,11 @@ _GROUP_OPERATIONS: Final = ("share", "commit_from")
 _PLAIN: Final = SCALARS - {float}
 _STR_ONLY: Final = frozenset({str})
 _INT_ONLY: Final = frozenset({int})
-_SPACE_LABELS: Final = 8
 OPERATION_ID_BYTES: Final = 64
 TRUST_RANGE: Final = range(-(1 << 31), 1 << 31)
 _TIME_RANGE: Final = range(1 << 62)
 _UNCHECKED: Final = object()
-_RESERVED_METADATA: Final = frozenset({*"aeit", PROLONGS, VECTOR})
+_RESERVED_METADATA: Final = frozenset({*"aeit", MOVED, PROLONGS, VECTOR})
 """Short names of the metadata that a transaction writes itself: author, expiry and so on."""
 
 _NO_FEATURES: Final = frozenset[str]()
@@ -117,9 +118,9 @@ def check_space(labels: Iterable[str], limits: Limits) -> SpaceName:
 
 
 def _check_labels(name: tuple[str, ...], limit_bytes: int) -> SpaceName:
-    if not 1 <= len(name) <= _SPACE_LABELS:
+    if not 1 <= len(name) <= MOST_LABELS:
         raise InvalidValue(
-            f"a space has 1 to {_SPACE_LABELS} labels, not {len(name)}",
+            f"a space has 1 to {MOST_LABELS} labels, not {len(name)}",
             hint="nest deeper structure in keys or maps",
         )
     return tuple([check_label(label, "label of a space", limit_bytes) for label in name])
@@ -387,11 +388,21 @@ def _features_of(operation: Operation) -> frozenset[str]:
             feature = feature or DATATYPES[member].feature
     if name == "prolong":
         feature = PROLONGING
+    elif _needs_user_spaces(operation):
+        feature = FACTS_PER_USER
     if not feature:
         return _NO_FEATURES
     named = operation.options is not None and SUBJECTS in operation.options.metadata
     # Members of earlier versions do not read the subjects of events.
     return frozenset((feature, SUBJECT_ERASURE) if named else (feature,))
+
+
+def _needs_user_spaces(operation: Operation) -> bool:
+    """Return whether an operation names a user's space, or sets ``facts_per_user``."""
+    if operation.space != SYSTEM_SPACE:
+        return operation.datatype == FACT and is_user_space(operation.space)
+    policy = operation.arguments[0] if operation.arguments else None
+    return type(policy) is dict and bool(policy.get("facts_per_user"))
 
 
 class Transaction:

@@ -125,6 +125,8 @@ class AdmissionControl:
         """Connections refused since the start, by the setting with the limit."""
         self.memory_bytes = 0
         """The process's memory at the last measurement."""
+        self.packable_bytes = 0
+        """The part of it that packing tables is about to free, and that refuses no write."""
         self.full = False
         """Whether new writes are refused because the process uses too much memory."""
         self._active = 0
@@ -170,7 +172,8 @@ class AdmissionControl:
         ceiling = self.bounds.memory_bytes
         if ceiling:
             mark = _LOW_WATER if self.full else _HIGH_WATER
-            self.full = memory_bytes > mark * ceiling
+            lasting_bytes = memory_bytes - self.packable_bytes
+            self.full = lasting_bytes > mark * ceiling or memory_bytes > _NO_ROOM * ceiling
 
     def sample(self, now_us: int, memory_bytes: int) -> None:
         """Update the budgets from the process's memory and the work completed since last time."""

@@ -27,9 +27,9 @@ from weakref import WeakSet, finalize, ref
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.engine import Engine
-from crdtmem.errors import Closed, CrdtmemError
+from crdtmem.errors import Closed, CrdtmemError, StoreCorrupt
 from crdtmem.ownership import Owner
-from crdtmem.replica.effects import Alarm, Reply
+from crdtmem.replica.effects import Alarm, Effect, Reply
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.long_deletes import Interrupted
 from crdtmem.runtime.allocator import give_back, give_back_much
@@ -37,6 +37,7 @@ from crdtmem.runtime.executor import Done, Executor, Procedure, Timer, answer
 from crdtmem.runtime.process_tuning import COLLECT_EVERY_US, CollectorTuning
 from crdtmem.runtime.replica_id_change import draw_replica_id
 from crdtmem.runtime.shared_changes import SharedChanges
+from crdtmem.runtime.shelf import DiskShelf
 from crdtmem.runtime.signing import Sign, signer_of
 from crdtmem.store import Store
 from crdtmem.wall_clock import elapsed_us, now_us
@@ -210,6 +211,13 @@ class Runtime(Executor):
         # Called by ``close`` before the store is closed.
         self.before_close: list[Callable[[], Awaitable[None]]] = []
         self.on_checkpoint = self._give_back
+        self._is_packing_due = False
+        engine.replica.packer.on_due = self.pack_soon
+        shelf = engine.state.packing.shelf
+        self.shelf = shelf if isinstance(shelf, DiskShelf) else None
+        if self.shelf is not None:
+            self.shelf.on_lost = self._note_lost_chunk
+        self.pack_soon()
         self._tuning.begin_if_due(engine.replica.state)
         self._collect_timer = self.after(COLLECT_EVERY_US, self._collect)
 
@@ -289,6 +297,28 @@ class Runtime(Executor):
             self.run_in_store(self.store.tidy, self._tidied)
         if self._idle_timer is None:
             self._tidy_soon()
+
+    def pack_soon(self) -> None:
+        """Pack the tables beyond the allowance, a slice in each turn of the event loop."""
+        if self.engine.replica.packer.has_work and not self._is_packing_due:
+            if not (self.closed or self._loop.is_closed()):
+                self._is_packing_due = True
+                self._loop.call_soon(self._pack)
+
+    def _pack(self) -> None:
+        self._is_packing_due = False
+        if not self.closed and self.defect is None:
+            self.attempt(self._pack_slice)
+
+    def _pack_slice(self) -> list[Effect]:
+        if self.engine.replica.pack():
+            self.pack_soon()
+        return []
+
+    def _note_lost_chunk(self, error: StoreCorrupt) -> None:
+        """Stop, since the state lacks a table. May be called on any thread, within any step."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self.stop_for, error)
 
     def note_long_lived(self, count: int) -> None:
         """Count new long-lived objects, such as index entries, towards the next ``gc.freeze``."""
@@ -517,6 +547,7 @@ class Runtime(Executor):
             await end()
         await self.in_store(self.store.close)
         self._thread.end()
+        self._close_shelf()
         if self._computing is not None:
             self._computing.shutdown(wait=False, cancel_futures=True)
 
@@ -537,7 +568,12 @@ class Runtime(Executor):
     def _end_store(self) -> None:
         """Finish a commit in progress, and close the store. One call, which cannot be cancelled."""
         self._thread.end()
+        self._close_shelf()
         self.store.close()
+
+    def _close_shelf(self) -> None:
+        if self.shelf is not None:
+            self.shelf.close()
 
 
 def _settle(outcome: asyncio.Future[T], value: T, error: BaseException | None) -> None:

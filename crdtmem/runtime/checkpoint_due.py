@@ -7,21 +7,38 @@ transaction adds a constant, because small ones take longer to replay than their
 
 The log that recovery replayed counts too. Otherwise a node that crashes repeatedly before a
 checkpoint is due would replay more each time and never write one.
+
+Packed tables change the costs. With their summaries they load four times as fast as the log is
+replayed, while a write of a few bytes makes the replay unpack a whole table and pack another. So a
+checkpoint is *wanted* earlier, by these costs, and is then written if the last one is long enough
+ago. Without that pause, a node that writes to all its spaces in turn would do little else.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.table import State
 from crdtmem.engine import Engine
+from crdtmem.runtime.checkpoint_parts import Part
 
 LOG_BYTES: Final = 64 << 20
 
 _RECORD_BYTES: Final = 1024
 _TRANSACTION_BYTES: Final = 256
 """The constants make 64 MiB of small and of large values equally long to replay: two seconds."""
+
+_SUMMARIZED_PER_BYTE: Final = 4
+"""So many bytes of packed tables with summaries load in the time of one byte of the log."""
+
+_REPLAYED_TABLE_BYTES: Final = 64 << 10
+"""What a table counts for that recovery has unpacked, since its size is no longer known."""
+
+_PARSED_BYTES: Final = 2
+"""A byte of a packed table without a summary loads in the time of so many bytes of the log."""
 
 
 class CheckpointDue:
@@ -41,28 +58,66 @@ class CheckpointDue:
             + engine.replayed_transactions * self._transaction_bytes
         )
         """Size of the log since then, with the constants for records and transactions."""
+        self._summarized_bytes = engine.summarized_bytes
+        # The bytes of packed tables that the last attempt has met, which want no other checkpoint.
+        self._met_bytes = engine.summarized_bytes
+        # The tables that a replay would have unpacked by now, with their memory, the oldest first.
+        self._unpacked: OrderedDict[tuple[SpaceName, int], int] = OrderedDict()
+        self._unpacked_bytes = 0
+        # The memory of the tables that it would have packed again: about their cost as log.
+        self._repacked_bytes = engine.state.packing.misses * _REPLAYED_TABLE_BYTES
 
     def __bool__(self) -> bool:
         """Whether a checkpoint is due."""
         return self.grown_bytes >= self._log_bytes and self.grown_bytes >= self.state_bytes
 
-    def note_written(self, batches: Iterable[Batch]) -> None:
-        """Count batches that were added to the log."""
+    def is_wanted(self, state: State) -> bool:
+        """Return whether packed tables would make the replay longer than the loading."""
+        if not state.packing.packed_tables:
+            return False
+        # Such tables come from a snapshot, or from a checkpoint of an earlier version.
+        parsed_bytes = _PARSED_BYTES * (state.packing.packed_bytes - self._met_bytes)
+        replay_bytes = max(self.grown_bytes + self._repacked_bytes, parsed_bytes)
+        load_bytes = self.state_bytes - self._summarized_bytes
+        load_bytes += self._summarized_bytes // _SUMMARIZED_PER_BYTE
+        return replay_bytes >= self._log_bytes and replay_bytes >= load_bytes
+
+    def note_written(self, batches: Iterable[Batch], state: State) -> None:
+        """Count batches that were added to the log, and published to a state."""
         for batch in batches:
             transactions_bytes = len(batch.transactions) * self._transaction_bytes
             self.grown_bytes += len(batch.data) + self._record_bytes + transactions_bytes
+            if state.packing.packed_tables:
+                self._note_tables(batch, state)
 
-    def begin(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Reset the log's size; pass ``chunks`` through, to measure the checkpoint being written.
+    def _note_tables(self, batch: Batch, state: State) -> None:
+        """Follow which tables a replay of a batch would unpack, and which it would pack."""
+        packing, unpacked = state.packing, self._unpacked
+        for place in {(segment.space, segment.datatype): None for segment in batch.segments}:
+            table = state.tables.get(place)
+            self._unpacked_bytes -= unpacked.pop(place, 0)
+            if table is not None and (weight_bytes := packing.bytes_of(table)):
+                unpacked[place] = weight_bytes
+                self._unpacked_bytes += weight_bytes
+        while self._unpacked_bytes > (packing.allowance_bytes or 0):
+            _, weight_bytes = unpacked.popitem(last=False)
+            self._unpacked_bytes -= weight_bytes
+            self._repacked_bytes += weight_bytes
+
+    def begin(self, parts: Iterable[Part], state: State) -> Iterator[Part]:
+        """Reset the log's size; pass ``parts`` through, to measure the checkpoint being written.
 
         After a failed checkpoint, the next attempt is due when the log has grown as much again.
         """
-        self.grown_bytes = 0
-        return self._weighed(chunks)
+        self.grown_bytes = self._unpacked_bytes = self._repacked_bytes = 0
+        self._unpacked.clear()
+        self._met_bytes = state.packing.packed_bytes
+        return self._weighed(parts)
 
-    def _weighed(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        size = 0
-        for chunk in chunks:
-            size += len(chunk)
-            yield chunk
-        self.state_bytes = size
+    def _weighed(self, parts: Iterable[Part]) -> Iterator[Part]:
+        encoded_bytes = packed_bytes = 0
+        for part in parts:
+            encoded_bytes += sum(map(len, part.chunks))
+            packed_bytes += part.packed_bytes
+            yield part
+        self.state_bytes, self._summarized_bytes = encoded_bytes + packed_bytes, packed_bytes

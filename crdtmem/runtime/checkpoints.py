@@ -18,19 +18,19 @@ checkpoints: the erasure of subjects (``subjects.scrub``) and the retention of e
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
-from itertools import repeat
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.snapshot import CHUNK_BYTES, encode_chunks, encode_header
+from crdtmem.crdt.snapshot import CHUNK_BYTES, encode_header
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError, MalformedFrame
 from crdtmem.replica.effects import Alarm
 from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
-from crdtmem.runtime.executor import Executor, InStore, Procedure, Quiet, Timer
+from crdtmem.runtime.checkpoint_parts import copy_some, parts_of, with_summaries
+from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet, Timer
 from crdtmem.runtime.history_expiry import HistoryExpiry
 from crdtmem.runtime.streams.retention import Retention
 from crdtmem.runtime.subjects.scrub import SubjectScrub
@@ -80,6 +80,11 @@ _FIRST_LOOK_US: Final = 5 * 1_000_000
 _LONGEST_RETRY_US: Final = 60_000_000
 """A failed erasure pass is repeated after nine times its duration, but at most after this time."""
 
+_REST: Final = 4
+"""The pause before a checkpoint that is only wanted, as a multiple of the last one's duration."""
+
+_LEAST_REST_US: Final = 1_000_000
+_BUSY_PAUSE_US: Final = 20_000
 _LOOK_EVERY_US: Final = 3_600 * 1_000_000
 _HISTORY_POINTS: Final = 1_000
 """Most stored points for cutting the history; beyond it, the oldest history is kept longer."""
@@ -105,6 +110,8 @@ class Checkpointer:
         self._scrub = SubjectScrub(executor, self._expiry)
         self._expiry_timer: Timer | None = None
         self._scrub_timer: Timer | None = None
+        self._rest_timer: Timer | None = None
+        self._rests_until_us = 0
         self._retry_scrub_at_us = 0
         self._retention = Retention(executor)
         self.written = 0
@@ -125,14 +132,28 @@ class Checkpointer:
 
         Called once without batches after a store is opened, for the work that recovery found.
         """
-        self.due.note_written(batches)
+        self.due.note_written(batches, self._executor.engine.state)
         self._retention.note_written(batches)
-        if self.due and not self.busy:
-            self._executor.start(self.checkpoint(), partial(self._ended, "a checkpoint"))
+        self._start_if_due()
         if self._expiry_timer is None and self._expiry.is_wanted:
             self._expiry_timer = self._executor.after(_FIRST_LOOK_US, self._start_expiry)
         if self._scrub_timer is None and self._has_erasure_work:
             self._scrub_timer = self._executor.after(self._scrub.delay_us, self._start_scrub)
+
+    def _start_if_due(self) -> None:
+        """Start a checkpoint that is due; one that only shortens a start waits for the rest."""
+        executor = self._executor
+        is_wanted = self._rest_timer is None and self.due.is_wanted(executor.engine.state)
+        rest_us = self._rests_until_us - executor.elapsed_us() if is_wanted else 0
+        if not self.busy and (self.due or (is_wanted and rest_us <= 0)):
+            executor.start(self.checkpoint(), partial(self._ended, "a checkpoint"))
+        elif is_wanted:
+            self._rest_timer = executor.after(max(rest_us, _LEAST_REST_US), self._end_rest)
+
+    def _end_rest(self) -> None:
+        executor, self._rest_timer = self._executor, None
+        if not executor.closed and executor.defect is None and executor.broken is None:
+            self._start_if_due()
 
     @property
     def _has_erasure_work(self) -> bool:
@@ -146,9 +167,9 @@ class Checkpointer:
         return bool(recorded_erasure_blocker(engine, STORE, engine.replica_id).reason)
 
     def close(self) -> None:
-        """Cancel the timers of history expiry, erasure and retention."""
+        """Cancel the timers of checkpoints, history expiry, erasure and retention."""
         self._retention.close()
-        for timer in (self._expiry_timer, self._scrub_timer):
+        for timer in (self._expiry_timer, self._scrub_timer, self._rest_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -209,14 +230,25 @@ class Checkpointer:
         elif error is not None:
             self._executor.stop_for(error)
 
+    def checkpoint_when_free(self) -> Procedure[None]:
+        """Wait for the end of a running checkpoint or erasure, and then write a checkpoint."""
+        while self.busy:
+            yield Pause(_BUSY_PAUSE_US)
+        yield from self.checkpoint()
+
     def checkpoint(self) -> Procedure[None]:
         """Write one checkpoint now, then cut the logs, and expire history if that is due.
 
         Raises ``StoreError``s; the previous checkpoint is kept.
         """
         self._running = True
+        began_us = self._executor.elapsed_us()
         try:
-            yield from self._write()
+            try:
+                yield from self._write()
+            finally:
+                ended_us = self._executor.elapsed_us()
+                self._rests_until_us = ended_us + _REST * (ended_us - began_us)
             yield from self._cut_sync_log()
             yield from self._cut_history()
             yield from self._expiry.run()
@@ -231,14 +263,17 @@ class Checkpointer:
         try:
             engine = executor.engine
             header = engine.snapshot_header()
-            chunks = self.due.begin(encode_chunks(engine.replica.state))
+            parts = self.due.begin(parts_of(engine.state), engine.state)
             writer = yield InStore(lambda: store.begin_checkpoint(encode_header(header)))
             begun: int = writer.after_ordinal
         finally:
             executor.release(hold)
-        # Each chunk is encoded on the event loop and written on the store's thread.
-        writes = (partial(writer.write, chunk) for chunk in chunks)
-        yield from self._fill(writer, writes, begun, begun)
+
+        def write_all() -> Procedure[None]:
+            for part in parts:
+                yield InStore(partial(part.write, writer))
+
+        yield from self._fill(writer, write_all(), begun, begun)
         return begun
 
     def _copy(self, begun: int) -> Procedure[None]:
@@ -251,19 +286,22 @@ class Checkpointer:
             writer = yield InStore(partial(store.begin_checkpoint, newest.header))
         finally:
             executor.release(hold)
-        chunks = newest.chunks()
-        writes = repeat(lambda: writer.write(next(chunks)), newest.chunk_count)
-        yield from self._fill(writer, writes, newest.after_ordinal, begun)
+        rest = with_summaries(newest)
+
+        def copy_all() -> Procedure[None]:
+            while (yield InStore(partial(copy_some, rest, writer))):
+                continue
+
+        yield from self._fill(writer, copy_all(), newest.after_ordinal, begun)
 
     def _fill(
-        self, writer: CheckpointWriter, writes: Iterable[Callable[[], None]], after: int, begun: int
+        self, writer: CheckpointWriter, writes: Procedure[None], after: int, begun: int
     ) -> Procedure[None]:
         """Write the chunks of a checkpoint and the log beyond ``after``, and commit it."""
         executor = self._executor
         store = executor.store
         try:
-            for write in writes:
-                yield InStore(write)
+            yield from writes
             # The chunks show only published deltas, so the log holds all of them by now.
             through = yield InStore(store.last_ordinal)
             while after < through:

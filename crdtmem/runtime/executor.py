@@ -450,6 +450,7 @@ class Executor(ABC):
         defect = (
             Defect(f"this replica has stopped: {fault.message}", hint=fault.hint)
             if isinstance(fault, StoreLocked)
+            or (isinstance(fault, StoreError) and "shelf" in fault.details)
             else Defect(
                 f"a defect of this program: {fault!r:.500}",
                 hint="it has stopped; start it again, and please report what its log says",
@@ -734,9 +735,8 @@ def write_flight(store: Store, flight: Flight, arrived_at_us: int) -> None:
         )
     if rows := list(event_rows(flight.batches)):
         store.change_events(partial(EventTable.insert, rows=rows))
-    for marker in flight.markers:
-        store.append_marker(marker, arrived_at_us=arrived_at_us)
     if flight.installation is not None:
+        store.append_markers(flight.markers, arrived_at_us=arrived_at_us)
         _open_gaps(store, flight)
     if flight.metadata:
         store.put_metadata(flight.metadata)

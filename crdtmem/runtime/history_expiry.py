@@ -28,6 +28,7 @@ from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.redaction import LiveDots, redact_batch
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap
 from crdtmem.replica.effects import Alarm
@@ -172,8 +173,10 @@ class _Survey:
         begins: Beginning,
     ) -> None:
         """``days`` are those of the policies, ``days_of`` also returns those of spaces below."""
-        self.dots = LiveDotsSurvey(days, begins.vector, self._admits)
+        self.dots = LiveDotsSurvey(days, begins.vector, self._followed_as)
         self._days_of = days_of
+        # For each space that was met: the space with a policy that holds its live dots, or itself.
+        self._leaders = {space: space for space in days}
         self.ends: dict[SpaceName, ExpiryPoint] = {}
         self.ordinals: list[int] = []
         self.next_us = min(now_us + _DAY_US * min(days.values()), _NEVER_US)
@@ -189,15 +192,17 @@ class _Survey:
         self.arrived_at_us = begins.at_us
         """The arrival of the last record that is old enough for some space."""
 
-    def _admits(self, space: SpaceName) -> bool:
-        """Add a space that inherits a history limit to the survey; return whether it was added.
+    def _followed_as(self, space: SpaceName) -> SpaceName:
+        """Return the space that holds the live dots of a space which inherits a history limit.
 
-        It is not added if the survey has already passed the log position of that limit.
+        Any other space is returned itself, also if the survey has passed the position of its limit.
         """
-        following = self._following.get(self._days_of(space) or 0)
-        if following is not None:
+        leader = self._leaders.get(space)
+        if leader is None:
+            following = self._following.get(self._days_of(space) or 0, [])
             following.append(space)
-        return following is not None
+            leader = self._leaders[space] = following[0]
+        return leader
 
     def step(self, store: Store) -> bool:
         """Read a slice of the log; return whether it was the last one. Raises ``StoreError``s."""
@@ -261,7 +266,7 @@ class _Survey:
         at = min((cut for cut in self._cuts.values() if cut >= ordinal), default=0)
         if at not in self._live:
             ended = [space for space, end in self.ends.items() if end.ordinal >= at > 0]
-            self._live[at] = {space: self.dots.live[space] for space in ended}
+            self._live[at] = {space: self.dots.live[self._leaders[space]] for space in ended}
         return self._live[at]
 
 
@@ -343,7 +348,8 @@ class HistoryExpiry:
             yield from self.renew_checkpoints(end.ordinal)
             order = yield InStore(partial(_order_at, store, end.vector, beginning))
             point = Beginning(end.vector, order, survey.arrived_at_us)
-            yield from self.redact(survey.ordinals, survey.redacted, survey.ends, point)
+            ends = {home_of(space): at for space, at in survey.ends.items()}
+            yield from self.redact(survey.ordinals, survey.redacted, ends, point)
             if reason := (yield from _scrub_until_blocked(self._begin_scrub(end.ordinal))):
                 words = f"history beyond a policy stays in the files for now: {reason}"
                 executor.alarm(Alarm("checkpoint", words, {}))

@@ -25,7 +25,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from crdtmem.crdt.batch import SpaceName, decode_batch
-from crdtmem.crdt.datatypes import NESTED, SHAPES
+from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.streams.event import EventGap, EventPage, EventRow
@@ -118,6 +118,9 @@ class Services:
             subscription.close()
         executor.subscriptions.clear()
         _keep_tables(old.replica.state, new.replica.state)
+        # Its indexes refer to the table objects that were just dropped.
+        new.replica.replaced()
+        new.replica.packer.take_over_from(old.replica.packer)
         new.replica.policies.take_over_from(old.replica.policies)
         new.sync.probes.clock = executor.steady
         executor.engine = new
@@ -158,7 +161,7 @@ class Services:
             engine = executor.engine
             sound = False
             try:
-                again = yield InStore(partial(rederive, executor.store))
+                again = yield InStore(partial(rederive, executor.store, _packing_like(engine)))
             except CrdtmemError as error:
                 words = f"the state cannot be derived: {error}"
                 executor.alarm(Alarm("rederive", words, {"code": error.code}))
@@ -275,7 +278,7 @@ class _Search:
         self.found: list[bytes] = []
         self.ended = False
         self._after = 0
-        self._assembler = Assembler(SHAPES, NESTED)
+        self._assembler = Assembler(None)
 
     def step(self, store: Store) -> None:
         """Search the next slice of the log. Raises ``StoreError``s and ``MalformedFrame``."""
@@ -329,7 +332,13 @@ def _open_again(store: Store, old: Engine, draw_id: Callable[[], int]) -> Engine
         limits=old.limits,
         sync=old.sync.config,
         draw_id=draw_id,
+        packing=_packing_like(old),
     )
+
+
+def _packing_like(engine: Engine) -> Callable[[State], None]:
+    """Return a function that gives a new state the shelf and the allowance of an engine."""
+    return lambda state: state.packing.follow(engine.state.packing)
 
 
 def _digests(state: State) -> dict[SpaceName, tuple[int, int]]:
@@ -341,24 +350,16 @@ def _digests(state: State) -> dict[SpaceName, tuple[int, int]]:
 def _keep_tables(old: State, new: State) -> None:
     """Move the new state's content into the old table objects, to which readers hold references."""
     for place, table in old.tables.items():
-        fresh = new.table(*place)
-        table.slots, table.contested = fresh.slots, fresh.contested
-        table.orders.clear()
+        table.take_over(new.table(*place))
         new.keep(*place, table)
 
 
 def _take_over(live: State, again: State) -> None:
-    """Replace the content of a state by that of another, in place."""
+    """Replace the content of a state by that of another; the table objects stay."""
     for space, datatype in again.tables:
         live.table(space, datatype)
-    for key, table in live.tables.items():
-        other = again.find(*key)
-        table.slots.clear()
-        table.orders.clear()
-        table.contested = {}
-        if other is not None:
-            table.slots.update(other.slots)
-            table.contested = other.contested
+    for place, table in live.tables.items():
+        table.take_over(again.table(*place))
     live.digests = again.digests
     live.expiring |= again.expiring
     live.prolonged |= again.prolonged

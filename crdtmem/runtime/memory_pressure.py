@@ -69,7 +69,8 @@ class Pressure:
 
     It also logs how many connections were refused, once a minute at most.
     ``sweep`` is called before each measurement, to detect clients that have disconnected, and
-    ``measured`` after each.
+    ``measured`` after each. ``make_room`` gets each measurement first, and returns how many bytes
+    it is about to free.
     """
 
     def __init__(
@@ -77,7 +78,9 @@ class Pressure:
         admission: AdmissionControl,
         sweep: Callable[[], None],
         measured: Callable[[], None] = lambda: None,
+        make_room: Callable[[int], int] = lambda _: 0,
     ) -> None:
+        self._make_room = make_room
         self._admission = admission
         self._sweep = sweep
         self._measured = measured
@@ -121,7 +124,9 @@ class Pressure:
     def _measure(self, now_us: int) -> None:
         admission, self._received_bytes = self._admission, 0
         was_full = admission.full
-        admission.note_memory(self._used_bytes(resident_bytes() or 0, now_us))
+        used_bytes = self._used_bytes(resident_bytes() or 0, now_us)
+        admission.packable_bytes = self._make_room(used_bytes)
+        admission.note_memory(used_bytes)
         if admission.full is not was_full:
             action = "refused" if admission.full else "taken again"
             level = logging.WARNING if admission.full else logging.INFO

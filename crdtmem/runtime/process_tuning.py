@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 LARGE_PLACES: Final = 50_000
 """The size of a state from which on it makes a full collection noticeably longer."""
 
+_PACKED_PLACES: Final = 5
+"""A packed table has about as many objects as so many places."""
+
 _THRESHOLDS: Final = (5_000, 400, 1_000)
 """The youngest generation is collected after 5,000 new objects: a pause of 1 to 5 ms."""
 
@@ -150,11 +153,11 @@ def _is_managed_by_program() -> bool:
 
 
 def _is_large(state: State) -> bool:
-    places = 0
-    for table in state.tables.values():
-        slots = table.slots
+    places = _PACKED_PLACES * state.packing.packed_tables
+    for table in state.packing.unpacked():
+        slots = table.view().slots
         is_counted = table.nested and len(slots) < LARGE_PLACES
         places += sum(map(len, slots.values())) if is_counted else len(slots)
         if places >= LARGE_PLACES:
-            return True
-    return False
+            break
+    return places >= LARGE_PLACES

@@ -20,10 +20,10 @@ from typing import Final
 
 from crdtmem.crdt.batch import REGION_BYTES, BatchHeader, decode_batch
 from crdtmem.crdt.codec import check_label, pack, unpack
-from crdtmem.crdt.datatypes import NESTED, SHAPES
+from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.redaction import is_redacted
-from crdtmem.crdt.snapshot import decode_header, load_chunk
+from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.streams.event import EventGap
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -36,6 +36,7 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.replica.install_snapshot import Assembler
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.subjects.eraser import LATE
+from crdtmem.runtime.checkpoint_parts import load_summarized, with_summaries
 from crdtmem.runtime.checkpoints import decode_carried
 from crdtmem.runtime.history_expiry import drop_lost_beginnings, redacted_through
 from crdtmem.runtime.replica_id_change import (
@@ -68,19 +69,23 @@ def open_engine(
     limits: Limits = DEFAULT_LIMITS,
     sync: SyncConfig = DEFAULT_SYNC,
     draw_id: Callable[[], int] = draw_replica_id,
+    packing: Callable[[State], None] | None = None,
 ) -> Engine:
     """Recover an engine from a store, under a new replica id if the store is not continuous.
 
+    ``packing`` gives the empty state its allowance and shelf; without it no table is packed.
     Raises ``InvalidValue`` for an invalid name of a region, and ``StoreError``s.
     """
     check_label(region, "region", REGION_BYTES)
     node = node or NodeInfo()
     is_whole = False
     # Damage leads to a new id and another pass: at most twice, or once more if the log ends among
-    # redacted records.
+    # redacted records. A checkpoint that proves damaged takes one pass too, under the same id.
     while not is_whole:
         engine = _identified(store, region, node, limits, sync, draw_id)
-        # Loading creates millions of objects and no garbage, so collections would only cost time.
+        if packing is not None:
+            packing(engine.state)
+        # Loading creates millions of objects and no cycles, so collections would only cost time.
         collecting = gc.isenabled()
         gc.disable()
         try:
@@ -213,11 +218,14 @@ def _claim(
 
 
 def _load(engine: Engine, store: Store) -> bool:
-    """Join the content of the store; return ``False`` if a damaged part was quarantined."""
+    """Join the content of the store; return ``False`` if a damaged part was put aside."""
     try:
         _join(engine, store)
     except StoreCorrupt as damage:
         if "ordinal" not in damage.details:
+            if damage.details.get("is_replaceable"):
+                # The store now offers the checkpoint before, and the log since then.
+                return False
             raise
         # Peers send the quarantined records again.
         store.quarantine_after(damage.details["ordinal"] - 1, str(damage))
@@ -225,12 +233,12 @@ def _load(engine: Engine, store: Store) -> bool:
     return True
 
 
-def _join(engine: Engine, store: Store) -> None:
+def _join(engine: Engine, store: Store, *, summaries: bool = True) -> None:
     """Join the newest complete checkpoint and the log after it; raises ``StoreCorrupt``."""
     checkpoint = store.checkpoint()
     after = 0
     if checkpoint is not None:
-        _load_checkpoint(engine, checkpoint)
+        _load_checkpoint(engine, checkpoint, summaries=summaries)
         after = checkpoint.after_ordinal
     replay = _Replay(engine)
     redacted = last = 0
@@ -257,16 +265,19 @@ def _join(engine: Engine, store: Store) -> None:
         )
 
 
-def _load_checkpoint(engine: Engine, checkpoint: Checkpoint) -> None:
+def _load_checkpoint(engine: Engine, checkpoint: Checkpoint, *, summaries: bool) -> None:
     """Load the chunks of a checkpoint, and join the log records that it carries."""
     engine.load_header(decode_header(checkpoint.header))
     replay = _Replay(engine)
-    for part in checkpoint.chunks():
-        engine.loaded_bytes += len(part)
+    parts = with_summaries(checkpoint)
+    for part, summary in parts:
         carried = decode_carried(part)
         if carried is None:
-            load_chunk(engine.replica.state, part)
+            loaded = load_summarized(engine.state, part, summary if summaries else b"", parts)
+            engine.loaded_bytes += loaded[0]
+            engine.summarized_bytes += loaded[1]
             continue
+        engine.loaded_bytes += len(part)
         for kind, data in carried:
             replay.join(kind, data)
 
@@ -276,7 +287,7 @@ class _Replay:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._assembler = Assembler(SHAPES, NESTED)
+        self._assembler = Assembler(engine.replica.state)
         self.transactions = 0
         self._met_redacted = False
         # The last record of each replica.
@@ -332,12 +343,18 @@ class _Replay:
         self._latest[header.replica] = ordinal
 
 
-def rederive(store: Store) -> State:
+def rederive(
+    store: Store, packing: Callable[[State], None] | None = None, *, summaries: bool = False
+) -> State:
     """Return a new state, derived from the store's checkpoint and log.
 
-    Changes neither store nor engine; raises ``StoreCorrupt`` for a damaged store.
+    The stored summaries were copied from memory, so they count only with ``summaries``. ``packing``
+    is that of ``open_engine``. Changes neither store nor engine; raises ``StoreCorrupt`` for a
+    damaged store.
     """
     engine = Engine(Identity(1, ""))
-    _join(engine, store)
+    if packing is not None:
+        packing(engine.state)
+    _join(engine, store, summaries=summaries)
     engine.replica.recovered({})
     return engine.replica.state

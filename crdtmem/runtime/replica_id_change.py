@@ -29,7 +29,7 @@ from typing import Final
 from crdtmem.coordination.stranded import account_of
 from crdtmem.crdt.batch import BatchHeader, decode_batch, hash_of
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.datatypes import NESTED, SHAPES
+from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame, StoreCorrupt
@@ -158,7 +158,7 @@ class _Survey:
         self.vector = VersionVector()
         self.cut_from: int | None = None
         self._cuts = cuts
-        self._assembler = Assembler(SHAPES, NESTED)
+        self._assembler = Assembler(None)
         self._installing_from: int | None = None
 
     def walk(self, store: Store) -> None:

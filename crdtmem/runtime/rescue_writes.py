@@ -303,7 +303,8 @@ def _require_successor(runtime: Runtime, chain: Chain, lost: LostTransaction) ->
 
 async def _rescue_one(runtime: Runtime, rescue: Rescue, lost: LostTransaction) -> bool:
     """Write one lost transaction; return ``False`` if it had been written before."""
-    transactions = rescue.rescue(lost, runtime.engine.replica.state)
+    replica = runtime.engine.replica
+    transactions = rescue.rescue(lost, replica.state, replica.facts.users)
     for transaction in transactions:
         committed = await _commit(runtime, transaction)
         if committed.repeated:

@@ -67,11 +67,7 @@ class LocalTaskReads:
 
     async def all_counts(self) -> dict[SpaceName, dict[str, int]]:
         """Return the counts of each space that has tasks, by its name without the last label."""
-        spaces = [
-            space
-            for space, datatype in self._runtime.engine.state.tables
-            if datatype == REGISTER and space[-1] == SPACE_LABEL
-        ]
+        spaces = list(self._runtime.engine.state.index.spaces(REGISTER, SPACE_LABEL))
         found = {}
         for space in spaces:
             counts = await self.counts(space)

@@ -24,7 +24,7 @@ PostgreSQL in 2018.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from hashlib import sha256
 from pathlib import Path
@@ -133,10 +133,18 @@ class Checkpoint:
     after_ordinal: int
     chunk_count: int
     read_chunks: Callable[[], Iterator[bytes]] = field(repr=False)
+    read_summaries: Callable[[], Iterator[tuple[int, bytes]]] = field(repr=False)
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks as they were written, each verified. Raises ``StoreCorrupt``."""
         return self.read_chunks()
+
+    def summaries(self) -> Iterator[tuple[int, bytes]]:
+        """Yield each summary with the number of the first chunk that was written with it.
+
+        A summary only saves work, so a damaged one is left out; ``Store.verify`` reports it.
+        """
+        return self.read_summaries()
 
 
 class CheckpointWriter(Protocol):
@@ -150,8 +158,11 @@ class CheckpointWriter(Protocol):
     def after_ordinal(self) -> int:
         """The last ordinal when the checkpoint was begun."""
 
-    def write(self, chunk: bytes) -> None:
-        """Add one chunk, not yet durable. After a ``StoreError`` the caller has to abort."""
+    def write(self, *chunks: bytes, summary: bytes = b"") -> None:
+        """Add some chunks in one transaction, not yet durable, and maybe a summary of them.
+
+        The summary is deleted with the checkpoint. After a ``StoreError`` the caller has to abort.
+        """
 
     def commit(self, after_ordinal: int | None = None) -> None:
         """Make this checkpoint the newest whole one, atomically and durably.
@@ -196,6 +207,13 @@ class Store(Protocol):
 
     def append_marker(self, data: bytes, *, arrived_at_us: int) -> None:
         """Add a snapshot marker to the open transaction; the store does not interpret ``data``."""
+
+    def append_markers(self, markers: Iterable[bytes], *, arrived_at_us: int) -> None:
+        """Add markers after all other records of the open transaction.
+
+        ``sync`` reads them one by one, so together they may be larger than the RAM. If reading
+        raises a ``StoreError``, the commit fails with it.
+        """
 
     def put_metadata(self, items: Mapping[str, bytes | None]) -> None:
         """Set (or, with ``None``, delete) metadata in the open transaction.
@@ -352,7 +370,11 @@ class Store(Protocol):
         """
 
     def checkpoint(self) -> Checkpoint | None:
-        """Return the newest whole checkpoint; if it is damaged, an older one or ``None``."""
+        """Return the newest whole checkpoint; if it is damaged, an older one or ``None``.
+
+        Damage in a checkpoint with summaries may show only when its chunks are read. That
+        ``StoreCorrupt`` has the detail ``is_replaceable``, and the next call returns another.
+        """
 
     def cut_sync_log(self, replica: int, below_sequence: int) -> int:
         """Raise the sync floor of ``replica``; returns the new floor.

@@ -7,7 +7,7 @@ subclass adds the storage itself: ``sync``, the reads, and the checkpoints.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,6 +47,11 @@ class StoreEngine(ABC):
         """Add a snapshot marker to the open transaction."""
         self._require_writable()
         self._pending.append_marker(data, arrived_at_us)
+
+    def append_markers(self, markers: Iterable[bytes], *, arrived_at_us: int) -> None:
+        """Add markers that ``sync`` reads one by one, after the other records."""
+        self._require_writable()
+        self._pending.append_markers(markers, arrived_at_us)
 
     def put_metadata(self, items: Mapping[str, bytes | None]) -> None:
         """Set or delete metadata in the open transaction."""

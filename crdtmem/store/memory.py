@@ -16,7 +16,7 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import TypeVar
 
-from crdtmem.errors import Closed, InvalidValue, StoreLocked
+from crdtmem.errors import Closed, InvalidValue, StoreError, StoreLocked
 from crdtmem.store.base import (
     KIND_BATCH,
     MAX_SEQUENCE,
@@ -149,8 +149,12 @@ class MemoryStore(StoreEngine):
         if not self._pending:
             return
         fault = self.faults.next_sync()
-        if fault is None or fault[1]:
-            self._commit()
+        try:
+            if fault is None or fault[1]:
+                self._commit()
+        except StoreError as error:
+            self.broken = error
+            raise
         if fault is not None:
             self.broken = fault[0]
             raise again(fault[0])
@@ -158,7 +162,8 @@ class MemoryStore(StoreEngine):
 
     def _commit(self) -> None:
         disk, pending = self.disk, self._pending
-        disk.records.extend(pending.records)
+        markers = [record for page in pending.marker_pages() for record in page]
+        disk.records.extend(pending.records + markers)
         for change in pending.events:
             change(disk.events)
         for name, value in pending.metadata.items():
@@ -315,6 +320,7 @@ class MemoryStore(StoreEngine):
             newest.after_ordinal,
             len(newest.chunks),
             lambda: iter(newest.chunks),
+            lambda: iter(newest.summaries),
         )
 
     def _cut(self, which: int, replica: int, below: int) -> int:
@@ -410,19 +416,23 @@ class MemoryCheckpointWriter:
         self._header = header
         self.after_ordinal = after_ordinal
         self._chunks: list[bytes] = []
+        self._summaries: list[tuple[int, bytes]] = []
         self.open = True
 
-    def write(self, chunk: bytes) -> None:
-        """Add one chunk."""
+    def write(self, *chunks: bytes, summary: bytes = b"") -> None:
+        """Add some chunks, and maybe their summary."""
         self._require_open()
-        self._chunks.append(chunk)
+        if summary:
+            self._summaries.append((len(self._chunks), summary))
+        self._chunks += chunks
 
     def commit(self, after_ordinal: int | None = None) -> None:
         """Make this checkpoint the newest whole one."""
         self._require_open()
         disk = self._store.disk
         exact = exact_position(self.after_ordinal, after_ordinal, disk.position.ordinal)
-        disk.checkpoints.append(SavedCheckpoint.of(self._header, exact, tuple(self._chunks)))
+        saved = SavedCheckpoint.of(self._header, exact, tuple(self._chunks))
+        disk.checkpoints.append(replace(saved, summaries=tuple(self._summaries)))
         self.open = False
 
     def abort(self) -> None:

@@ -58,12 +58,13 @@ class FaultPlan:
 
 @hashable_dataclass(slots=True)
 class SavedCheckpoint:
-    """A whole checkpoint on the disk; ``digest`` covers all of it."""
+    """A whole checkpoint on the disk; ``digest`` covers all of it but the summaries."""
 
     header: bytes
     after_ordinal: int
     chunks: tuple[bytes, ...]
     digest: bytes
+    summaries: tuple[tuple[int, bytes], ...] = ()
 
     @classmethod
     def of(cls, header: bytes, after_ordinal: int, chunks: tuple[bytes, ...]) -> SavedCheckpoint:

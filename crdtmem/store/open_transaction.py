@@ -5,15 +5,17 @@ decisions are here, pure, and an engine only stores bytes.
 
 ``PendingWrites`` holds the open transaction in memory. An engine's own transaction is therefore as
 short as its commit, records cannot be read before they are synced, and a rollback only drops an
-object. ``dense_run`` decides how far a read goes. ``seal_of`` and ``is_sound`` define the
-checksums: the digest covers the data, and a CRC covers the digest and every other column.
+object. Only the markers of a snapshot, which may exceed the RAM, are read during the commit.
+
+``dense_run`` decides how far a read goes. ``seal_of`` and ``is_sound`` define the checksums: the
+digest covers the data, and a CRC covers the digest and every other column.
 """
 
 from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from crdtmem.errors import HistoryGap, InvalidValue, StoreCorrupt
 from crdtmem.store.base import (
@@ -29,6 +31,7 @@ from crdtmem.store.base import (
 from crdtmem.store.streams.table import EventTable
 
 _HEADER = struct.Struct("<QQQQqB")
+_PAGE_BYTES = 1 << 20
 
 
 def seal_of(record: LogRecord) -> int:
@@ -68,23 +71,37 @@ def corrupt_record(record: LogRecord, where: str) -> StoreCorrupt:
 class PendingWrites:
     """The open transaction: records with their ordinals, metadata, and the claim of an identity."""
 
-    __slots__ = ("claims_identity", "events", "heads", "last_ordinal", "metadata", "records")
+    __slots__ = (
+        "claims_identity",
+        "events",
+        "heads",
+        "last_ordinal",
+        "markers",
+        "metadata",
+        "records",
+    )
 
     def __init__(self, heads: Mapping[int, int], last_ordinal: int) -> None:
         self.heads = dict(heads)
         self.last_ordinal = last_ordinal
         self.records: list[LogRecord] = []
+        # Markers that are not read yet, with their time of arrival.
+        self.markers: list[tuple[Iterable[bytes], int]] = []
         self.metadata: dict[str, bytes | None] = {}
         self.events: list[Callable[[EventTable], None]] = []
         self.claims_identity = False
 
     def __bool__(self) -> bool:
-        return bool(self.records or self.metadata or self.events or self.claims_identity)
+        return bool(self.records) or self._has_more_than_records
+
+    @property
+    def _has_more_than_records(self) -> bool:
+        return bool(self.metadata or self.events or self.claims_identity or self.markers)
 
     @property
     def is_one_record(self) -> bool:
         """Whether the transaction holds a single record and nothing else, as most do."""
-        return len(self.records) == 1 and not (self.metadata or self.events or self.claims_identity)
+        return len(self.records) == 1 and not self._has_more_than_records
 
     def append(self, records: Sequence[LogRecord], arrived_at_us: int) -> None:
         """Number and collect ``records``, all or none. Raises ``InvalidValue``."""
@@ -126,11 +143,31 @@ class PendingWrites:
     def append_marker(self, data: bytes, arrived_at_us: int) -> None:
         """Number and collect a snapshot marker."""
         _check_clock(arrived_at_us)
+        self.records.append(self._numbered(data, arrived_at_us))
+
+    def append_markers(self, markers: Iterable[bytes], arrived_at_us: int) -> None:
+        """Collect markers without reading them: see ``marker_pages``."""
+        _check_clock(arrived_at_us)
+        self.markers.append((markers, arrived_at_us))
+
+    def marker_pages(self) -> Iterator[list[LogRecord]]:
+        """Read and number the markers of ``append_markers``, about a megabyte at a time."""
+        page: list[LogRecord] = []
+        size = 0
+        for markers, arrived_at_us in self.markers:
+            for data in markers:
+                page.append(self._numbered(data, arrived_at_us))
+                size += len(data)
+                if size >= _PAGE_BYTES:
+                    yield page
+                    page, size = [], 0
+        if page:
+            yield page
+
+    def _numbered(self, marker: bytes, arrived_at_us: int) -> LogRecord:
         self.last_ordinal += 1
-        digest = content_digest(data)
-        self.records.append(
-            LogRecord(0, 0, 0, digest, data, self.last_ordinal, arrived_at_us, KIND_MARKER)
-        )
+        digest = content_digest(marker)
+        return LogRecord(0, 0, 0, digest, marker, self.last_ordinal, arrived_at_us, KIND_MARKER)
 
     def put_metadata(self, items: Mapping[str, bytes | None]) -> None:
         """Collect metadata; the last value of a name wins. Raises ``InvalidValue``."""
@@ -144,6 +181,7 @@ class PendingWrites:
     def committed(self) -> None:
         """Begin the next transaction after this one became durable."""
         self.records = []
+        self.markers = []
         self.metadata = {}
         self.events = []
         self.claims_identity = False

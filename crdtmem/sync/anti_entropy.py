@@ -12,6 +12,9 @@ The replica with the lower id leads, one repair at a time, of a bounded number o
 belongs to one vector: a write on either side voids it, and the next comparison starts another.
 Every correction is durable and raises an alarm. If a replica wrote two histories, equal vectors
 do not stand for equal deltas, and the connection is closed (see ``handshake``).
+
+Reading a large store takes longer than a round may rest. So a replica that waits for its store
+sends a ``SnapshotBatches`` without batches from time to time, which earlier versions ignore.
 """
 
 from __future__ import annotations
@@ -19,26 +22,29 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.codec import pack
+from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.entries import unpack_dot
-from crdtmem.crdt.snapshot import SnapshotHeader, chosen_entries, encode_chunks, load_chunk
+from crdtmem.crdt.snapshot import SnapshotHeader, encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.replica.install_snapshot import Installation, Kind, dots_from_flat, flat_dots
+from crdtmem.sync.differing_spaces import ALL_SPACES, DifferingSpaces
 from crdtmem.sync.handshake import histories_differ
 from crdtmem.sync.messages import (
-    ReconcileExpand,
+    ComparisonAnswer,
     ReconcileOffer,
-    ReconcileRanges,
     RepairEntries,
     RepairFind,
     RepairFound,
     RepairSettle,
     RepairStart,
+    SnapshotBatches,
     SnapshotRefuse,
 )
 from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
@@ -46,10 +52,11 @@ from crdtmem.sync.snapshot_send import SnapshotSender
 
 # numpy takes longer to import than a node takes to start, so only a comparison imports it.
 if TYPE_CHECKING:
-    from crdtmem.sync.set_reconciliation import Comparison, DotSet, PinnedDots
+    from crdtmem.sync.requester import Requester
 
-_RANGES_AT_ONCE: Final = 512
 _SOUND_FOR_US: Final = 600_000_000
+READ_US_PER_DELTA: Final = 100
+"""A round waits so long for its store, for each delta that was ever joined, before it may rest."""
 
 
 def vector_hash(vector: VersionVector) -> bytes:
@@ -76,15 +83,21 @@ class _Round:
     vector: VersionVector
     moved_us: int
     transfer: int = 0
-    # Our live dots: ``pinned`` until they are sorted and summed, then ``mine``.
-    pinned: PinnedDots | None = None
-    mine: DotSet | None = None
-    comparison: Comparison | None = None
+    # While the host reads the store for this round: until when that may take.
+    reads_until_us: int = 0
+    requester: Requester | None = None
+    # The spaces that were compared; all others are equal.
+    spaces: DifferingSpaces = ALL_SPACES
     surplus: set[int] = field(default_factory=set)
     lacking: set[int] = field(default_factory=set)
     # Batches that supersede entries which only the peer holds; sent to it with ``RepairSettle``.
     shown: tuple[bytes, ...] = ()
     dropped: set[int] = field(default_factory=set)
+
+    def begin_reading(self, now_us: int) -> None:
+        """Note that the host reads the store, which may take as long as its log could be."""
+        self.moved_us = now_us
+        self.reads_until_us = now_us + READ_US_PER_DELTA * sum(self.vector.values())
 
 
 class Repair:
@@ -134,37 +147,27 @@ class Repair:
             return effects, True
         if self._led is None:
             self._led = _Round(session, self._host.state.vector.copy(), now_us)
-            self.next_us = now_us + self._config.transfer_us
+            self._wake_by(now_us + self._config.keep_alive_us)
             if now_us < self._sound_until_us:
                 effects += self._start(self._led, now_us)
             else:
+                self._led.begin_reading(now_us)
                 effects += self._host.rederive(("lead", session.peer))
         return effects, False
 
+    def _wake_by(self, at_us: int) -> None:
+        self.next_us = at_us if self.next_us is None else min(self.next_us, at_us)
+
     def _start(self, led: _Round, now_us: int) -> list[Effect]:
-        """Pin our live dots; ``_sort`` asks the peer once they are sorted and summed."""
-        from crdtmem.sync.set_reconciliation import PinnedDots
+        """Pin our live dots, and ask the peer to compare."""
+        from crdtmem.sync.requester import Requester
 
-        state = self._host.state
-        led.vector = state.vector.copy()
-        led.pinned = PinnedDots(state)
-        led.moved_us, self.next_us = now_us, now_us + 1
-        return []
-
-    def _sort(self, led: _Round, now_us: int) -> list[Effect]:
-        """Do the next step of sorting the pinned dots; after the last, ask the peer to compare."""
-        assert led.pinned is not None
-        led.moved_us, self.next_us = now_us, now_us + 1
-        led.mine = led.pinned.step()
-        if led.mine is None:
-            return []
-        led.pinned = None
-        self.next_us = now_us + self._config.transfer_us
-        led.transfer = next(self._numbers)
-        if not self._is_current(led):
-            return self._give_up("the vector has moved on")
-        hashes = vector_hash(led.vector), tips_hash(self._host.tips)
-        return [led.session.send(RepairStart(led.transfer, *hashes))]
+        host = self._host
+        led.vector, led.transfer = host.state.vector.copy(), next(self._numbers)
+        led.requester = Requester(host, self._config, led.session, led.transfer, both=True)
+        led.reads_until_us = 0
+        start = RepairStart(led.transfer, vector_hash(led.vector), tips_hash(host.tips))
+        return self._compared(led, [*led.requester.opening(), led.session.send(start)], now_us)
 
     def rederived(self, request: Any, sound: bool, now_us: int) -> list[Effect]:
         """Continue a round after the state was derived from the store again.
@@ -205,9 +208,10 @@ class Repair:
             raise histories_differ()
         followed = _Round(session, vector.copy(), now_us, message.transfer)
         self._followed[session] = followed
-        self.next_us = now_us + self._config.transfer_us
+        self._wake_by(now_us + self._config.keep_alive_us)
         if now_us < self._sound_until_us:
             return self._offer(followed, True, now_us)
+        followed.begin_reading(now_us)
         return self._host.rederive(("follow", session.peer))
 
     def _offer(self, followed: _Round, sound: bool, now_us: int) -> list[Effect]:
@@ -216,8 +220,10 @@ class Repair:
         if not sound or not self._is_current(followed):
             del self._followed[session]
             return [session.send(SnapshotRefuse(followed.transfer, "re-derived; compare again"))]
-        followed.moved_us = now_us
-        return self._outbound.compare(session, followed.transfer, now_us)
+        followed.moved_us, followed.reads_until_us = now_us, 0
+        effects = self._outbound.compare(session, followed.transfer, now_us)
+        followed.spaces = self._outbound.spaces(session)
+        return effects
 
     def _is_current(self, round_: _Round) -> bool:
         return self._host.state.vector == round_.vector
@@ -229,43 +235,31 @@ class Repair:
         led = self._led
         return led is not None and led.session is session and led.transfer == transfer
 
-    def compare(self, session: PeerSession, message: ReconcileOffer, now_us: int) -> list[Effect]:
-        """Compare the follower's fingerprints with ours, and ask for the ranges that differ."""
-        from crdtmem.sync.set_reconciliation import Comparison
-
+    def compare(self, session: PeerSession, message: ComparisonAnswer, now_us: int) -> list[Effect]:
+        """Continue the comparison with a message of the follower; raises ``MalformedFrame``."""
         led = self._led
-        if led is None or led.mine is None or message.vector != led.vector:
-            return self._give_up("the vector has moved on")
-        led.moved_us = now_us
-        led.comparison = Comparison(led.mine, message.tops, both=True)
-        led.comparison.start(led.vector)
-        return self._ask(led)
-
-    def ranges(self, session: PeerSession, message: ReconcileRanges, now_us: int) -> list[Effect]:
-        """Take the follower's answers and ask on; raises ``MalformedFrame``."""
-        led = self._led
-        if led is None or led.comparison is None:
+        if led is None or led.requester is None:
             return []
-        led.moved_us = now_us
-        try:
-            led.comparison.take(message.answers)
-        except ValueError as error:
-            raise MalformedFrame(f"a comparison that does not hold: {error}") from error
-        return self._ask(led)
+        if isinstance(message, ReconcileOffer) and message.vector != led.vector:
+            return self._give_up("the vector has moved on")
+        return self._compared(led, led.requester.take(message, now_us), now_us)
 
-    def _ask(self, led: _Round) -> list[Effect]:
-        """Ask for the next ranges; after the last, search our log for what we lack."""
-        comparison = led.comparison
-        assert comparison is not None
-        if not comparison.done:
-            ranges = tuple(comparison.ask(_RANGES_AT_ONCE))
-            return [led.session.send(ReconcileExpand(led.transfer, ranges))]
+    def _compared(self, led: _Round, effects: list[Effect], now_us: int) -> list[Effect]:
+        """Note a step of the comparison; after the last, search our log for what we lack."""
+        requester = led.requester
+        assert requester is not None
+        led.moved_us = now_us
+        if requester.is_sorting:
+            self._wake_by(now_us + 1)
+        if (comparison := requester.result) is None:
+            return effects
         limit = self._config.repair_dots
-        led.surplus = set(sorted(comparison.surplus)[:limit])
-        led.lacking = set(sorted(comparison.lacking)[:limit])
-        led.mine = led.comparison = None
+        led.surplus = set(islice(comparison.surplus, limit))
+        led.lacking = set(islice(comparison.lacking, limit))
+        led.requester, led.spaces = None, requester.spaces
         if not led.surplus and not led.lacking:
             return self._give_up("the entries are equal")
+        led.begin_reading(now_us)
         return self._host.find_evidence(("lead", led.session.peer), led.lacking)
 
     # ------------------------------------------------------------------ evidence
@@ -279,13 +273,13 @@ class Repair:
             if led is None or led.session.peer != peer:
                 return []
             led.shown = shown
-            led.moved_us = now_us
+            led.moved_us, led.reads_until_us = now_us, 0
             return [
                 led.session.send(RepairFind(led.transfer, tuple(flat_dots(sorted(led.surplus)))))
             ]
         for followed in self._followed.values():
             if followed.session.peer == peer:
-                followed.moved_us = now_us
+                followed.moved_us, followed.reads_until_us = now_us, 0
                 return [followed.session.send(RepairFound(followed.transfer, shown))]
         return []
 
@@ -298,9 +292,22 @@ class Repair:
         followed = self._following(session, message.transfer)
         if followed is None:
             return [session.send(SnapshotRefuse(message.transfer, "no such repair"))]
-        followed.moved_us = now_us
         dots = self._dots(message.dots)
+        followed.begin_reading(now_us)
+        self._end_comparison(followed)
         return self._host.find_evidence(("follow", session.peer), dots)
+
+    def keep_alive(self, session: PeerSession, transfer: int, now_us: int) -> None:
+        """Keep a round whose peer is still reading its store, or sorting its dots."""
+        if self._led is not None and self.leads(session, transfer):
+            self._led.moved_us = now_us
+        elif (followed := self._following(session, transfer)) is not None:
+            followed.moved_us = now_us
+            self._end_comparison(followed)
+
+    def _end_comparison(self, followed: _Round) -> None:
+        """Free the pinned dots, and their place among the transfers, once the search begins."""
+        self._outbound.refused(followed.session, followed.transfer)
 
     def found(self, session: PeerSession, message: RepairFound, now_us: int) -> list[Effect]:
         """Decide from the follower's evidence which entries are dropped, kept or restored."""
@@ -310,7 +317,7 @@ class Repair:
         led.moved_us = now_us
         led.dropped = led.surplus & self._superseded(message.evidence, led.vector)
         wanted = led.lacking - self._superseded(led.shown, led.vector)
-        chunks = self._chunks(led.surplus - led.dropped)
+        chunks = self._chunks(led, led.surplus - led.dropped)
         flat = tuple(flat_dots(sorted(wanted)))
         led.lacking = wanted
         return [session.send(RepairSettle(led.transfer, led.shown, flat, chunks))]
@@ -322,13 +329,11 @@ class Repair:
             self._followed.pop(session, None)
             return [session.send(SnapshotRefuse(message.transfer, "the vector has moved on"))]
         del self._followed[session]
-        # The comparison is over; its place is free for a snapshot.
-        self._outbound.refused(session, message.transfer)
-        chunks = self._chunks(self._dots(message.wanted))
+        chunks = self._chunks(followed, self._dots(message.wanted))
         dropped = self._superseded(message.evidence, followed.vector)
         return [
             session.send(RepairEntries(message.transfer, chunks)),
-            *self._correct(session, followed.vector, message.chunks, dropped, now_us),
+            *self._correct(followed, message.chunks, dropped, now_us),
         ]
 
     def entries(self, session: PeerSession, message: RepairEntries, now_us: int) -> list[Effect]:
@@ -337,17 +342,13 @@ class Repair:
         if led is None or not self.leads(session, message.transfer):
             return []
         self._led = None
-        return self._correct(session, led.vector, message.chunks, led.dropped, now_us)
+        return self._correct(led, message.chunks, led.dropped, now_us)
 
     def _correct(
-        self,
-        session: PeerSession,
-        vector: VersionVector,
-        chunks: Sequence[bytes],
-        dropped: set[int],
-        now_us: int,
+        self, round_: _Round, chunks: Sequence[bytes], dropped: set[int], now_us: int
     ) -> list[Effect]:
         """Install the restored entries without the dropped ones, as one correction."""
+        session, vector = round_.session, round_.vector
         state = State(self._host.state.shapes)
         for chunk in chunks:
             load_chunk(state, chunk)
@@ -356,7 +357,8 @@ class Repair:
             raise MalformedFrame("an entry restored that no vector covers")
         if not restored and not dropped:
             return []
-        held = {entry[0] for *_, entry in self._host.state.entries()}
+        found = chosen_entries(self._host.state, restored | dropped, round_.spaces)
+        held = {entry[0] for *_, entry in found.entries()}
         fresh = sorted(str(unpack_dot(dot)) for dot in restored - held)
         gone = sorted(str(unpack_dot(dot)) for dot in dropped & held)
         details = {"peer": session.replica, "restored": fresh, "dropped": gone}
@@ -367,6 +369,7 @@ class Repair:
         state.vector = vector.copy()
         header = SnapshotHeader(vector.copy())
         correction = Installation(Kind.CORRECTION, header, state, dropped=dropped & held)
+        correction.dropped_from = round_.spaces
         self._corrections.append((vector.copy(), Alarm("repaired", words, details)))
         return self._host.install(correction, now_us)
 
@@ -403,8 +406,8 @@ class Repair:
                         gone.update(delta[4])
         return gone
 
-    def _chunks(self, dots: set[int]) -> tuple[bytes, ...]:
-        chosen = chosen_entries(self._host.state, dots)
+    def _chunks(self, round_: _Round, dots: set[int]) -> tuple[bytes, ...]:
+        chosen = chosen_entries(self._host.state, dots, round_.spaces)
         return tuple(_bounded(encode_chunks(chosen, entries_per_chunk=16), self._room_bytes))
 
     # ------------------------------------------------------------------ ending
@@ -433,16 +436,22 @@ class Repair:
             return []
         self.next_us = None
         effects: list[Effect] = []
-        if self._led is not None and self._led.pinned is not None:
-            effects += self._sort(self._led, now_us)
+        led = self._led
+        if led is not None and led.requester is not None and led.requester.is_sorting:
+            effects += self._compared(led, led.requester.sort(now_us), now_us)
+        for round_ in (self._led, *self._followed.values()):
+            if round_ is not None and now_us < round_.reads_until_us:
+                round_.moved_us = now_us
+                if round_.transfer:
+                    effects.append(round_.session.send(SnapshotBatches(round_.transfer, ())))
         stale_us = now_us - self._config.transfer_us
         if self._led is not None and self._led.moved_us <= stale_us:
             effects += self._give_up("no progress")
         for session, followed in list(self._followed.items()):
             if followed.moved_us <= stale_us:
                 del self._followed[session]
-        if self.active and self.next_us is None:
-            self.next_us = now_us + self._config.transfer_us
+        if self.active:
+            self._wake_by(now_us + self._config.keep_alive_us)
         return effects
 
 

@@ -24,6 +24,10 @@ from crdtmem.lean_dataclass import hashable_dataclass
 _TEXT_LIMIT: Final = 1_024
 _FEATURES_LIMIT: Final = 256
 
+MOST_BUCKETS: Final = 1 << 15
+BUCKET_BYTES: Final = 8
+"""The most buckets of spaces in a comparison, and the size of a bucket's sum."""
+
 
 def check(fine: bool, what: str) -> None:
     """Raise ``ValueError`` unless ``fine``; ``what`` names the malformed field."""
@@ -175,7 +179,10 @@ class SnapshotChunk(Message):
 
 @hashable_dataclass(slots=True)
 class SnapshotBatches(Message):
-    """Carries batches published during the capture, in order with the chunks. Takes credit."""
+    """Carries batches published during the capture, in order with the chunks. Takes credit.
+
+    Without batches, it says that the sender is still working on the transfer or the repair.
+    """
 
     CODE: ClassVar[int] = 15
 
@@ -293,6 +300,45 @@ class ReconcileFetch(Message):
         """Check the field."""
         (transfer,) = parts
         return cls(number(transfer))
+
+
+@hashable_dataclass(slots=True)
+class ReconcileBuckets(Message):
+    """Precedes a request that may lead to a comparison: see ``differing_spaces``."""
+
+    CODE: ClassVar[int] = 69
+
+    transfer: int
+    sums: bytes
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        transfer, sums = parts
+        count, rest = divmod(len(byte_string(sums)), BUCKET_BYTES)
+        check(0 < count <= MOST_BUCKETS and not rest, "the list of sums")
+        return cls(number(transfer), sums)
+
+
+@hashable_dataclass(slots=True)
+class ReconcileOnly(Message):
+    """Answers ``ReconcileBuckets``: only buckets whose byte in ``flags`` is not 0 are compared."""
+
+    CODE: ClassVar[int] = 70
+
+    transfer: int
+    flags: bytes
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        transfer, flags = parts
+        check(0 < len(byte_string(flags)) <= MOST_BUCKETS, "the list of buckets")
+        return cls(number(transfer), flags)
+
+
+ComparisonAnswer = ReconcileOnly | ReconcileOffer | ReconcileRanges
+"""The messages that the requester of a comparison receives."""
 
 
 # ------------------------------------------------------------------ repair

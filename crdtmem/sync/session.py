@@ -89,6 +89,11 @@ class SyncConfig:
     turn_bytes: int = 64 * _KIB
     repair_dots: int = 256
 
+    @property
+    def keep_alive_us(self) -> int:
+        """The interval at which a replica shows that it still works on a transfer or repair."""
+        return self.transfer_us // 3
+
 
 DEFAULT_SYNC: Final = SyncConfig()
 

@@ -4,6 +4,9 @@
 own. Nothing of it is visible until its end has arrived, its digest is right, and the host has
 installed it. While it is checked or installed, no other transfer begins.
 
+That state shares the shelf and the allowance of the replica's own. So most chunks of a large one
+are checked and then kept packed, and a table that a batch unpacks is packed again.
+
 While memory is short, a transfer that adds more keys than it removes is given up. The next one
 waits longer each time, until the node has caught up.
 
@@ -18,17 +21,20 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import Batch
-from crdtmem.crdt.snapshot import SnapshotHeader, decode_header, load_chunk
+from crdtmem.crdt.differences import gather_dots
+from crdtmem.crdt.dot_bitmap import DotBitmap
+from crdtmem.crdt.pack_tables import load_packed
+from crdtmem.crdt.packing import estimated_bytes
+from crdtmem.crdt.snapshot import SnapshotHeader, decode_header
 from crdtmem.crdt.table import Overlay, State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.replica.install_snapshot import Installation, Kind
+from crdtmem.replica.packer import Packer
 from crdtmem.sync.messages import (
-    ReconcileExpand,
+    ComparisonAnswer,
     ReconcileFetch,
-    ReconcileOffer,
-    ReconcileRanges,
     SnapshotBatches,
     SnapshotChunk,
     SnapshotEnd,
@@ -41,10 +47,9 @@ from crdtmem.sync.snapshot_send import keys_held
 
 # numpy takes longer to import than a node takes to start, so only a comparison imports it.
 if TYPE_CHECKING:
-    from crdtmem.sync.set_reconciliation import Comparison, DotSet, PinnedDots
+    from crdtmem.sync.requester import Requester
 
 _CHUNK_LIMIT_BYTES: Final = 1 << 28
-_RANGES_AT_ONCE: Final = 512
 _PAUSE_US: Final = 1_000_000
 _MEMORY_WAIT_US: Final = 30_000_000
 _LONGEST_MEMORY_WAIT_US: Final = 300_000_000
@@ -61,18 +66,18 @@ class _IncomingTransfer:
     transfer: int
     base: VersionVector
     moved_us: int
+    # What has arrived, as far as it is joined already.
     staged: State
-    # Our live dots at the request: ``pinned`` until they are sorted and summed, then ``mine``.
-    pinned: PinnedDots | None = None
-    mine: DotSet | None = None
-    offer: ReconcileOffer | None = None
-    kind: Kind = Kind.WHOLE
-    comparison: Comparison | None = None
-    compared: VersionVector = field(default_factory=VersionVector)
-    batches: list[Batch] = field(default_factory=list)
+    packer: Packer
+    # Set from the request until a whole snapshot is offered, or the comparison is done.
+    requester: Requester | None = None
+    # Set once the comparison is done: the transfer is a difference.
+    difference: Installation | None = None
     pieces: list[bytes] = field(default_factory=list)
     size: int = 0
     kept_bytes: int = 0
+    # So many more keys may arrive before they could exceed those that the transfer removes.
+    spare_keys: int = 0
     # After the end has arrived: the check in progress, and the received header.
     checking: Iterator[None] | None = None
     header: SnapshotHeader | None = None
@@ -140,18 +145,19 @@ class SnapshotReceiver:
             self._wait_until_us = now_us + self._memory_wait_us
         state = self._host.state
         transfer = next(self._numbers)
-        entries = keys_held(state)
-        base = state.vector.copy()
-        self._incoming = _IncomingTransfer(session, transfer, base, now_us, State(state.shapes))
-        self._incoming.began_short_of_memory = self.is_memory_short
-        self.next_us = now_us + self._config.transfer_us
-        if entries >= self._config.reconcile_from:
-            from crdtmem.sync.set_reconciliation import PinnedDots
+        entries, base, staged = keys_held(state), state.vector.copy(), state.beside()
+        incoming = _IncomingTransfer(session, transfer, base, now_us, staged, Packer(staged))
+        incoming.began_short_of_memory = self.is_memory_short
+        self._incoming, self.next_us = incoming, now_us + self._config.transfer_us
+        request = session.send(SnapshotRequest(transfer, entries, base))
+        if entries < self._config.reconcile_from:
+            return [request]
+        from crdtmem.sync.requester import Requester
 
-            # Pinned now, so that it belongs to the vector that the request names.
-            self._incoming.pinned = PinnedDots(state)
-            self.next_us = now_us + 1
-        return [session.send(SnapshotRequest(transfer, entries, base))]
+        # Created now, so that its dots belong to the vector that the request names.
+        incoming.requester = Requester(self._host, self._config, session, transfer, both=False)
+        self.next_us = now_us + 1
+        return [*incoming.requester.opening(), request]
 
     def _expected(self, session: PeerSession, transfer: int) -> _IncomingTransfer | None:
         """Return the transfer that a message belongs to, ``None`` for an abandoned one."""
@@ -165,10 +171,11 @@ class SnapshotReceiver:
         incoming = self._expected(session, message.transfer)
         if incoming is not None:
             incoming.moved_us = now_us
-            incoming.staged = State(self._host.state.shapes)
+            incoming.staged = self._host.state.beside()
+            incoming.packer = Packer(incoming.staged)
             incoming.pieces.clear()
-            incoming.size = 0
-            incoming.mine = incoming.pinned = None
+            incoming.size = incoming.spare_keys = 0
+            incoming.requester = incoming.difference = None
         return []
 
     def chunk(self, session: PeerSession, message: SnapshotChunk, now_us: int) -> list[Effect]:
@@ -184,7 +191,8 @@ class SnapshotReceiver:
                 raise MalformedFrame(f"a chunk of over {_CHUNK_LIMIT_BYTES} bytes")
             incoming.pieces.append(message.data)
             if message.last:
-                load_chunk(incoming.staged, b"".join(incoming.pieces))
+                incoming.spare_keys -= load_packed(incoming.staged, b"".join(incoming.pieces))
+                incoming.packer.catch_up()
                 incoming.pieces.clear()
                 incoming.size = 0
                 if self._exceeds_memory(incoming):
@@ -201,68 +209,43 @@ class SnapshotReceiver:
             incoming.moved_us = now_us
             for data in message.batches:
                 batch = self._host.decode(data)
-                if incoming.kind is Kind.DIFFERENCE:
-                    incoming.batches.append(batch)
-                    incoming.kept_bytes += len(data)
-                    if incoming.kept_bytes > 4 * self._config.capture_bytes:
-                        raise MalformedFrame("more batches beside a difference than may be")
+                if incoming.difference is None:
+                    _join(incoming, batch)
                     continue
-                overlay = Overlay(incoming.staged)
-                for segment in batch.segments:
-                    overlay.join(segment)
-                # The digest is computed once, at the end.
-                overlay.publish(digests=False)
+                incoming.difference.batches.append(batch)
+                incoming.kept_bytes += len(data)
+                if incoming.kept_bytes > 4 * self._config.capture_bytes:
+                    raise MalformedFrame("more batches beside a difference than may be")
         return session.granted()
 
-    def compare(self, session: PeerSession, message: ReconcileOffer, now_us: int) -> list[Effect]:
-        """Begin the comparison that a peer offers, once our own dots are sorted."""
-        from crdtmem.sync.set_reconciliation import Comparison
-
+    def compare(self, session: PeerSession, message: ComparisonAnswer, now_us: int) -> list[Effect]:
+        """Continue the comparison with a message of the peer; raises ``MalformedFrame``."""
         incoming = self._expected(session, message.transfer)
-        if incoming is None or (incoming.mine is None and incoming.pinned is None):
+        if incoming is None or incoming.requester is None:
             return []
+        return self._compared(incoming, incoming.requester.take(message, now_us), now_us)
+
+    def _compared(
+        self, incoming: _IncomingTransfer, effects: list[Effect], now_us: int
+    ) -> list[Effect]:
+        """Note a step of the comparison and its effects; after the last, request the entries."""
+        requester = incoming.requester
+        assert requester is not None
         incoming.moved_us = now_us
-        if incoming.mine is None:
-            # ``_sort`` continues with the offer.
-            incoming.offer = message
-            return []
-        incoming.kind = Kind.DIFFERENCE
-        incoming.compared = message.vector
-        incoming.comparison = Comparison(incoming.mine, message.tops, both=False)
-        incoming.comparison.start(message.vector.meet(incoming.base))
-        return self._ask(incoming)
-
-    def _sort(self, incoming: _IncomingTransfer, now_us: int) -> list[Effect]:
-        """Do the next step of sorting our dots; after the last, begin an offered comparison."""
-        assert incoming.pinned is not None
-        self.next_us = now_us + 1
-        incoming.mine = incoming.pinned.step()
-        if incoming.mine is None:
-            return []
-        incoming.pinned, offer = None, incoming.offer
-        self.next_us = now_us + self._config.transfer_us
-        return [] if offer is None else self.compare(incoming.session, offer, now_us)
-
-    def ranges(self, session: PeerSession, message: ReconcileRanges, now_us: int) -> list[Effect]:
-        """Continue the comparison with the peer's answers; raises ``MalformedFrame``."""
-        incoming = self._expected(session, message.transfer)
-        if incoming is None or incoming.comparison is None:
-            return []
-        incoming.moved_us = now_us
-        try:
-            incoming.comparison.take(message.answers)
-        except ValueError as error:
-            raise MalformedFrame(f"a comparison that does not hold: {error}") from error
-        return self._ask(incoming)
-
-    def _ask(self, incoming: _IncomingTransfer) -> list[Effect]:
-        """Ask for the next ranges; after the last, request the entries."""
-        assert incoming.comparison is not None
-        if incoming.comparison.done:
-            incoming.mine = None
-            return [incoming.session.send(ReconcileFetch(incoming.transfer))]
-        ranges = tuple(incoming.comparison.ask(_RANGES_AT_ONCE))
-        return [incoming.session.send(ReconcileExpand(incoming.transfer, ranges))]
+        self.next_us = now_us + (1 if requester.is_sorting else self._config.transfer_us)
+        if requester.result is None:
+            return effects
+        incoming.requester = None
+        incoming.difference = Installation(
+            Kind.DIFFERENCE,
+            SnapshotHeader(requester.compared),
+            incoming.staged,
+            incoming.base,
+            requester.compared,
+            dropped=requester.result.surplus,
+            dropped_from=requester.spaces,
+        )
+        return [*effects, incoming.session.send(ReconcileFetch(incoming.transfer))]
 
     def ended(self, session: PeerSession, message: SnapshotEnd, now_us: int) -> list[Effect]:
         """Begin to check a complete transfer, which is then installed.
@@ -282,7 +265,13 @@ class SnapshotReceiver:
             return self._host.identity_questioned(session.replica, known, reason)
         incoming.header = header
         incoming.staged.vector = header.vector.copy()
-        incoming.checking = incoming.staged.derive_in_slices(SLICE_ENTRIES)
+        incoming.requester = None
+        if incoming.difference is None:
+            incoming.checking = incoming.staged.derive_in_slices(SLICE_ENTRIES)
+        else:
+            incoming.difference.header = header
+            incoming.difference.wanted = wanted = DotBitmap()
+            incoming.checking = gather_dots(incoming.staged, wanted, SLICE_ENTRIES)
         effects = self._check(incoming, now_us)
         if effects is None:
             raise MalformedFrame(_WRONG_DIGEST)
@@ -297,17 +286,11 @@ class SnapshotReceiver:
             self.next_us = now_us + 1
             return []
         incoming.checking = None
-        if incoming.kind is Kind.WHOLE and header.digest not in (None, staged.digest()):
+        if incoming.difference is None and header.digest not in (None, staged.digest()):
             self.abandon(now_us)
             return None
         incoming.installing = header.vector
-        installation = Installation(incoming.kind, header, staged)
-        if incoming.comparison is not None:
-            installation.base = incoming.base
-            installation.compared = incoming.compared
-            installation.wanted = {entry[0] for *_, entry in staged.entries()}
-            installation.dropped = incoming.comparison.surplus
-            installation.batches = incoming.batches
+        installation = incoming.difference or Installation(Kind.WHOLE, header, staged)
         return self._host.install(installation, now_us)
 
     def refused(self, session: PeerSession, transfer: int, now_us: int) -> None:
@@ -330,9 +313,13 @@ class SnapshotReceiver:
 
     def _exceeds_memory(self, incoming: _IncomingTransfer) -> bool:
         """Whether memory is short, and a transfer adds more keys than it removes."""
-        comparison = incoming.comparison
-        removed = keys_held(self._host.state) if comparison is None else len(comparison.surplus)
-        return self.is_memory_short and keys_held(incoming.staged) > removed
+        if not self.is_memory_short or incoming.spare_keys >= 0:
+            # Counting takes a step for each table, which is too much for each chunk.
+            return False
+        difference = incoming.difference
+        removed = keys_held(self._host.state) if difference is None else len(difference.dropped)
+        incoming.spare_keys = removed - keys_held(incoming.staged)
+        return incoming.spare_keys < 0
 
     def abandon_for_memory(self, now_us: int) -> list[Effect]:
         """Abandon a transfer for lack of memory, and let the next one wait.
@@ -376,8 +363,8 @@ class SnapshotReceiver:
         incoming = self._incoming
         if incoming is None or incoming.installing is not None:
             return []
-        if incoming.pinned is not None:
-            return self._sort(incoming, now_us)
+        if incoming.requester is not None and incoming.requester.is_sorting:
+            return self._compared(incoming, incoming.requester.sort(now_us), now_us)
         if incoming.checking is not None:
             effects = self._check(incoming, now_us)
             if effects is None:
@@ -392,3 +379,19 @@ class SnapshotReceiver:
         session.failures += 1
         self.abandon(now_us)
         return [session.send(SnapshotRefuse(transfer, "no progress"))]
+
+
+def _join(incoming: _IncomingTransfer, batch: Batch) -> None:
+    """Join a batch into a whole snapshot that is arriving, and keep that within the allowance."""
+    staged, count = incoming.staged, batch.header.count
+    overlay = Overlay(staged)
+    for segment in batch.segments:
+        overlay.join(segment)
+    # The digest is computed once, at the end.
+    overlay.publish(digests=False)
+    delta_bytes = estimated_bytes(1, len(batch.data) // (count or 1))
+    for segment in batch.segments:
+        table = staged.table(segment.space, segment.datatype)
+        staged.packing.grow(table, delta_bytes * segment.count)
+    incoming.spare_keys -= count
+    incoming.packer.catch_up()

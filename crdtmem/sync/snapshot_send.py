@@ -5,9 +5,11 @@ sends the batches that it publishes meanwhile in order with the chunks, as live 
 (pre-copy, Clark et al. 2005). The receiver joins both in that order, and at the end holds exactly
 the sender's state at the vector of the end (see ``crdt.snapshot``).
 
-If both sides hold many entries, they first compare their live dots (``set_reconciliation``). The
+If both sides hold many entries, they first compare their live dots (``requester``). The
 receiver finds which of its entries the sender knows to be superseded, and the sender transfers only
 the entries beyond the receiver's vector.
+
+The chunks of a packed table are copied as they are, so sending unpacks nothing.
 
 The number of outgoing transfers is limited, and so is the lag of each. An abandoned transfer leaves
 nothing behind.
@@ -21,17 +23,21 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import Batch
-from crdtmem.crdt.snapshot import encode_beyond, encode_chunks, encode_header
+from crdtmem.crdt.differences import encode_beyond
+from crdtmem.crdt.snapshot import encode_chunks, encode_header
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.effects import Effect
 from crdtmem.replica.install_snapshot import Kind
+from crdtmem.sync.differing_spaces import ALL_SPACES, DifferingSpaces, differing_spaces
 from crdtmem.sync.messages import (
     Message,
+    ReconcileBuckets,
     ReconcileExpand,
     ReconcileFetch,
     ReconcileOffer,
+    ReconcileOnly,
     ReconcileRanges,
     SnapshotBatches,
     SnapshotChunk,
@@ -44,7 +50,7 @@ from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
 
 # numpy takes longer to import than a node takes to start, so only a comparison imports it.
 if TYPE_CHECKING:
-    from crdtmem.sync.set_reconciliation import DotSet, PinnedDots
+    from crdtmem.sync.dot_set import DotSet, PinnedDots
 
 _PIECE_BYTES: Final = 64 * 1_024
 _TURN_STRETCHES: Final = 8
@@ -53,7 +59,7 @@ _RANGES_AT_ONCE: Final = 512
 
 def keys_held(state: State) -> int:
     """Return how many keys a state holds, a quick estimate of its entries."""
-    return sum(len(table.slots) for table in state.tables.values())
+    return sum(table.size for table in state.tables.values())
 
 
 # ------------------------------------------------------------------ sending
@@ -74,6 +80,8 @@ class _Capture:
     # The live dots to compare: ``pinned`` until they are sorted and summed, then ``dots``.
     pinned: PinnedDots | None = None
     dots: DotSet | None = None
+    spaces: DifferingSpaces = ALL_SPACES
+    kept_alive_us: int = 0
     pieces: deque[SnapshotChunk] = field(default_factory=deque)
     since: deque[bytes] = field(default_factory=deque)
     since_bytes: int = 0
@@ -87,10 +95,21 @@ class SnapshotSender:
         self._host = host
         self._config = config
         self._captures: dict[PeerSession, _Capture] = {}
+        # The latest sums of each peer, until the comparison that they are for begins.
+        self._buckets: dict[PeerSession, ReconcileBuckets] = {}
         self.next_us: int | None = None
 
     def __len__(self) -> int:
         return len(self._captures)
+
+    def buckets(self, session: PeerSession, message: ReconcileBuckets, _: int) -> list[Effect]:
+        """Keep the sums of a peer's buckets for the request that follows."""
+        self._buckets[session] = message
+        return []
+
+    def spaces(self, session: PeerSession) -> DifferingSpaces:
+        """Return the spaces of the comparison that has just begun with a peer."""
+        return self._captures[session].spaces
 
     def request(self, session: PeerSession, message: SnapshotRequest, now_us: int) -> list[Effect]:
         """Begin a transfer to a peer, in place of an earlier one to the same peer."""
@@ -102,10 +121,9 @@ class SnapshotSender:
         self._captures[session] = capture
         much = self._config.reconcile_from
         self.next_us = now_us + self._config.transfer_us if self.next_us is None else self.next_us
-        if min(message.entries, keys_held(state)) >= much:
+        if message.entries >= much and keys_held(state) >= much:
             capture.kind = Kind.DIFFERENCE
-            self._pin(capture, now_us)
-            return []
+            return self._pin(capture, now_us)
         return [self._begin(capture), *self.pump(session, now_us)]
 
     def compare(self, session: PeerSession, transfer: int, now_us: int) -> list[Effect]:
@@ -114,8 +132,7 @@ class SnapshotSender:
         vector = self._host.state.vector.copy()
         capture = _Capture(session, transfer, vector, vector.copy(), now_us, Kind.CORRECTION)
         self._captures[session] = capture
-        self._pin(capture, now_us)
-        return []
+        return self._pin(capture, now_us)
 
     def _begin(self, capture: _Capture) -> Effect:
         """Start to capture the whole state, from the beginning."""
@@ -127,34 +144,45 @@ class SnapshotSender:
         capture.since_bytes = 0
         return capture.session.send(SnapshotOffer(capture.transfer, keys_held(state)))
 
-    def _pin(self, capture: _Capture, now_us: int) -> None:
+    def _pin(self, capture: _Capture, now_us: int) -> list[Effect]:
         """Pin the live dots; ``_compare`` offers the comparison once they are sorted."""
-        from crdtmem.sync.set_reconciliation import PinnedDots
+        from crdtmem.sync.dot_set import PinnedDots
 
         capture.pinned = PinnedDots(self._host.state)
         capture.compared = capture.vector.copy()
-        self.next_us = now_us + 1
+        capture.kept_alive_us, self.next_us = now_us, now_us + 1
+        theirs = self._buckets.get(capture.session)
+        if theirs is None or theirs.transfer != capture.transfer:
+            return []
+        del self._buckets[capture.session]
+        capture.spaces = differing_spaces(self._host.state, theirs.sums)
+        return [capture.session.send(ReconcileOnly(capture.transfer, capture.spaces.flags))]
 
     def _compare(self, capture: _Capture, now_us: int) -> list[Effect]:
         """Do the next step of sorting the pinned dots; after the last, offer the comparison."""
         assert capture.pinned is not None
         capture.moved_us, self.next_us = now_us, now_us + 1
-        capture.dots = capture.pinned.step()
+        capture.dots = capture.pinned.step(capture.spaces)
         if capture.dots is None:
-            return []
+            if now_us < capture.kept_alive_us + self._config.keep_alive_us:
+                return []
+            capture.kept_alive_us = now_us
+            return [capture.session.send(SnapshotBatches(capture.transfer, ()))]
         capture.pinned = None
         tops = capture.dots.tops(capture.compared.meet(capture.base))
         return [capture.session.send(ReconcileOffer(capture.transfer, capture.compared, tops))]
 
     def expand(self, session: PeerSession, message: ReconcileExpand, now_us: int) -> list[Effect]:
         """Answer the ranges that a peer requests; raises ``MalformedFrame`` for too many."""
+        from crdtmem.sync.set_reconciliation import encode_answer
+
         capture = self._captures.get(session)
         if capture is None or capture.transfer != message.transfer or capture.dots is None:
             return [session.send(SnapshotRefuse(message.transfer, "no such comparison"))]
         if len(message.ranges) > _RANGES_AT_ONCE:
             raise MalformedFrame(f"{len(message.ranges)} ranges to expand at once")
         capture.moved_us = now_us
-        answers = tuple(capture.dots.answer(dots) for dots in message.ranges)
+        answers = tuple(encode_answer(capture.dots, dots) for dots in message.ranges)
         return [session.send(ReconcileRanges(message.transfer, answers))]
 
     def fetch(self, session: PeerSession, message: ReconcileFetch, now_us: int) -> list[Effect]:
@@ -268,6 +296,7 @@ class SnapshotSender:
 
     def closed(self, session: PeerSession) -> None:
         """Forget the transfer of a closed connection."""
+        self._buckets.pop(session, None)
         self._captures.pop(session, None)
 
     def handle_timeout(self, now_us: int) -> list[Effect]:

@@ -43,6 +43,7 @@ from crdtmem.sync.intake import Intake, Room
 from crdtmem.sync.messages import (
     Acknowledge,
     Batches,
+    ComparisonAnswer,
     Credit,
     Digest,
     EventsPart,
@@ -56,9 +57,11 @@ from crdtmem.sync.messages import (
     Ping,
     Pong,
     Prune,
+    ReconcileBuckets,
     ReconcileExpand,
     ReconcileFetch,
     ReconcileOffer,
+    ReconcileOnly,
     ReconcileRanges,
     Refuse,
     RepairEntries,
@@ -141,9 +144,11 @@ class Sync:
             SnapshotRequest: self.outbound.request,
             SnapshotOffer: self.inbound.offered,
             SnapshotChunk: self.inbound.chunk,
-            SnapshotBatches: self.inbound.batches,
+            SnapshotBatches: self._transfer_batches,
             SnapshotEnd: self.inbound.ended,
             SnapshotRefuse: self._transfer_refused,
+            ReconcileBuckets: self.outbound.buckets,
+            ReconcileOnly: self._compared,
             ReconcileOffer: self._compared,
             ReconcileExpand: self.outbound.expand,
             ReconcileRanges: self._compared,
@@ -397,6 +402,13 @@ class Sync:
         session.credit_out += message.granted_bytes
         return [*self.sender.push(session, []), *self.outbound.pump(session, now_us)]
 
+    def _transfer_batches(
+        self, session: PeerSession, message: SnapshotBatches, now_us: int
+    ) -> list[Effect]:
+        if not message.batches:
+            self.repair.keep_alive(session, message.transfer, now_us)
+        return self.inbound.batches(session, message, now_us)
+
     def _transfer_refused(
         self, session: PeerSession, message: SnapshotRefuse, now_us: int
     ) -> list[Effect]:
@@ -406,14 +418,11 @@ class Sync:
         return []
 
     def _compared(
-        self, session: PeerSession, message: ReconcileOffer | ReconcileRanges, now_us: int
+        self, session: PeerSession, message: ComparisonAnswer, now_us: int
     ) -> list[Effect]:
         """Pass a message of a comparison to the repair or the transfer that it belongs to."""
         repairs = self.repair.leads(session, message.transfer)
-        asker = self.repair if repairs else self.inbound
-        if isinstance(message, ReconcileOffer):
-            return asker.compare(session, message, now_us)
-        return asker.ranges(session, message, now_us)
+        return (self.repair if repairs else self.inbound).compare(session, message, now_us)
 
     def _gap(self, session: PeerSession, message: Gap, now_us: int) -> list[Effect]:
         session.gaps[message.replica] = message.floor

@@ -40,6 +40,7 @@ from crdtmem.api.handles import (
     Register,
     Set,
 )
+from crdtmem.api.moved_facts import MovedFacts, MoveProgress
 from crdtmem.api.places import AnyDatatype, AnySpace
 from crdtmem.api.select import Selected
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session, SessionOptions
@@ -2336,6 +2337,26 @@ class SyncMemoryProtocol(Shell):
         Raises ``HistoryGap``, and undoes nothing, if this replica got changes of the period in a
         snapshot; the hint names members that have them. Raises ``LimitExceeded`` for over a million
         keys.
+        """
+
+    def move_facts(
+        self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
+    ) -> MovedFacts:
+        """Move the facts of a space to a space for each user, while programs use them.
+
+        It turns the policy ``facts_per_user`` on, which does the same for new facts. Programs still
+        name ``space``, and get the same answers: ids, authors, times and the history stay.
+
+        - ``dry_run`` only counts what would be moved.
+        - ``progress(moved, total, waiting_for)`` is called after each step, and every second while
+          the move waits. ``total`` is ``None`` until the facts are counted, and ``waiting_for``
+          names the members that delay the move.
+
+        The call waits for every member of the cluster, without a time-out. It may be cancelled and
+        repeated at any time, and run in several regions at once.
+
+        Raises ``ConditionFailed`` if a member's version is too old for the policy, or if the policy
+        is turned off meanwhile. An API key needs the role ``admin`` for all spaces.
         """
 
     def export(

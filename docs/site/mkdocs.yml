@@ -67,6 +67,7 @@ nav:
   - Tasks:
       - Remember:
           - facts.md
+          - users.md
           - conversations.md
           - datatypes.md
           - search.md

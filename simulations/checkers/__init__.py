@@ -53,6 +53,7 @@ _ALL: Final[tuple[type[Checker], ...]] = (
     disks.Recovery,
     states.StateRebuild,
     states.Joins,
+    states.Snapshots,
     states.Repair,
     batches.Stability,
     membership.Membership,

@@ -8,7 +8,8 @@ of worlds. Comparisons of whole states run at the end, after starts, and at rand
 (``operations.TransactionChecker``).
 
 A checker changes nothing in the world and has its own random stream, so a run is the same with
-and without it. It raises at the first violation, with machine, time and evidence.
+and without it. So it unpacks no table: it reads through ``slots_of``, and asks the production code
+only within ``packed_as_before``. It raises at the first violation, with machine, time and evidence.
 """
 
 from __future__ import annotations
@@ -18,11 +19,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import Stamp
 from crdtmem.crdt.subjects import PSEUDONYM
 from simulations.errors import LivenessViolation, SafetyViolation
 from simulations.ground_truth import Call, History
 from simulations.node import Machine
+from simulations.packing import packed_as_before
 from simulations.world import SECOND, Watcher, World
 
 _LOOKS: Final = 0.02
@@ -85,12 +88,14 @@ class SampledChecker(Checker):
     def published(self, machine: Machine) -> None:
         """Check the node, with the probability ``looks``."""
         if self.is_drawn(self.looks):
-            self.look(machine)
+            with packed_as_before(self.world.up()):
+                self.look(machine)
 
     def finished(self) -> None:
         """Check every running node."""
-        for machine in self.world.up():
-            self.look(machine)
+        with packed_as_before(self.world.up()):
+            for machine in self.world.up():
+                self.look(machine)
 
     @abstractmethod
     def look(self, machine: Machine) -> None:
@@ -134,6 +139,12 @@ def identity_of(stamp: Stamp, history: History) -> tuple[Any, ...]:
         stamp = copy(stamp)
         stamp.author = PSEUDONYM
     return stamp.identity()
+
+
+def slots_of(machine: Machine, space: SpaceName, datatype: int) -> dict[str, Any]:
+    """Return the slots of a node's table for reading; a packed table stays packed."""
+    table = machine.engine.state.find(space, datatype)
+    return {} if table is None else table.view().slots
 
 
 def is_quiet(machine: Machine) -> bool:

@@ -122,6 +122,11 @@ class MemoryLimits(Checker):
                 machine.process, used_bytes, received, installs
             )
 
+    def packed(self, machine: Machine) -> None:
+        """Let a node go on that has made room by packing."""
+        if machine.name in self._above:
+            self.published(machine)
+
 
 def _received(machine: Machine) -> VersionVector:
     """Return a copy of a node's vector without its own id."""

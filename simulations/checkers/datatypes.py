@@ -15,7 +15,13 @@ from crdtmem.crdt.datatypes.yjs_updates import materialise, plain_value
 from crdtmem.crdt.entries import as_siblings, as_slot, unpack_dot
 from crdtmem.replica.facts.index import FOUND_AT_MOST, FactQuery
 from crdtmem.replica.read_results import SpaceReader
-from simulations.checkers.base import CallChecker, SampledChecker, lacks_lost_entry, must_be_equal
+from simulations.checkers.base import (
+    CallChecker,
+    SampledChecker,
+    lacks_lost_entry,
+    must_be_equal,
+    slots_of,
+)
 from simulations.checkers.operations import Applied, Operations, Place, Places, covers, place_of
 from simulations.fact_agents import USERS
 from simulations.ground_truth import Call, History
@@ -183,13 +189,13 @@ class Budgets(SampledChecker):
             (space, code, key)
             for (space, code), table in state.tables.items()
             if code == BoundedCounterType.code
-            for key in table.slots
+            for key in table.view().slots
         ]
         if keys:
             self._operations.update()
         for place in keys:
             space, code, key = place
-            entries = as_siblings(state.table(space, code).slots[key])
+            entries = as_siblings(slots_of(machine, space, code)[key])
             for owner, holding in sorted(_KIND.holdings(entries).items()):
                 if holding.rights < 0:
                     message = f"{owner:016x} holds {holding.rights} rights of {key!r}"
@@ -383,7 +389,7 @@ def _held(
     kind = DATATYPES_BY_CODE[FACT]
     reader = SpaceReader(now_us, machine.replica.policy(space))
     held = {}
-    for key, place in machine.engine.state.table(space, FACT).slots.items():
+    for key, place in slots_of(machine, space, FACT).items():
         claims = [
             entry
             for entry in reader.live(place.get(CLAIM))
@@ -436,6 +442,6 @@ class ConditionalAppends(SampledChecker):
 def _words(machine: Machine, place: Place) -> set[str]:
     """Return all words in all claims that a node holds of a ledger."""
     space, code, key = place
-    slots = machine.engine.state.table(space, code).slots.get(key, {})
+    slots = slots_of(machine, space, code).get(key, {})
     claims = [claim for _, claim, _ in as_siblings(slots.get(CLAIM))]
     return {word for claim in claims for word in claim.get("object", ())}

@@ -61,7 +61,7 @@ class ErasureChecker(Checker):
       a client that had seen it. Documents, events and labels of facts are exempt: they are
       removed together with other entries.
     * No disk holds a text that only such erased entries contained: neither its log nor its
-      checkpoints, quarantine and events.
+      checkpoints, quarantine, events and shelf.
 
     A client's removal may name a private text as its field. A log that begins with a snapshot lacks
     the removed entry, and so cannot tell whose text that is: such texts are not searched for there.
@@ -260,6 +260,8 @@ def content_of(machine: Machine) -> Iterator[tuple[str, bytes]]:
     for number, saved in enumerate(disk.checkpoints):
         for chunk in saved.chunks:
             yield f"checkpoint {number}", chunk
+    for data in sorted(chunk.data for chunk in machine.packing.shelf.chunks):
+        yield "the shelf", data
     for record in disk.quarantine:
         yield "the quarantine", record.data
     for name, value in disk.metadata.items():

@@ -28,12 +28,14 @@ from simulations.checkers.base import (
     lost_entries,
     may_be_rotten,
     must_be_equal,
+    slots_of,
 )
 from simulations.checkers.operations import Operations
 from simulations.fact_agents import USERS
 from simulations.ground_truth import History
 from simulations.node import Machine
 from simulations.node_services import finish, histories_of, search_services_of
+from simulations.packing import packed_as_before
 from simulations.world import World
 
 _QUESTION = "is it 0, 1 or 2?"
@@ -117,7 +119,7 @@ class Recall(SampledChecker):
         """Compare hits with the facts in the node's state."""
         kind = DATATYPES_BY_CODE[FACT]
         reader = SpaceReader(self.world.kernel.now_us, machine.replica.policy(space))
-        slots = machine.engine.state.table(space, FACT).slots
+        slots = slots_of(machine, space, FACT)
         found = {hit.id: hit for hit in hits}
         for hit in hits:
             place: Any = slots.get(hit.id, {})
@@ -184,7 +186,8 @@ class Past(SampledChecker):
     def published(self, machine: Machine) -> None:
         """Record a moment, or ask the node for recorded ones, at random."""
         if self.is_drawn(_RECORDED) and not self._has_lost_entries(machine):
-            self._record(machine)
+            with packed_as_before([machine]):
+                self._record(machine)
         super().published(machine)
 
     def _has_lost_entries(self, machine: Machine) -> bool:
@@ -197,7 +200,7 @@ class Past(SampledChecker):
     def _record(self, machine: Machine) -> None:
         state = machine.engine.state
         held = sorted((space, code, key) for (space, code), t in state.tables.items()
-                      for key in t.slots if space != SYSTEM_SPACE)  # fmt: skip
+                      for key in t.view().slots if space != SYSTEM_SPACE)  # fmt: skip
         for place in self._random.sample(held, min(_KEYS, len(held))):
             space, _, key = place
             shown = Shown()

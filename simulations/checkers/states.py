@@ -14,11 +14,12 @@ from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.errors import StoreError
+from crdtmem.errors import CrdtmemError, StoreError
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import SpaceReader, entries_of_place
 from crdtmem.runtime.recovery import rederive
+from crdtmem.sync.snapshot_receive import _WRONG_DIGEST
 from simulations.checkers.base import (
     Checker,
     SampledChecker,
@@ -27,6 +28,7 @@ from simulations.checkers.base import (
     lacks_lost_entry,
     lost_entries,
     must_be_equal,
+    slots_of,
 )
 from simulations.ground_truth import History
 from simulations.kernel import EPOCH_US
@@ -218,8 +220,7 @@ class Agreement(Checker):
         """Return all answers of a node about one key, by name."""
         space, code, key = place
         kind = DATATYPES_BY_CODE[code]
-        table = machine.engine.state.find(space, code)
-        held = None if table is None else table.slots.get(key)
+        held = slots_of(machine, space, code).get(key)
         reader = SpaceReader(now_us, machine.replica.policy(space))
         entries = entries_of_place(held, nested=kind.nested, reader=reader)
         conflicts = sorted(repr(field) for field, _ in kind.conflicts(held, reader))
@@ -251,7 +252,7 @@ def _differing_answer(place: Key, ours: Answers, theirs: Answers, other: str) ->
 def _expires(machine: Machine, place: Key) -> bool:
     """Return whether a node holds an entry of this key that expires."""
     space, code, key = place
-    held = machine.engine.state.table(space, code).slots.get(key)
+    held = slots_of(machine, space, code).get(key)
     slots = held.values() if DATATYPES_BY_CODE[code].nested and held else [held]
     return any(entry[2].expires_at_us is not None for slot in slots for entry in as_siblings(slot))
 
@@ -259,7 +260,7 @@ def _expires(machine: Machine, place: Key) -> bool:
 def _keys(machine: Machine) -> list[Key]:
     """Return the place of every key that a node holds, sorted."""
     tables = machine.engine.state.tables
-    return sorted((space, code, key) for (space, code), t in tables.items() for key in t.slots)
+    return sorted((*place, key) for place in tables for key in slots_of(machine, *place))
 
 
 _LOOKS = 0.002
@@ -324,6 +325,32 @@ def _copy(state: State) -> State:
     copy.vector = state.vector.copy()
     copy.rebuild_derived()
     return copy
+
+
+class Snapshots(Checker):
+    """Checks that the entries of each snapshot match its digest, in worlds that pack.
+
+    A receiver refuses a snapshot that does not, and asks again. That hides a sender's defect, such
+    as a chunk that is sent after its table has changed, until a busy cluster admits no newcomer.
+
+    Worlds with a forked replica id are not checked.
+    """
+
+    name = "snapshots"
+    about = "the entries of each snapshot match its digest, also if its tables were packed"
+
+    def alarmed(self, machine: Machine, alarm: Alarm) -> None:
+        """Fail if a large snapshot was refused for its digest."""
+        self._check(machine, alarm.message)
+
+    def disconnected(self, machine: Machine, error: CrdtmemError) -> None:
+        """Fail if a small snapshot was refused for its digest."""
+        self._check(machine, error.message)
+
+    def _check(self, machine: Machine, message: str) -> None:
+        packs = self.world.config.unpacked_bytes is not None
+        if packs and _WRONG_DIGEST in message and not self.history.forked:
+            raise self.fail(f"it has received {_WRONG_DIGEST}", machine)
 
 
 class Repair(Checker):
@@ -424,8 +451,9 @@ class Resurrection(Checker):
             table = state.find(segment.space, segment.datatype)
             if table is None:
                 continue
+            view = table.view()
             for _, key, field, _, superseded in segment.deltas():
-                held = as_siblings(table.slot(key, field)) if superseded else ()
+                held = as_siblings(view.slot(key, field)) if superseded else ()
                 for entry in held:
                     if entry[0] in superseded:
                         message = f"{unpack_dot(entry[0])} at {key!r} survives what superseded it"
@@ -448,7 +476,8 @@ class StateRebuild(SampledChecker):
     A state is built by joins over weeks, and rebuilt from the store after a crash. If the two
     differed, a restart would change what users see. At rare random moments without a commit in
     progress, and at the end, the production code of recovery derives the state again. Vector,
-    digest and every entry must be equal.
+    digest and every entry must be equal. Where nodes pack, that also holds for a start that keeps
+    all tables packed, and trusts their stored summaries.
 
     The store is only read, and not opened a second time. Stores that a fault damaged may fail to
     read.
@@ -463,13 +492,19 @@ class StateRebuild(SampledChecker):
         store = machine.store
         if store is None or not is_quiet(machine):
             return
-        state = machine.engine.state
         try:
-            again = rederive(store)
+            derived = [rederive(store)]
+            if machine.engine.state.packing.allowance_bytes is not None:
+                derived.append(rederive(store, _pack_all, summaries=True))
         except StoreError as error:
             if self.history.harms.get(machine.name):
                 return
             raise self.fail(f"the state cannot be derived: {error}", machine) from error
+        for again in derived:
+            self._compare(machine, again)
+
+    def _compare(self, machine: Machine, again: State) -> None:
+        state = machine.engine.state
         if again.vector != state.vector:
             message = f"the vector is {state.vector}, the store leads to {again.vector}"
             raise self.fail(message, machine)
@@ -482,6 +517,10 @@ class StateRebuild(SampledChecker):
             raise self.fail(f"{len(differing)} entries differ, such as {some}", machine)
         if again.digest() != state.digest():
             raise self.fail("the entries are equal, but their digests differ", machine)
+
+
+def _pack_all(state: State) -> None:
+    state.packing.allowance_bytes = 0
 
 
 def content(state: State, history: History) -> Content:

@@ -53,7 +53,7 @@ class Tasks(SampledChecker):
         for (space, code), table in state.tables.items():
             if code != REGISTER or space[-1] != SPACE_LABEL:
                 continue
-            for key, slot in table.slots.items():
+            for key, slot in table.view().slots.items():
                 if (
                     not key.startswith(TASK_PREFIX)
                     or key in self._removed

@@ -191,6 +191,13 @@ async def _write_bogus_data(desk: Desk, planted: PlantedWrites) -> None:
     raise SafetyViolation("events", "a call that breaks the stream's rule was accepted")
 
 
+async def move_facts(scene: Scene, _: Awaitable[None]) -> None:
+    """Move the desk's facts to a space for each customer; that ends once all members have them."""
+    async with scene.staff.desk("admin", scene.healthy_regions[:1], _PATIENCE_MS) as desk:
+        async with asyncio.timeout(3 * PATIENCE_S):
+            await desk.track("move", desk.memory.move_facts(SPACE))
+
+
 async def stop_worker(scene: Scene, _: Awaitable[None]) -> None:
     """Cancel a worker's waiting claim, and record whether the next task goes to a live worker."""
     kind = f"callback-{time.time_ns()}"

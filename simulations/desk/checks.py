@@ -24,6 +24,7 @@ from simulations.desk.event_checks import (
 from simulations.desk.findings import Findings, explanation, finding_for, is_explained_alarm
 from simulations.desk.holdings import NodeContents
 from simulations.desk.ledger import ErasedCustomer, Ledger, Step, Verification
+from simulations.desk.regions import ALLOWANCE_BYTES
 from simulations.desk.task_checks import cancelled, claims, due, scheduled, tickets
 
 # ------------------------------------------------------------------ the run
@@ -187,6 +188,20 @@ def facts(ledger: Ledger, held: NodeContents) -> Findings:
     yield from finding_for(held.facts - tried, "facts that no agent added, or that have expired")
 
 
+def per_user(ledger: Ledger, held: NodeContents) -> Findings:
+    """Check that every fact lies in the space of its user, once a move has ended."""
+    if held.unmoved and ledger.acknowledged("move"):
+        yield f"{held.unmoved:,} facts are not in the spaces of their users after the move"
+
+
+def packing(_: Ledger, held: NodeContents) -> Findings:
+    """Check by a node's metrics that it keeps tables on its shelf, and few of them unpacked."""
+    if not (held.packing["packed_tables"] and held.packing["shelf_bytes"]):
+        yield f"no table lies on the shelf: {held.packing}"
+    if held.packing["unpacked_bytes"] > 2 * ALLOWANCE_BYTES:
+        yield f"the unpacked tables exceed their allowance: {held.packing}"
+
+
 def rows(ledger: Ledger, held: NodeContents) -> Findings:
     """A node has the application's row of each living customer, and no other."""
     yield from _copy_differences(ledger.unerased_rows(), held.rows, "the taken rows")
@@ -246,8 +261,8 @@ def health(ledger: Ledger, held: NodeContents) -> Findings:
 
 
 NODE_CHECKS: Final[Sequence[Callable[[Ledger, NodeContents], Findings]]] = (
-    tickets, scheduled, facts, events, billing, rejections, rows, counter, budget, erasures, undone,
-    health,
+    tickets, scheduled, facts, per_user, packing, events, billing, rejections, rows, counter,
+    budget, erasures, undone, health,
 )  # fmt: skip
 
 

@@ -72,8 +72,10 @@ def desk(minutes: float, seed: int, rate: float, postgres: str, keep: bool, as_j
 
 def show(report: dict[str, Any]) -> None:
     """Print a report for people."""
-    for title in ("accidents", "counts", "errors"):
-        numbers = [f"{name} {number:,}" for name, number in report[title].items()]
+    parts = {title: report[title] for title in ("accidents", "counts", "errors")}
+    parts |= {f"packing of {region}": metrics for region, metrics in report["packing"].items()}
+    for title, part in parts.items():
+        numbers = [f"{name} {number:,}" for name, number in part.items()]
         click.echo(f"{title}: {', '.join(numbers) or 'none'}")
     memory = report["memory"]
     click.echo(f"memory of {memory['region']}: {memory['verdict']}; {memory['reason']}")

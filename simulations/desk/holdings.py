@@ -24,6 +24,10 @@ class NodeContents:
     tasks: list[Task] = field(default_factory=list)
     facts: set[tuple[str | None, str]] = field(default_factory=set)
     """The user and the text of each fact."""
+    unmoved: int = 0
+    """The number of facts that are not in the spaces of their users."""
+    packing: dict[str, int] = field(default_factory=dict)
+    """The metrics of packed tables."""
     events: list[Event] = field(default_factory=list)
     rejected: list[Event] = field(default_factory=list)
     """The copies of the events that the group ``billing`` has given up."""
@@ -42,11 +46,12 @@ class NodeContents:
 
 
 async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
-    """Return what a node answers; status, files and log are left to the caller."""
+    """Return what a node answers; status, metrics, files and log are left to the caller."""
     held = NodeContents(desk.memory.region)
     held.tasks = await all_tasks(desk)
     held.facts = {(one.user, str(one)) async for one in desk.space.facts.every(everybody=True)}
     held.read_s = desk.memory.now_us() / 1e6
+    held.unmoved = (await desk.memory.move_facts(SPACE, dry_run=True)).moved
     held.events, held.rejected = await all_events(desk), await all_events(desk, "calls.rejected")
     held.billed = await desk.space.counter("billed").get()
     held.rows = await imported_rows(desk)

@@ -24,6 +24,7 @@ _KEPT: Final[Mapping[str, Callable[[Any], Any]]] = {
     "audit": lambda events: events,
     "finished": lambda tasks: tasks,
     "event": lambda committed: committed.dot,
+    "move": lambda outcome: outcome.moved,
     "bill": lambda committed: committed.context,
 }
 """What is kept of the results of some steps; of all others nothing."""

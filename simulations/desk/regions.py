@@ -18,6 +18,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+import aiohttp
+
 from crdtmem.cli.demo.cluster import REGIONS, Cluster, advertised_address, child_environment, until
 from crdtmem.crdt.codec import unpack
 from crdtmem.errors import NotCaughtUp
@@ -26,6 +28,17 @@ from simulations.errors import MachineFailed
 
 PATIENCE_S: Final = 120.0
 """The longest wait for a command, or for nodes to agree."""
+
+ALLOWANCE_BYTES: Final = 50_000
+"""Room for the facts of a few customers, so that nodes pack and unpack tables all the time."""
+
+_PACKING_METRICS: Final = {
+    "packed_tables": 'crdtmem_tables{form="packed"}',
+    "unpacked_bytes": "crdtmem_unpacked_bytes",
+    "shelf_bytes": "crdtmem_shelf_bytes",
+    "hits": 'crdtmem_table_uses_total{result="hit"}',
+    "misses": 'crdtmem_table_uses_total{result="miss"}',
+}
 
 
 class Regions(Cluster):
@@ -66,6 +79,8 @@ class Regions(Cluster):
         }
         return given | {
             "http": http,
+            "probes": {"listen": "127.0.0.1:0"},
+            "memory": {"unpacked_bytes": ALLOWANCE_BYTES},
             "log_format": "json",
             "archive": f"file://{self.archive.absolute()}",
         }
@@ -173,6 +188,14 @@ class Regions(Cluster):
             return True
 
         await until(has_events, f"older events in {region}", timeout_s=PATIENCE_S)
+
+    async def packing(self, region: str) -> dict[str, int]:
+        """Return what the metrics of a node say about its packed tables."""
+        url = f"{self.nodes[region].ready['probes']}/metrics"
+        async with aiohttp.request("GET", url, raise_for_status=True) as answer:
+            lines = (await answer.text()).splitlines()
+        samples = dict(line.rpartition(" ")[::2] for line in lines)
+        return {name: int(float(samples[series])) for name, series in _PACKING_METRICS.items()}
 
     async def erasures_are_complete(self) -> bool:
         """Return whether all nodes report that all members have erased the bytes."""

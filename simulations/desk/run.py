@@ -11,7 +11,7 @@ import asyncio
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from itertools import count, cycle
 from pathlib import Path
@@ -20,7 +20,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem import CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS, until
-from simulations.desk.accidents import ADMIN_TASKS, NODE_ACCIDENTS, Scene, erase, stop_worker
+from simulations.desk.accidents import (
+    ADMIN_TASKS,
+    NODE_ACCIDENTS,
+    Scene,
+    erase,
+    move_facts,
+    stop_worker,
+    undo,
+)
 from simulations.desk.app import BILLING, KEPT_EVENTS, user_of
 from simulations.desk.checks import judge
 from simulations.desk.findings import explanation
@@ -47,9 +55,12 @@ _AFTERMATH_S: Final = 2.0
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
-    "events_billed", "events_rejected",
+    "events_billed", "events_rejected", "facts_moved",
 )  # fmt: skip
 """The counts that must not be 0 at the end of a run."""
+
+_FACTS_PER_MISS: Final = 4
+"""The watched node must have unpacked a table at least once for so many added facts."""
 
 _WRITES: Final = (
     "ticket", "schedule", "handle", "fact", "spend", "event", "count", "remove", "commit", "bill",
@@ -161,13 +172,16 @@ class DeskRun:
                 work = next(office)
                 if number and work is erase and due_s > self._seconds * _ERASING_SHARE:
                     work = stop_worker
-                await self._run_accident(kind, scene, work)
+                # Before the move all facts are in one table. It meets an undo and an accident.
+                moves = [move_facts] if work is undo and not number else []
+                await self._run_accident(kind, scene, [work, *moves])
 
     async def _run_accident(
-        self, kind: str, scene: Scene, work: Callable[..., Awaitable[None]]
+        self, kind: str, scene: Scene, works: Sequence[Callable[..., Awaitable[None]]]
     ) -> None:
-        """Disturb a node during an administrative task. Raises unless all nodes run afterwards."""
-        self._say(f"{kind} {scene.region}, and {work.__name__.replace('_', ' ')}")
+        """Disturb a node during administrative tasks. Raises unless all nodes run afterwards."""
+        named = " and ".join(work.__name__.replace("_", " ") for work in works)
+        self._say(f"{kind} {scene.region}, and {named}")
         accident = Accident(kind, scene.region, time.time())
         self._ledger.accidents.append(accident)
 
@@ -180,11 +194,14 @@ class DeskRun:
             accident.ended_s = time.time() + _AFTERMATH_S
             self._say(f"{scene.region} is back after {time.time() - accident.began_s:.0f} s")
 
+        async def administer(work: Callable[..., Awaitable[None]]) -> None:
+            if await self._attempt(work.__name__, work(scene, disturbing)):
+                self._happened[work.__name__] += 1
+
         disturbing = asyncio.create_task(disturb())
         try:
             await asyncio.sleep(1)
-            if await self._attempt(work.__name__, work(scene, disturbing)):
-                self._happened[work.__name__] += 1
+            await asyncio.gather(*map(administer, works))
             await disturbing
         finally:
             disturbing.cancel()
@@ -300,6 +317,7 @@ class DeskRun:
         erased = [text for one in ledger.erased for text in (one.mail, one.user)]
         sought = [*erased, *living[:20], _IN_EVENTS]
         held.files = await asyncio.to_thread(regions.search_files, region, sought)
+        held.packing = await regions.packing(region)
         held.logged, held.status = (
             regions.logged_errors(region),
             await regions.nodes[region].status(),
@@ -329,6 +347,7 @@ class DeskRun:
         return counts | {
             "recalls": len(recalls),
             "recalls_with_instead_of": sum(any(old for _, old in hits) for hits in recalls),
+            "facts_moved": sum(step.result for step in ledger.acknowledged("move")),
             "scheduled_tasks": len({one.details["key"] for one in ledger.acknowledged("schedule")}),
             "cancellations": len(ledger.acknowledged("cancel")),
             "retries": sum(step.details["task"].claims > 1 for step in ledger.steps["handle"]),
@@ -352,6 +371,8 @@ class DeskRun:
         wanted = [*NODE_ACCIDENTS, *(work.__name__ for work in ADMIN_TASKS)]
         reached = {name: self._happened[name] for name in wanted}
         reached |= {name: counts[name] for name in _REACHED}
+        misses = [held.packing["misses"] for held in self._held if held.region == self._watched]
+        reached["steady unpacking"] = _FACTS_PER_MISS * sum(misses) > counts["facts"]
         if counts["events"] > 4 * KEPT_EVENTS:
             # This also shows that the search of files reads the archive.
             found = [name for held in self._held for name in held.files.get(_IN_EVENTS, ())]
@@ -375,6 +396,7 @@ class DeskRun:
             "accidents": dict(self._happened),
             "counts": counts,
             "errors": dict(sorted(errors.items())),
+            "packing": {held.region: held.packing for held in self._held},
             "checks": list(found),
             "faults": faults,
             "memory": {"region": self._watched, **memory._asdict(), "samples": self._samples},

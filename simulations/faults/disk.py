@@ -257,5 +257,6 @@ def mend_disk(machine: Machine) -> None:
     machine.device.slow = 1
     faults = machine.device.faults
     faults.full, faults.fails = False, 0.0
+    machine.packing.shelf.is_full, machine.packing.shelf.fails = False, 0.0
     faults.syncs.clear()
     faults.reopens.clear()

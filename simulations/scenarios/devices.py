@@ -4,6 +4,8 @@ from simulations.stage import Stage, scenario
 
 _YEAR_S = 365 * 86_400
 _NOTES = 160
+_SMALL_BYTES = 50_000
+"""About half of what the spaces of the workload ``tenants`` take unpacked."""
 
 
 @scenario("Every clock is wrong", simulator_only="processes of one machine share its clock")
@@ -122,3 +124,40 @@ def small_region(stage: Stage) -> None:
     stage.run(300)
     stage.expect(stage.read(small, last) == _NOTES - 1, f"{small} has caught up by itself")
     stage.converge(within_s=60)
+
+
+@scenario(
+    "A newcomer with little memory follows by packing",
+    simulator_only="it limits a node's memory to some kilobytes, and breaks its shelf",
+)
+def small_newcomer(stage: Stage) -> None:
+    """A node joins a cluster whose many spaces take twice its memory.
+
+    It gets them as a snapshot while they change, and later loses its shelf and crashes. What must
+    hold: it packs the tables that are not in use, so it catches up and accepts writes without more
+    memory; and neither a full nor a failing shelf loses anything.
+    """
+    stage.settings(unpacked_bytes=1 << 30, checkpoint_bytes=8_000, sync_log_bytes=0)
+    stage.settings(sync__chunk_entries=5, sync__turn_bytes=500)
+    stage.regions("eu-west", "us-east")
+    stage.start()
+    stage.load("tenants", rate_per_s=30, for_s=8)
+    stage.run(7)
+    stage.say("a node with little memory joins")
+    stage.add("small", "ap-southeast")
+    stage.fault("little_memory", machine="small", bytes=_SMALL_BYTES, for_us=600_000_000)
+    stage.run(2)
+    stage.agree(within_s=30)
+
+    stage.say("its shelf is full, and then fails")
+    stage.load("tenants", rate_per_s=15, for_s=8)
+    stage.fault("full_shelf", machine="small", for_us=2_000_000)
+    stage.run(3)
+    stage.fault("failing_shelf", machine="small", fails=0.2, for_us=2_000_000)
+    stage.run(6)
+    stage.expect(stage.reached("a node ended by its shelf") > 0, "a failed read has ended it")
+    stage.agree(within_s=30)
+    written = stage.write("small", "note", "from the small node")
+    stage.run(2)
+    stage.expect(written.ok, "the newcomer accepts writes")
+    stage.expect(not stage.reached("a node short of memory"), "it has never paused replication")

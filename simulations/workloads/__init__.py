@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulations.workloads import agents, datatypes, groups, replays, subjects
+from simulations.workloads import agents, datatypes, groups, replays, subjects, tenants
 from simulations.workloads.base import Workload
 
 __all__ = ["WORKLOADS", "Workload"]
@@ -33,6 +33,7 @@ _ALL: Final[tuple[Workload, ...]] = (
     agents.tasks,
     subjects.erasure,
     groups.Groups(),
+    tenants.tenants,
     replays.Conversations(),
     replays.AgentRuns(),
     replays.Editing(),

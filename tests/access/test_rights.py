@@ -30,7 +30,7 @@ _ADMINS: Final = {"status", "members", "member_changes", "peers"}
 _OPERATORS: Final = {
     "verify", "backup", "checkpoint", "rescue_list", "rescue", "evict", "exclude", "rejoin",
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",
-    "invite", "erase", "erasures", "receipt", "stranded", "reclaim",
+    "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts",
 }  # fmt: skip
 _OF_TEAM: Final = (("team", "notes"), ("team", "tasks"))
 

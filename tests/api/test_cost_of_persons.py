@@ -51,7 +51,7 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     count(event_table, "_checked", "events")
     count(batch, "decode_segment", "segments")
     count(chosen_segments, "decode_segment", "segments")
-    count(checkpoints, "encode_chunks", "states")
+    count(checkpoints, "parts_of", "states")
     count(subject_scrub._Survey, "feed_quarantine", "passes")
     monkeypatch.setattr(subject_scrub, "_SOON_US", 20_000)
     return calls

@@ -28,6 +28,7 @@ SUITES = (
     "service",
     "streams",
     "tasks",
+    "tenants",
     "access",
     "replacement",
 )
@@ -36,7 +37,11 @@ SUITES = (
 def measure(given: argparse.Namespace) -> tuple[list[Row], dict[str, Any]]:
     """Run one suite, which is imported here, because some need other systems."""
     suite = import_module(f"tests.bench.{given.suite}")
-    plan = suite.Plan.quick() if given.quick else suite.Plan()
+    if given.whole and not hasattr(suite.Plan, "whole"):
+        sys.exit(f"the suite {given.suite} runs at its whole size without --whole")
+    plan = (
+        suite.Plan.whole() if given.whole else suite.Plan.quick() if given.quick else suite.Plan()
+    )
     known = {item.name for item in fields(plan)}
     asked = {
         name: getattr(given, name)
@@ -53,8 +58,9 @@ def main() -> int:
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument("--quick", action="store_true", help="small sizes, one round")
+    parser.add_argument("--whole", action="store_true", help="tenants at ten times the size")
     parser.add_argument("--rounds", type=int, default=None, help="rounds per figure (5, or 3)")
-    parser.add_argument("--directory", default="", help="where the kernel's stores are made")
+    parser.add_argument("--directory", default="", help="where the suite's stores are made")
     parser.add_argument(
         "--part",
         default="",
@@ -64,7 +70,7 @@ def main() -> int:
     parser.add_argument("--against", default="", help="a release's wheel, for kernel's writes")
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
-        "--only", default="", help="rows and peers of streams, such as batches,redis"
+        "--only", default="", help="parts of streams or tenants, such as batches,redis"
     )
     given = parser.parse_args()
     rows, about = measure(given)

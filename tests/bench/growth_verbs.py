@@ -35,6 +35,7 @@ APART: Final = {
     ),
     "MemoryProtocol.now_us": "reads the clock",
     "MemoryProtocol.receipt": "reads one record, after an erasure",
+    "MemoryProtocol.move_facts": "rewrites every fact of a space, once",
     "MemoryProtocol.draw_number": "draws a number",
     "MemoryProtocol.close": "ends the world",
     **APART_OF_QUEUES,

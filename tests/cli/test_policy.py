@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.cli.conftest import Run
+from tests.cli.conftest import Outcome, Run
+from tests.node.processes import NodeProcess
 
 PLAIN = {"resolver": "latest", "resolver_version": 1, "trust_ordered": False, "below": True}
 
@@ -88,3 +89,32 @@ def test_days_of_events_are_set_shown_and_removed(ask: Run) -> None:
     assert "events_days" in ask("policy", "rules/events").out
     assert ask("policy", "rules/events", "--no-events-days", "--json").json["policy"] == PLAIN
     ask("policy", "rules/events", "--events-days", "1", "--no-events-days", code=2)
+
+
+def test_facts_move_counts_then_moves_and_turns_the_policy_on(
+    ask: Run, run: Run, node: NodeProcess
+) -> None:
+    def facts(*arguments: str) -> Outcome:
+        outcome = run("facts", *arguments, "--node", node.url)
+        assert outcome.code == 0, outcome
+        return outcome
+
+    for more in (("--user", "ann"), ("--user", "bob"), ("--agent", "guide")):
+        facts("add", "moving", "likes tea", *more)
+    listed = facts("list", "moving", "--everybody", "--json").json
+    planned = facts("move", "moving", "--dry-run").out
+    assert planned == "would move 2 facts of 2 users, and leave 1 fact without a user\n"
+    assert ask("policy", "moving", "--json").json["policy"] == PLAIN
+    assert facts("move", "moving", "--json").json == {
+        "space": ["moving"], "dry_run": False,
+        "moved": 2, "users": 2, "without_user": 1, "remaining": 0,
+    }  # fmt: skip
+    assert facts("list", "moving", "--everybody", "--json").json == listed
+    assert ask("policy", "moving", "--json").json["policy"] == {**PLAIN, "facts_per_user": True}
+    assert ask("policy", "moving", "--no-facts-per-user", "--json").json["policy"] == PLAIN
+    facts("add", "moving", "likes rain", "--user", "ann")
+    assert ask("policy", "moving", "--facts-per-user", "--json").json["policy"]["facts_per_user"]
+    assert facts("move", "moving").out == (
+        "moved 1 fact of 1 user\n"
+        "at this node the space itself now holds 0 facts of users and 1 fact without a user\n"
+    )

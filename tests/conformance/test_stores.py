@@ -6,12 +6,15 @@ keeps a store in shape is in ``test_stores_upkeep``.
 
 from __future__ import annotations
 
+import tracemalloc
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from crdtmem.errors import ConfigError, HistoryGap, InvalidValue, UnknownName
+from crdtmem.errors import ConfigError, HistoryGap, InvalidValue, StoreCorrupt, UnknownName
 from crdtmem.store import LogRecord, open_store
+from crdtmem.store.memory import MemoryStore
 from tests.conformance.store_places import (
     NOW_US,
     A,
@@ -265,3 +268,36 @@ def test_store_returns_path_beside_its_file(place: Place) -> None:
         assert beside is None
     else:
         assert beside == Path(place.url.removeprefix("sqlite:///")).with_name("store.db-index")
+
+
+def test_sync_reads_markers_one_by_one_after_the_other_records(place: Place) -> None:
+    store = place.open()
+    store.append_markers((bytes([n]) * 200_000 for n in range(60)), arrived_at_us=2)
+    store.append([batch(A, 1, 2)], arrived_at_us=1)
+    tracemalloc.start()
+    try:
+        store.sync()
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert isinstance(store, MemoryStore) or peak_bytes < 8_000_000
+    store.append([batch(A, 3, 3)], arrived_at_us=3)
+    store.sync()
+    records = list(place.again().replay(after_ordinal=0))
+    assert [record.ordinal for record in records] == list(range(1, 63))
+    assert [(r.kind, r.data[0]) for r in records[1:-1]] == [(1, n) for n in range(60)]
+
+
+def test_sync_writes_nothing_if_a_marker_cannot_be_read(place: Place) -> None:
+    def markers() -> Iterator[bytes]:
+        yield bytes(1 << 20)
+        raise StoreCorrupt("a chunk cannot be read")
+
+    store = place.open()
+    store.append([batch(A, 1, 2)], arrived_at_us=1)
+    store.append_markers(markers(), arrived_at_us=1)
+    for _ in range(2):
+        with pytest.raises(StoreCorrupt, match="a chunk cannot be read"):
+            store.sync()
+    store.reopen()
+    assert (store.last_ordinal(), list(store.replay(after_ordinal=0))) == (0, [])

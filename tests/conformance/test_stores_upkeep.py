@@ -35,6 +35,29 @@ def test_checkpoint_is_visible_only_when_complete(place: Place) -> None:
         assert [r.ordinal for r in place.store.replay(after_ordinal=10)] == [11]
 
 
+def test_checkpoint_keeps_many_chunks_with_summaries_until_it_is_replaced(place: Place) -> None:
+    store = place.open()
+    fill(store)
+    chunks = [b"%d" % number for number in range(300)]
+    writer = store.begin_checkpoint(b"first")
+    writer.write(*chunks[:100])
+    writer.write(*chunks[100:], summary=b"of the rest")
+    writer.commit()
+    store = place.again()
+    found = store.checkpoint()
+    assert found is not None
+    assert (list(found.chunks()), list(found.summaries())) == (chunks, [(100, b"of the rest")])
+    assert (store.verify().chunks, store.verify().problems) == (300, ())
+    for header in (b"second", b"third"):
+        writer = store.begin_checkpoint(header)
+        writer.write(b"only")
+        writer.commit()
+    store = place.again()
+    found = store.checkpoint()
+    assert found is not None
+    assert (list(found.summaries()), store.verify().chunks) == ([], 2)
+
+
 def test_checkpoint_may_name_a_later_position_than_its_start(place: Place) -> None:
     store = place.open()
     fill(store)

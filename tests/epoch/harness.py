@@ -203,7 +203,7 @@ class Node:
 
     def collect(self) -> int:
         """Run one round of garbage collection, and return how many keys were written."""
-        self.collector.take_over(self.replica.collectible)
+        self.collector.take_over(self.replica.collectible, self.replica.state)
         transactions = self.collector.transactions(
             self.epoch, self.replica.state, self.replica.policy
         )

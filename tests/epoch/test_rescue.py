@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import pycrdt
@@ -13,6 +14,7 @@ from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import HistoryGap, LocalError
 from crdtmem.membership.rescue import PART_DELTAS, Rescue, is_rescued
+from crdtmem.replica.fact_move import FactMove
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.depth import examples
 from tests.epoch.harness import Cluster, Node, act
@@ -315,3 +317,38 @@ def test_refused_operation_leaves_no_rescue_mark() -> None:
     with pytest.raises(LocalError):
         d.commit(transaction.seal(DEFAULT_LIMITS))
     assert not is_rescued(d.replica.state, pack_dot(c.id, 1))
+
+
+def _move(node: Node) -> None:
+    """Move the facts to their users' spaces, as if each step were stable at once."""
+    steps = FactMove(
+        lambda: node.replica, act("fact", "p", "delete").space, node.cluster.tick
+    ).steps()
+    with suppress(StopIteration):
+        step = next(steps)
+        while True:
+            step = steps.send([*map(node.commit, step)] if isinstance(step, list) else None)
+
+
+def test_writes_to_facts_are_rescued_across_a_move_and_the_lost_move_is_not() -> None:
+    cluster = Cluster()
+    a, c = cluster["a"], cluster["c"]
+    for key in "pqrs":
+        a.write(act("fact", key, "write", {"claim": {"text": "one", "user": "ann"}}))
+    cluster.sync()
+    c.write(act("fact", "p", "delete"))
+    _move(c)
+    c.write(act("fact", "q", "delete"))
+    c.write(
+        act("fact", "r", "write", {"claim": {"text": "two", "user": "ann"}, "tags": {"t": True}})
+    )
+    rescue = lose(cluster)
+    listed = [(one.key, one.field) for one in rescue.listing(a.replica.state)]
+    assert listed == [("p", "claim"), ("q", "claim"), ("r", "claim"), ("r", "tag:t")]
+    _move(a)
+    d = rejoin(cluster, c)
+    assert rescue_all(d, rescue) == 3
+    p, q, r, s = [d.value("fact", key) for key in "pqrs"]
+    assert (p, q, r["text"], r["tags"], r["contested"], s["text"]) == (
+        None, None, "two", ["t"], False, "one",
+    )  # fmt: skip

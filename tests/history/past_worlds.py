@@ -16,9 +16,10 @@ from unittest import mock
 from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import DATATYPES, NESTED, SHAPES
+from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.redaction import is_redacted
-from crdtmem.crdt.snapshot import chosen_entries, load_chunk
+from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, LocalError

@@ -10,13 +10,15 @@ from pathlib import Path
 import pytest
 
 from crdtmem.crdt.batch import SpaceKey
+from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreCorrupt
 from crdtmem.history import log_index
 from crdtmem.history.checksummed_rows import ChecksummedRows
 from crdtmem.history.log_index import LogIndex
+from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.store import LogRecord, content_digest
-from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.base import KIND_BATCH, KIND_MARKER
 from tests.history.past_worlds import small_index
 from tests.kernel_node import SPACE, KernelNode, puts
 from tests.seeds import seeds
@@ -191,3 +193,32 @@ def test_rows_refuse_foreign_file_and_accept_empty_one(tmp_path: Path, content: 
         again = ChecksummedRows(path, version)
         assert (again.get(1, 2**64 - 1, 3), again.get(1, 2, 3)) == (held, None)
         again.close()
+
+
+@pytest.mark.parametrize("closes_after", [0, 5])
+def test_index_writes_a_large_installation_in_several_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, closes_after: int
+) -> None:
+    monkeypatch.setattr(log_index, "_RUN_ENTRIES", 1_000)
+    node = KernelNode(1)
+    node.commit(puts({f"k{number}": number for number in range(4_000)}))
+    state = node.replica.state
+    markers = Installation(Kind.WHOLE, SnapshotHeader(state.vector), state).markers()
+    records = [
+        LogRecord(0, 0, 0, content_digest(data), data, ordinal, 1, KIND_MARKER)
+        for ordinal, data in enumerate(markers, 1)
+    ]
+    index = LogIndex(tmp_path / "index", 1)
+    index.add(records[:closes_after])
+    index.close()
+    index = LogIndex(tmp_path / "index", 1)
+    assert index.position == 0
+    for record in records:
+        index.add([record])
+        assert len(index._hashes) < 1_000
+    index.close()
+    index = LogIndex(tmp_path / "index", 1)
+    found = [index.find([(SPACE, f"k{number}")], 0) for number in range(0, 4_000, 500)]
+    assert found == [[ordinal] for ordinal in range(2, 10)]
+    assert [(one.first, one.last) for one in index.joined] == [(1, 9)]
+    index.close()

@@ -75,7 +75,7 @@ def test_collector_checks_bounded_number_of_keys_per_round() -> None:
     a = cluster["a"]
     for index in range(30):
         a.write(act("set_remove_wins", f"k{index}", "remove", 1))
-    a.collector.take_over(a.replica.collectible)
+    a.collector.take_over(a.replica.collectible, a.replica.state)
     assert a.replica.collectible == {}
     rounds = 0
     while len(a.collector):
@@ -85,7 +85,7 @@ def test_collector_checks_bounded_number_of_keys_per_round() -> None:
         assert sum(len(transaction.steps) for transaction in made) <= 7
         for transaction in made:
             a.commit(transaction)
-        a.collector.take_over(a.replica.collectible)
+        a.collector.take_over(a.replica.collectible, a.replica.state)
         rounds += 1
         assert rounds < 20
     assert not any(entries(a, "set_remove_wins", f"k{index}") for index in range(30))
@@ -116,7 +116,7 @@ def test_transactions_of_collector_stay_within_limits(batch_deltas: int, batch_b
         for _ in range(10):
             edits = [act("document", f"d{number}", "update", update) for update in UPDATES * 30]
             a.write(*edits)
-    a.collector.take_over(a.replica.collectible)
+    a.collector.take_over(a.replica.collectible, a.replica.state)
     # A transaction with one key may exceed the bytes by what that key needs.
     a.replica.limits = replace(DEFAULT_LIMITS, batch_deltas=batch_deltas)
     limits = SimpleNamespace(batch_deltas=batch_deltas, batch_bytes=batch_bytes)
@@ -180,7 +180,7 @@ def test_collector_checks_only_changed_fields_of_large_value() -> None:
     a.write(act("map", "m", "apply", "visits", "counter", "reset"))
     a.write(act("map", "m", "delete", "visits"))
     a.write(act("set_remove_wins", "t", "remove", 7))
-    a.collector.take_over(a.replica.collectible)
+    a.collector.take_over(a.replica.collectible, a.replica.state)
     made = a.collector.transactions(a.epoch, a.replica.state, a.replica.policy)
     steps = [step for transaction in made for step in transaction.steps]
     assert sorted(len(step.arguments[1]) for step in steps) == [1, 1]

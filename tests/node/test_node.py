@@ -234,7 +234,7 @@ def test_status_shows_replica_store_and_load(node: NodeProcess) -> None:
         memory.space("a", "b").put("key", 1)
         status = memory.call("status", ())
     assert status.keys() >= {
-        "alarms", "broken", "clients", "conflicts", "context", "digest", "digests",
+        "alarms", "broken", "clients", "conflicts", "context", "digest", "digests", "spaces",
         "halted", "keys", "lag", "listen", "members", "node", "peers", "queues", "region",
         "replica", "store", "uptime_s", "vector", "version",
     }  # fmt: skip

@@ -26,6 +26,7 @@ def summary(record: Record) -> dict[str, Any]:
         "steps": record.rules.total(),
         "rules never drawn": sorted(RULES.keys() - record.rules.keys()),
         "answers by door": dict(record.answers),
+        "tables packed before a call": record.packed,
         "known faults": dict(record.faults),
         "fields never filled": record.fields.never_filled(),
     }

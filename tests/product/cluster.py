@@ -23,6 +23,9 @@ from tests.node.inside import settings_of
 from tests.waiting import PATIENCE_S, eventually
 
 REGIONS = ("eu", "us", "ap")
+_ALLOWANCES = {"eu": 1 << 30, "us": 0, "ap": 20_000}
+"""One node packs only when a step tells it to, one after every commit, and one now and then."""
+
 PATIENCE_MS = int(PATIENCE_S * 1_000)
 _schemas = count()
 
@@ -38,6 +41,8 @@ class Cluster:
         self.schemas = {REGIONS[-1]: f"product_{next(_schemas)}"} if server else {}
         """The schema of each region whose store is on the server."""
         self.nodes: dict[str, Node] = {}
+        self.packed = 0
+        """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
         self._loop = LoopThread()
 
@@ -73,6 +78,7 @@ class Cluster:
             archive=f"file://{self.archive}",
             listen=self._addresses.get(region, "127.0.0.1:0"),
             control_socket=str(self.store(region).with_suffix(".sock")),
+            memory__unpacked_bytes=_ALLOWANCES[region],
             http__listen="127.0.0.1:0",
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,
@@ -87,6 +93,21 @@ class Cluster:
 
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)
+
+    def pack(self, region: str) -> None:
+        """Pack all tables of a node that can be packed now, as if they had long been idle."""
+
+        def pack_all() -> None:
+            replica = self.nodes[region].memory.engine.replica
+            packing = replica.state.packing
+            usual_bytes, packing.allowance_bytes = packing.allowance_bytes, 0
+            before = packing.packed_tables
+            while replica.pack():
+                continue
+            packing.allowance_bytes = usual_bytes
+            self.packed += packing.packed_tables - before
+
+        self.run(pack_all)
 
     def context(self, region: str) -> Context:
         return self.run(self.nodes[region].memory.joined)

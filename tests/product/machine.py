@@ -13,8 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, run_state_m
 from hypothesis.stateful import rule as machine_rule
 
 from tests.product.product import Product, Record
-from tests.product.rules import operation, scheduling, sessions  # noqa: F401 - they import the rest
-from tests.product.step import COSTLY, RULES, Step
+from tests.product.rules import scheduling, sessions, users  # noqa: F401 - they import the rest
+from tests.product.step import COSTLY, RULES, SHOP, Step
 
 LAST = ("bring_back", "compare_everything", "remove_bridges")
 """The rules that end every run."""
@@ -45,7 +45,10 @@ def tour(rounds: int, first_seed: int = 0) -> list[str]:
 
 
 def run_machine(record: Record, *, runs: int, steps: int, first_seed: int = 0) -> None:
-    """Let hypothesis draw sequences of rules, each on a new cluster."""
+    """Let hypothesis draw sequences of rules, each on a new cluster.
+
+    In every second run, the space of most steps keeps its facts per user from the beginning.
+    """
 
     class WholeProduct(RuleBasedStateMachine):
         def __init__(self) -> None:
@@ -58,6 +61,9 @@ def run_machine(record: Record, *, runs: int, steps: int, first_seed: int = 0) -
             if self.product is None:
                 self.product = Product(record)
                 self.product.start()
+                if record.runs % 2:
+                    Step(self.product, Random(draw), labels=SHOP).play("keep_facts_per_user")
+                record.runs += 1
             self.played.append(name)
             self.has_failed = True
             # Hypothesis often draws one number twice; equal steps would test less.

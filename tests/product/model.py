@@ -20,6 +20,8 @@ TAG = re.compile(r"zq[a-z]+\d{4}")
 REMOVED = "(removed)"
 """The value of a write that only removes earlier ones."""
 
+_WITH_SIBLINGS = ("fact", "register", "multi_value")
+
 
 def tag_prefix(person: str) -> str:
     return f"zq{person or 'nobody'}"
@@ -186,7 +188,8 @@ class Model:
     def undo(self, author: str, since_us: int, space: Space | None) -> None:
         """Drop an author's writes from all places, but those that another author has superseded.
 
-        A counter that only grows cannot take anything back, unless nobody else has counted.
+        A counter that only grows cannot take anything back, unless nobody else has counted. No
+        earlier value returns beside a sibling that another author has written since.
         """
         for place, writes in list(self.places.items()):
             if space not in (None, place.space):
@@ -201,6 +204,8 @@ class Model:
             # A value that returns is written anew, so it is later than the siblings that stayed.
             returned = [one for one in _uncovered(rest) if one not in before]
             self.places[place] = [one for one in rest if one not in returned] + returned
+            if place.datatype in _WITH_SIBLINGS and _is_written_since(writes, dropped, returned):
+                self.places[place].append(Write(REMOVED, "", "", 0, hides=returned))
             for word, tag in self.tags_in([one.value for one in dropped]).items():
                 tag.is_undone = word not in self.tags_in([one.value for one in rest])
             if place.datatype == "log" and was_empty and self.live(place):
@@ -210,3 +215,10 @@ class Model:
 
 def _uncovered(writes: list[Write]) -> list[Write]:
     return [one for one in writes if not any(one in other.hides for other in writes)]
+
+
+def _is_written_since(writes: list[Write], dropped: list[Write], returned: list[Write]) -> bool:
+    """Return whether a value that stays is later than a dropped write that hid a returning one."""
+    hiding = [writes.index(one) for one in dropped if any(old in one.hides for old in returned)]
+    staying = [one for one in _uncovered(writes) if one not in dropped and one.value != REMOVED]
+    return bool(hiding) and any(writes.index(one) > min(hiding) for one in staying)

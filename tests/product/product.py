@@ -48,9 +48,12 @@ class Record:
     doors: Sequence[type[Door]] = DOORS
     server: Postgres | None = None
     """The server that keeps the store of one node, and the tables of bridges."""
+    runs: int = 0
     rules: Counter[str] = field(default_factory=Counter)
     answers: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
+    packed: int = 0
+    """The tables that were packed just before a call."""
     fields: Fields = field(default_factory=Fields)
 
 
@@ -108,6 +111,7 @@ class Product:
 
     def close(self) -> None:
         self.close_doors()
+        self.record.packed += self.cluster.packed
         self.cluster.close()
         self._folder.cleanup()
 

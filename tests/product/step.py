@@ -34,6 +34,8 @@ COSTLY: set[str] = set()
 """The rules that take seconds, so that a run of the machine plays each at most once."""
 
 _ATTEMPTS = 20
+_PACKING = 0.15
+"""The share of the calls before which a node, mostly that of the step, packs all its tables."""
 
 
 def rule(function: Rule) -> Rule:
@@ -68,6 +70,8 @@ class Step:
         self.author = self.key.author if self.key else rng.choice(AUTHORS)
         self.person = rng.choice([*PERSONS, ""])
         self.user = self.person or rng.choice(PERSONS)
+        # A stream of its own, so that the number of calls changes no other draw.
+        self._packing = Random(str(rng.getstate()[1][:4]))
         self.turns: Counter[Any] | None = None
         vars(self).update(fixed)
 
@@ -209,6 +213,8 @@ class Step:
             return context, Refusal(error.code, error.message)
 
     def _asked(self, door: Door, call: Call) -> Answer | None:
+        if self._packing.random() < _PACKING:
+            self.cluster.pack(self._packing.choice([self.region, *sorted(self.cluster.nodes)]))
         try:
             answer = door.ask(call)
         except NotOffered:

@@ -66,6 +66,7 @@ def test_product_agrees_with_its_model_after_each_rule() -> None:
     record = Record(KNOWN_FAULTS)
     play(record, tour(rounds=1))
     assert record.answers.keys() == {door.name for door in DOORS}
+    assert record.packed > 50
 
 
 @pytest.mark.slow
@@ -96,6 +97,15 @@ def test_erased_person_leaves_postgresql_and_the_archive() -> None:
     planting = "publish", "write_file", "add_task", "change_set", "archive_events"
     names = [*planting, "erase", *planting, "send_node_away", "erase", "bring_back"]
     play(record, names, labels=SHOP, key=None, person="kezia", user="kezia")
+
+
+@pytest.mark.slow
+def test_facts_keep_their_answers_through_a_move_an_undo_and_an_erasure() -> None:
+    record = Record(KNOWN_FAULTS, [Socket])
+    writing = ["tell_a_change", "confirm_fact", "disagree", "update_or_delete_fact", "look_back"]
+    names = [*writing, "keep_facts_per_user", *writing, "list_everybody", "move_facts", *writing]
+    names += ["export_and_import", "find_person", "undo", "list_everybody", "erase"]
+    play(record, names, labels=SHOP, key=None, turns=Counter())
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crdtmem.crdt.user_spaces import user_space
 from crdtmem.recall.answer_cache import OVERHEAD_BYTES, AnswerCache, CacheUsage, EncodedAnswer, Name
 
 SPACE = ("team",)
@@ -118,3 +119,26 @@ def test_cache_returns_latest_answer_and_stays_within_limit(
     assert cache.usage() == CacheUsage(
         usage.answers if taken else 0, cache.size_bytes, hits, asked - hits, cache.usage().evicted
     )
+
+
+def test_cache_forgets_spaces_without_answers_and_refuses_their_late_answers() -> None:
+    cache: AnswerCache[int] = AnswerCache(100 * EACH)
+    filled(cache, range(1))
+    begun = cache.edition(("idle",))
+    for number in range(10_000):
+        cache.get(name(0, (f"s{number}",)), 0)
+    assert len(cache.spaces()) < 3_000
+    assert (cache.holds(name(0), 0), cache.usage().misses) == (True, 10_001)
+    cache.forget(("idle",))
+    assert not cache.put(name(0, ("idle",)), begun, answer(0))
+
+
+def test_change_of_user_drops_answers_of_that_user_and_of_home_only() -> None:
+    cache: AnswerCache[int] = AnswerCache(100 * EACH)
+    spaces = SPACE, user_space(SPACE, "ada"), user_space(SPACE, "bob")
+    for space in spaces:
+        assert cache.put(name(0, space), cache.edition(space), answer(0))
+    cache.forget(spaces[1])
+    assert [cache.holds(name(0, space), 0) for space in spaces] == [False, False, True]
+    cache.forget(SPACE)
+    assert cache.usage(SPACE).answers == 0

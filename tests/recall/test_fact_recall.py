@@ -45,6 +45,11 @@ def _one_model(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(indexer, "make_embedder", MODELS)
 
 
+def count_all_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give every index the files of a large one."""
+    monkeypatch.setattr(indexer, "SMALL_FACTS", 0)
+
+
 def told(found: Recalled) -> list[tuple[str, float, dict[str, float]]]:
     return [(str(hit.fact), hit.score, hit.parts) for hit in found.hits]
 
@@ -216,7 +221,10 @@ def test_recall_as_of_context_returns_past_facts() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_index_gives_equal_answers_after_restart_damage_and_repair(tmp_path: Path) -> None:
+def test_index_gives_equal_answers_after_restart_damage_and_repair(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count_all_as_large(monkeypatch)
     url = f"sqlite:///{tmp_path}/m.db"
     kept: list[list[tuple[str, float, dict[str, float]]]] = []
 
@@ -230,7 +238,7 @@ def test_index_gives_equal_answers_after_restart_damage_and_repair(tmp_path: Pat
         assert report.documents == len(TEXTS)
 
     with_memory(url, body)
-    (folder,) = (tmp_path / "m.db-recall").iterdir()
+    (folder,) = (tmp_path / "m.db-recall").glob("*/")
     assert (folder / "vectors").exists()
     with_memory(url, body)
     (folder / "texts").write_bytes(b"no database at all, but some bytes")
@@ -253,7 +261,10 @@ def test_index_gives_equal_answers_after_restart_damage_and_repair(tmp_path: Pat
     assert all(found == kept[0] for found in kept)
 
 
-def test_index_is_compared_with_memory_only_if_state_changed_without_it(tmp_path: Path) -> None:
+def test_index_is_compared_with_memory_only_if_state_changed_without_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count_all_as_large(monkeypatch)
     url = f"sqlite:///{tmp_path}/m.db"
     behind: list[int] = []
 
@@ -281,7 +292,10 @@ def test_index_is_compared_with_memory_only_if_state_changed_without_it(tmp_path
     assert behind == [0, len(TEXTS) + 1]
 
 
-def test_texts_without_saved_vectors_are_embedded_after_restart(tmp_path: Path) -> None:
+def test_texts_without_saved_vectors_are_embedded_after_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count_all_as_large(monkeypatch)
     kept: list[list[tuple[str, float, dict[str, float]]]] = []
 
     async def body(memory: Memory) -> None:
@@ -292,7 +306,7 @@ def test_texts_without_saved_vectors_are_embedded_after_restart(tmp_path: Path) 
 
     url = f"sqlite:///{tmp_path}/m.db"
     with_memory(url, body)
-    (folder,) = (tmp_path / "m.db-recall").iterdir()
+    (folder,) = (tmp_path / "m.db-recall").glob("*/")
     # They are written when an index is closed, texts as they come.
     (folder / "vectors").unlink()
     with_memory(url, body)
@@ -525,4 +539,31 @@ def test_node_sends_keepalives_while_first_index_is_built(
         assert parts[0] == []
         assert parts[-1]
 
+    with_memory(fresh_url(), body)
+
+
+def test_node_sends_keepalives_while_model_is_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a starved machine, the first question ran into the client's timeout."""
+    monkeypatch.setattr(fact_handlers, "_KEEP_ALIVE_S", 0.001)
+    heard, parts = threading.Event(), list[list[Any]]()
+
+    def load(_: str) -> FunctionEmbedder:
+        assert heard.wait(PATIENCE_S), "too little came while the model was loaded"
+        return blind()
+
+    async def take(part: list[Any]) -> None:
+        parts.append(part)
+        if len(parts) == 5:
+            heard.set()
+
+    async def body(memory: Memory) -> None:
+        await remember(facts_of(memory))
+        asked = encode_recall_query(("team",), RecallQuery("Bruno", None), 10_000)
+        question = VerbCall(take)
+        fact_handlers.fact_verbs(memory)["recall"](question, decode_body(encode_body(asked)))
+        await question.answer()
+        assert parts[:5] == [[]] * 5
+        assert parts[-1]
+
+    monkeypatch.setattr(indexer, "make_embedder", load)
     with_memory(fresh_url(), body)

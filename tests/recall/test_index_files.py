@@ -12,10 +12,15 @@ from crdtmem.memory import Memory
 from crdtmem.recall import indexer
 from tests.facts.test_keeping import facts_of
 from tests.memories import with_memory
-from tests.recall.test_fact_recall import blind
+from tests.recall.test_fact_recall import blind, count_all_as_large
 from tests.waiting import eventually
 
 _SECRET = "xylographica"
+
+
+@pytest.fixture(autouse=True)
+def _large(monkeypatch: pytest.MonkeyPatch) -> None:
+    count_all_as_large(monkeypatch)
 
 
 async def _add(memory: Memory) -> None:

@@ -7,15 +7,16 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import StoreCorrupt, StoreVersion
 from crdtmem.recall import lexical
 from crdtmem.recall.documents import ONE, SearchDocument
-from crdtmem.recall.lexical import LexicalIndex, word_weight
+from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
+from crdtmem.recall.small_texts import SmallTexts
 from tests.depth import examples
 
 WORDS = ["lake", "lakes", "boat", "cold", "swim", "the"]
@@ -28,7 +29,7 @@ def filled(texts: list[str], path: Path | None = None) -> LexicalIndex:
     return index
 
 
-def scores(index: LexicalIndex, question: str, count: int) -> list[int]:
+def scores(index: Texts, question: str, count: int) -> list[int]:
     held, shares = index.scores(question_words(question), np.ones(count + 1, np.bool_))
     found = dict(zip(held.tolist(), shares.tolist(), strict=True))
     return [found.get(slot, 0) for slot in range(count)]
@@ -223,3 +224,22 @@ def test_damaged_and_newer_files_raise_store_errors(path: Path) -> None:
     database.close()
     with pytest.raises(StoreVersion, match="99"):
         LexicalIndex(path)
+
+
+# Stems, accents, a word of two terms, one of none, and one whose stem is no valid UTF-8.
+_ODD = ["hiking", "Hikes", "café", "cafe", "x\u19b0y", "x", "y", "\u19b0", "耀ed", "a_b", "42", "!"]
+_odd_texts = st.lists(st.sampled_from(_ODD) | st.text(max_size=3), max_size=6).map(" ".join)
+
+
+@given(st.lists(_odd_texts, max_size=8), st.sets(st.integers(0, 8)), _odd_texts)
+@example(["x y", "y x", "耀ed", "!"], set(), "x\u19b0y \u19b0 耀ed")
+@settings(max_examples=examples(60))
+def test_small_texts_score_as_sqlite_does(texts: list[str], gone: set[int], question: str) -> None:
+    large, small = filled(texts), SmallTexts()
+    small.add(large.documents())
+    assert scores(small, question, 9) == scores(large, question, 9)
+    for index in (large, small):
+        index.remove(gone)
+    assert scores(small, question, 9) == scores(large, question, 9)
+    assert list(small.documents()) == list(large.documents())
+    large.close()

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from pathlib import Path
 
 import psutil
 import pytest
 
+from crdtmem.api.facts import Facts
 from crdtmem.memory import Memory
-from crdtmem.recall import indexer
+from crdtmem.recall import indexer, open_indexes, small_texts
 from tests.facts.test_keeping import facts_of
-from tests.memories import with_memory
-from tests.recall.test_fact_recall import blind
+from tests.memories import fresh_url, with_memory
+from tests.recall.test_fact_recall import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.waiting import eventually
 
 
 def _folders(folder: Path) -> list[Path]:
-    return [*folder.glob("m.db-recall/*")]
+    return [*folder.glob("m.db-recall/*/")]
 
 
 def _has(folder: Path, text: str) -> bool:
@@ -52,7 +55,8 @@ def test_question_before_first_fact_does_not_hide_later_facts(tmp_path: Path) ->
 def test_least_recently_used_index_is_closed_for_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexer, "_OPEN", 2)
+    count_all_as_large(monkeypatch)
+    monkeypatch.setattr(open_indexes, "LARGE_INDEXES", 2)
 
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())
@@ -76,7 +80,8 @@ def test_least_recently_used_index_is_closed_for_another(
 def test_indexes_that_were_closed_for_others_hold_no_descriptors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexer, "_OPEN", 2)
+    count_all_as_large(monkeypatch)
+    monkeypatch.setattr(open_indexes, "LARGE_INDEXES", 2)
 
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())
@@ -96,7 +101,8 @@ def test_indexes_that_were_closed_for_others_hold_no_descriptors(
 def test_deleted_fact_is_scrubbed_from_files_of_closed_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexer, "_OPEN", 1)
+    count_all_as_large(monkeypatch)
+    monkeypatch.setattr(open_indexes, "LARGE_INDEXES", 1)
     monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
 
     async def body(memory: Memory) -> None:
@@ -111,3 +117,86 @@ def test_deleted_fact_is_scrubbed_from_files_of_closed_index(
         await eventually(lambda: not _has(tmp_path, "xylographica"), "files without the text")
 
     with_memory(f"sqlite:///{tmp_path}/m.db", body)
+
+
+async def _users(memory: Memory, count: int) -> list[Facts]:
+    """Return the facts of users with a space and a fact each."""
+    users = [memory.space("app", f"u{number}").facts.of(user="ada") for number in range(count)]
+    await asyncio.gather(*[facts.add("Bruno eats soup") for facts in users])
+    return users
+
+
+async def _open(memory: Memory) -> list[str]:
+    return [report.space[-1] for report in await memory.recall_indexer.status()]
+
+
+def test_small_indexes_stay_open_without_files_or_tasks(tmp_path: Path) -> None:
+    async def body(memory: Memory) -> None:
+        memory.recall_indexer.use(MODELS("static"))
+        users = await _users(memory, 100)
+        assert await _open(memory) == [], "writing opens no index"
+        tasks = len(asyncio.all_tasks())
+        for facts in users:
+            assert len((await facts.recall("soup?")).hits) == 1
+        assert len(await _open(memory)) == 100
+        assert len(asyncio.all_tasks()) < tasks + 10
+
+    with_memory(f"sqlite:///{tmp_path}/m.db", body)
+    assert not _folders(tmp_path)
+
+
+def test_small_indexes_are_closed_by_bytes_and_give_way_when_memory_is_scarce() -> None:
+    async def body(memory: Memory) -> None:
+        recall = memory.recall_indexer
+        recall.use(blind())
+        users = await _users(memory, 12)
+        await users[0].recall("soup?")
+        limit_bytes = 32 * recall.size_bytes
+        recall.note_memory(0, limit_bytes)
+        for facts in users:
+            await facts.recall("Bruno?")
+        assert await _open(memory) == [f"u{number}" for number in range(4, 12)], "a quarter"
+        recall.note_memory(limit_bytes, limit_bytes)
+        await eventually(lambda: recall.size_bytes < limit_bytes // 16, "closed indexes")
+        assert await _open(memory) == ["u11"]
+        assert [*recall._stored, *recall._behind, *recall._indexes.held] == []
+
+    with_memory(fresh_url(), body)
+
+
+def test_concurrent_questions_beyond_allowance_get_whole_answers() -> None:
+    async def body(memory: Memory) -> None:
+        memory.recall_indexer.use(blind())
+        memory.recall_indexer.note_memory(0, 1)
+        found = await asyncio.gather(*[facts.recall("soup?") for facts in await _users(memory, 20)])
+        assert {(len(each.hits), each.behind) for each in found} == {(1, 0)}
+        assert len(await _open(memory)) == 1
+
+    with_memory(fresh_url(), body)
+
+
+def test_index_that_outgrows_memory_moves_into_files_with_equal_scores(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = []
+
+    async def body(memory: Memory) -> None:
+        memory.recall_indexer.use(MODELS("static"))
+        facts = facts_of(memory)
+        if not answers:
+            await remember(facts, TEXTS[:3])
+            await facts.recall("anything")
+            assert not _folders(tmp_path)
+            await remember(facts, TEXTS[3:])
+        answers.append(told(await facts.recall("Is Bruno afraid?")))
+
+    url = f"sqlite:///{tmp_path}/m.db"
+    with monkeypatch.context() as patched:
+        patched.setattr(small_texts, "SMALL_FACTS", 4)
+        with_memory(url, body)
+    with_memory(url, body)
+    assert _has(tmp_path, "thunder")
+    shutil.rmtree(tmp_path / "m.db-recall")
+    with_memory(url, body)
+    assert not _folders(tmp_path)
+    assert answers[0] == answers[1] == answers[2] != []

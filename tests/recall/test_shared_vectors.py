@@ -22,7 +22,7 @@ from crdtmem.replica.transaction import Operation, Options, Transaction
 from tests.facts.regions import Regions, in_regions
 from tests.facts.test_keeping import facts_of
 from tests.memories import fresh_url, opened, with_memory
-from tests.recall.test_fact_recall import TEXTS, told
+from tests.recall.test_fact_recall import TEXTS, count_all_as_large, told
 from tests.recall.test_search import letters
 from tests.waiting import PATIENCE_S, eventually
 
@@ -427,7 +427,10 @@ def test_facts_written_while_index_opens_are_indexed(tmp_path: Path) -> None:
     with_memory(url, second)
 
 
-def test_vectors_are_restored_from_facts_after_file_is_lost(tmp_path: Path) -> None:
+def test_vectors_are_restored_from_facts_after_file_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count_all_as_large(monkeypatch)
     url = f"sqlite:///{tmp_path}/m.db"
     answers: list[Any] = []
     models: Iterator[Model] = iter([Model(1), Model(2)])
@@ -446,7 +449,7 @@ def test_vectors_are_restored_from_facts_after_file_is_lost(tmp_path: Path) -> N
             assert model.texts == ["bruno"]
 
     with_memory(url, body)
-    (folder,) = (tmp_path / "m.db-recall").iterdir()
+    (folder,) = (tmp_path / "m.db-recall").glob("*/")
     (folder / "vectors").unlink()
     with_memory(url, body)
     assert answers[0] == answers[1]

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import StoreCorrupt
@@ -378,7 +377,7 @@ def _with_two_histories() -> tuple[World, int]:
 def _snapshot_of(machine: Machine) -> Installation:
     """Return the machine's snapshot after encoding and decoding."""
     engine = machine.engine
-    assembler = Assembler(SHAPES, NESTED)
+    assembler = Assembler(engine.state)
     for marker in Installation(Kind.WHOLE, engine.snapshot_header(), engine.state).markers():
         whole = assembler.feed(marker)
     assert whole is not None

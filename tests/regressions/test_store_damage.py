@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -11,6 +12,7 @@ from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.table import State
 from crdtmem.replica.effects import Effect
 from crdtmem.replica.install_snapshot import Installation, Kind
+from crdtmem.runtime import checkpoint_parts
 from crdtmem.runtime.executor import PAUSE_MAXIMUM_US
 from crdtmem.store.memory import MemoryStore
 from crdtmem.store.memory_disk import MemoryDisk
@@ -33,6 +35,7 @@ from tests.sync.host import Cluster, SyncNode, dump
 # ------------------------------------------------------------------------------- damaged records
 
 
+@mock.patch.object(checkpoint_parts, "_ENCODED_BYTES", 1)
 def _checkpoint_under_load(world: World, machine: Machine) -> int:
     """Write a checkpoint during other writes; return the number of records written meanwhile."""
     put_and_wait(machine, [(f"early {number}", number) for number in range(20)])

@@ -268,3 +268,15 @@ def test_log_is_read_from_its_end_under_either_form_of_its_name() -> None:
         assert await memory.space("Zo\u00e9").log("Zo\u00e9").get(last=1) == [2]
 
     with_memory(fresh_url(), scenario)
+
+
+def test_new_order_does_not_unpack_logs_that_were_read_before() -> None:
+    async def scenario() -> None:
+        async with Memory.open("memory:", unpacked_bytes=0) as memory:
+            for user in range(5):
+                log = memory.space(f"u{user}").log("chat")
+                await log.append("hello")
+                assert (await log.read(last=1)).value == ["hello"]
+            assert memory.engine.state.packing.misses == 5
+
+    asyncio.run(scenario())

@@ -40,6 +40,19 @@ def test_history_that_is_older_than_its_retention_leaves_the_disk(tmp_path: Path
     asyncio.run(story())
 
 
+def test_requested_checkpoint_waits_for_the_running_one(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with await Memory.open(f"sqlite:///{tmp_path}/a.db", region="eu") as memory:
+            checkpointer, perform = Checkpointer(memory.runtime), memory.runtime.perform
+            await memory.space("notes").put("k", 1)
+            await asyncio.gather(
+                perform(checkpointer.checkpoint()), perform(checkpointer.checkpoint_when_free())
+            )
+            assert checkpointer.written == 2
+
+    asyncio.run(story())
+
+
 def test_retention_of_zero_keeps_all_history(tmp_path: Path) -> None:
     async def story() -> None:
         async with await Memory.open(f"sqlite:///{tmp_path}/a.db", region="eu") as memory:
@@ -135,10 +148,10 @@ def test_many_small_records_make_a_checkpoint_due(tmp_path: Path) -> None:
             batch = await subscription.next()
             due, written = CheckpointDue(memory.engine, LOG_BYTES), 0
             while not due:
-                due.note_written(repeat(batch, 1_000))
+                due.note_written(repeat(batch, 1_000), memory.engine.state)
                 written += 1_000
             assert written * len(batch.data) < LOG_BYTES / 5
-            due.begin(())
+            due.begin((), memory.engine.state)
             assert not due
 
     asyncio.run(story())

@@ -125,6 +125,26 @@ def test_values_below_the_space_of_the_policy_are_erased_too(tmp_path: Path) -> 
     asyncio.run(story())
 
 
+def test_history_of_users_spaces_expires_as_that_of_their_home(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with _calendar(f"sqlite:///{tmp_path}/a.db") as calendar:
+            memory = calendar.memory
+            await memory.space("firm").set_policy(Policy(history_days=7, facts_per_user=True))
+            facts = memory.space("firm", "app").facts
+            for user in ("ada", "bob"):
+                made = await facts.of(user=user).add(f"{user} in ancient Rome", key="city")
+            early = await memory.joined()
+            await facts.of(user="bob").add("bob in Oslo", key="city")
+            await calendar.checkpoint(8)
+            assert _files_with(tmp_path, "ada in ancient Rome")
+            assert not _files_with(tmp_path, "bob in ancient Rome")
+            with pytest.raises(HistoryGap):
+                await memory.read(("firm", "app"), "fact", made.id, as_of=early)
+            assert set(memory.runtime.space_beginnings or ()) == {("firm",), ("firm", "app")}
+
+    asyncio.run(story())
+
+
 def test_other_spaces_keep_their_history() -> None:
     async def story() -> None:
         async with _calendar(fresh_url()) as calendar:
@@ -178,6 +198,7 @@ def test_erased_fact_is_removed_from_recall_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
+    monkeypatch.setattr(indexer, "SMALL_FACTS", 0)
     url = f"sqlite:///{tmp_path}/a.db"
 
     async def story() -> None:

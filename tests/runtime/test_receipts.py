@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from crdtmem.crdt.datatypes import SHAPES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
+from crdtmem.crdt.table import State
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.runtime.signing import signer_of
 from crdtmem.runtime.subjects.receipts import (
@@ -42,7 +44,7 @@ def _receipt(signed: tuple[int, ...] = _MEMBERS) -> dict[str, Any]:
     epoch = SimpleNamespace(
         members=set(_MEMBERS), records=dict.fromkeys((*_MEMBERS, 4)), name_of=lambda one: f"n{one}"
     )
-    state = SimpleNamespace(find=lambda *_: None, tables={})
+    state = State(SHAPES)
     engine: Any = SimpleNamespace(
         replica=SimpleNamespace(erased=erased), epoch=epoch, state=state, cluster_id=9, replica_id=1
     )

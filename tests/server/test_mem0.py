@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -10,6 +11,7 @@ import pytest
 
 from crdtmem.api.facts import Facts
 from crdtmem.client.client import connect
+from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.mem0 import scoped
@@ -211,5 +213,61 @@ def test_deletes_over_several_users_need_an_admin(tmp_path: Path) -> None:
             "DELETE", "/mem0/v2/entities/team/x/", headers=bearer(keys["admin"])
         )
         assert (unknown.status, unknown.value["code"]) == (400, "invalid_value")
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.parametrize("layout", ["policy", "moved"])
+def test_answers_are_the_same_with_a_space_for_each_user(layout: str, tmp_path: Path) -> None:
+    async def talk(served: Served, space: str) -> list[Any]:
+        """Return the answers to one conversation, without times and dots."""
+        host, said, memory = f"/mem0/{space}", list[Any](), served.node.memory
+        if space == "policy":
+            await memory.space(space).set_policy(Policy(facts_per_user=True))
+
+        async def ask(method: str, path: str, body: Any = None) -> Any:
+            answer = await served.good(method, host + path, *([] if body is None else [body]))
+            said.append(
+                re.sub(r"\d{4}-[\d-]+T[^']+|[0-9a-f]{16}:\d+|'score': [^,}]+", "", repr(answer))
+            )
+            return answer
+
+        named = [{"user_id": "ada"}, {"user_id": "bob", "run_id": "r"}, {"user_id": "cid"}]
+        added = [
+            await ask("POST", "/v3/memories/add/", _memory(f"I like tea {number}", **one))
+            for number, one in enumerate([*named, named[0], {"agent_id": "guide"}])
+        ]
+        first, second, *_ = [f"/v1/memories/{one['results'][0]['id']}/" for one in added]
+        await ask("PUT", first, {"text": "I like green tea"})
+        if space == "moved":
+            await served.good("POST", "/v1/admin/move-facts", {"space": [space]})
+        assert bool(memory.engine.replica.facts.users.of((space,))) == (space != "plain")
+        await ask("PUT", first, {"text": "I like black tea", "metadata": {"cups": 2}})
+        await ask("DELETE", second)
+        for path in (first, f"{first}history/", f"{second}history/", "/v1/entities/"):
+            await ask("GET", path)
+        await ask("POST", "/v3/memories/search/", {"query": "black tea", "filters": named[0]})
+        for deleted in ("/v1/memories/?user_id=ada", "/v2/entities/user/cid/"):
+            await ask("POST", "/v3/memories/", {"filters": {"user_id": "*"}})
+            await ask("DELETE", deleted)
+        assert (await ask("GET", "/v1/entities/"))["count"] == 1
+        return said
+
+    async def scene(served: Served) -> None:
+        assert await talk(served, layout) == await talk(served, "plain")
+
+    run(tmp_path, scene)
+
+
+def test_move_needs_an_operator_and_is_audited(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with await connect(served.node.readiness()["control"]) as owner:
+            tenant = await make_key(owner, "admin", "mem0")
+            asked = "POST", "/v1/admin/move-facts", {"space": ["mem0"]}
+            assert (await served.ask(*asked, bearer(tenant))).status == 403
+            await owner.move_facts("mem0", dry_run=True)
+            await owner.move_facts("mem0")
+            records = await owner.call("audit", (10, "move facts"))
+        assert [record["details"] for record in records] == ["space mem0"]
 
     run(tmp_path, scene)

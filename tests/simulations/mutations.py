@@ -18,6 +18,7 @@ from tests.simulations.planted import (
     kernel,
     membership,
     mesh,
+    packing,
     store,
     subjects,
     sync,
@@ -90,6 +91,11 @@ _ALL: Final = (
     _plant(sync.hash_chain_is_not_checked, "forks", "delivery", seed=1),
     _plant(sync.difference_ignores_what_came_since, "differences", "oracle", seed=1),
     _plant(sync.takes_absence_for_evidence, "forgetting", "repair", seed=2),
+    # ---------------------------------------------------------------- packed tables
+    _plant(packing.stale_chunks_are_sent, "packed_transfers", "snapshots", seed=1),
+    _plant(packing.unpacked_tables_keep_their_chunks, "shelves", "oracle", seed=2),
+    _plant(packing.unreadable_chunks_count_as_empty, "shelves", "oracle", seed=1),
+    _plant(packing.replaced_chunks_stay_on_the_shelf, "packed_persons", "erasure", seed=1),
     # ---------------------------------------------------------------- membership
     _plant(membership.stability_ignores_a_member, "removals", "stability", seed=2),
     _plant(membership.stability_counts_early, "relays", "stability", seed=1),

@@ -120,6 +120,7 @@ class Run:
             step("audit", [CALL, RESULT, REFUND]),
             step("bill", BOOKED, events=[CALL, RESULT], seen=Context()),
             step("count"),
+            step("move", 1),
             step("finished", [TASK]),
         ):
             self.ledger.add(one)
@@ -141,6 +142,7 @@ class Run:
             status=status,
             tasks=[TASK, CANCELLED],
             facts={(USER, "tea")},
+            packing={"packed_tables": 1, "shelf_bytes": 100, "unpacked_bytes": 1_000},
             events=[CALL, RESULT, REFUND],
             rejected=[REJECTED],
             billed=2,
@@ -252,6 +254,10 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("facts", "lost", lambda run: run.hold(facts=set())),
     ("facts", "no agent added", lambda run: run.held.facts.add((USER, "milk"))),
     ("facts", "expired", lambda run: run.hold(read_s=2_000)),
+    ("per_user", "2 facts", lambda run: run.hold(unmoved=2)),
+    ("packing", "no table", lambda run: run.held.packing.update(packed_tables=0)),
+    ("packing", "no table", lambda run: run.held.packing.update(shelf_bytes=0)),
+    ("packing", "exceed", lambda run: run.held.packing.update(unpacked_bytes=10**6)),
     ("events", "lost", lambda run: run.held.events.pop()),
     ("events", "never saw", lambda run: run.held.events.append(event(3, "call", "t9:1"))),
     ("events", "stand twice", lambda run: run.held.events.append(COPY)),

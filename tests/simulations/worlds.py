@@ -111,6 +111,8 @@ class Recipe:
 _APART: Final = ("split", "isolate", "one_way")
 _CUT_LOGS: Final = {"checkpoint_bytes": 2_000, "sync_log_bytes": 0}
 
+_PACKING: Final = {"unpacked_bytes": 10_000, "packing_percent": 20, "sync.chunk_entries": 2}
+
 # What is written matters little there; meshes take their time, so little is.
 _meshed: Final = partial(Recipe, ("registers",), mesh="swift")
 
@@ -250,6 +252,33 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
         rate_per_s=80.0,
         safety_s=14.0,
         fixed={"bytes": 4_000, "for_us": 14_000_000},
+    ),
+    # With so little credit, a snapshot pauses in the midst of tables while clients write.
+    "packed_transfers": Recipe(
+        ("tenants",),
+        ("join", "join", "crash"),
+        3,
+        machines=2,
+        rate_per_s=50.0,
+        safety_s=4.0,
+        fixed={"region": "ap-southeast", "for_us": 300_000},
+        config={
+            **_CUT_LOGS,
+            **_PACKING,
+            "limits.key_bytes": 64,
+            "limits.value_bytes": 512,
+            "limits.batch_bytes": 1_024,
+            "sync.credit_bytes": 0,
+        },
+    ),
+    "packed_persons": Recipe(("erasure",), _APART, machines=3, rate_per_s=12.0, config=_PACKING),
+    "shelves": Recipe(
+        ("tenants",),
+        ("failing_shelf", "full_shelf"),
+        machines=2,
+        rate_per_s=25.0,
+        safety_s=4.0,
+        config={**_PACKING, "checkpoint_bytes": 2_000},
     ),
     "forgetting": Recipe(("registers",), ("lost_entry",), 6, machines=3, safety_s=4.0),
     "differences": Recipe(

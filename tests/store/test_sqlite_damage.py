@@ -228,6 +228,57 @@ def test_store_has_no_checkpoint_if_all_are_damaged(path: Path) -> None:
     store.close()
 
 
+def test_damage_in_the_older_checkpoint_is_left_to_verify(path: Path) -> None:
+    closed_store(path)
+    edit(path, "UPDATE chunk SET data = x'00' WHERE position >> 32 = 1")
+    with closing(opened(path)) as store:
+        assert store.boot.damage == ()
+        assert store.verify().problems == ("chunk 0 of checkpoint 1 is missing or damaged",)
+
+
+def test_damaged_summary_is_left_out_and_reported(path: Path) -> None:
+    with closing(opened(path)) as store:
+        writer = store.begin_checkpoint(b"")
+        writer.write(b"a", summary=b"of a")
+        writer.write(b"b", summary=b"of b")
+        writer.commit()
+    edit(path, "UPDATE chunk SET data = x'00' WHERE instr(data, CAST('of a' AS BLOB))")
+    with closing(opened(path)) as store:
+        found = store.checkpoint()
+        assert found is not None
+        assert (list(found.chunks()), list(found.summaries())) == ([b"a", b"b"], [(1, b"of b")])
+        assert store.verify().problems == ("a summary of checkpoint 1 is damaged",)
+
+
+@pytest.mark.parametrize("count", [3, 200])
+def test_checkpoint_with_summaries_is_given_up_once_its_reader_finds_damage(
+    path: Path, count: int
+) -> None:
+    closed_store(path)
+    with closing(opened(path)) as store:
+        writer = store.begin_checkpoint(b"summarized")
+        writer.write(*[b"%d" % number for number in range(count)], summary=b"of all")
+        writer.commit()
+        assert len(list((store.checkpoint() or pytest.fail("none")).chunks())) == count
+    edit(path, f"UPDATE chunk SET data = x'00' WHERE data = CAST('{count - 2}' AS BLOB)")
+    with closing(opened(path)) as store:
+        with pytest.raises(StoreError, match=f"chunk {count - 2} of") as raised:
+            list((store.checkpoint() or pytest.fail("none")).chunks())
+        assert raised.value.details["is_replaceable"]
+        assert (store.checkpoint() or pytest.fail("none")).header == b"10"
+        assert store.verify().sound
+
+
+def test_chunk_that_changes_after_its_verification_is_not_served(path: Path) -> None:
+    closed_store(path)
+    with closing(opened(path)) as store:
+        found = store.checkpoint()
+        assert found is not None
+        store._database.connection.execute("UPDATE chunk SET data = x'00'")  # type: ignore[attr-defined]
+        with pytest.raises(StoreError, match="chunk 0 of checkpoint 2"):
+            list(found.chunks())
+
+
 def test_chunk_damaged_after_open_is_not_served(path: Path) -> None:
     closed_store(path)
     store = open_store(f"sqlite:///{path}", read_only=True)

@@ -16,7 +16,8 @@ from random import Random
 from typing import Any
 
 from crdtmem.crdt.batch import Batch, decode_batch
-from crdtmem.crdt.datatypes import DATATYPES, NESTED, SHAPES
+from crdtmem.crdt.datatypes import DATATYPES, NESTED
+from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.table import State
@@ -60,6 +61,7 @@ class SyncNode:
         self.store: Store = open_store("memory:")
         self.sync = Sync(self, config)
         self.versions = PROTOCOL_VERSIONS
+        self.features = tuple(sorted(FEATURES))
         self.founded = 0
         self.waits = False
         self.boot = 1
@@ -126,6 +128,7 @@ class SyncNode:
             self.state.vector.copy(),
             {replica: tip[1] for replica, tip in self.tips.items()},
             credit_bytes,
+            features=self.features,
         )
 
     def decode(self, data: bytes) -> Batch:
@@ -195,6 +198,7 @@ class SyncNode:
         if not sound:
             self.replica.state.tables = rebuilt.tables
             self.replica.state.in_space = rebuilt.in_space
+            self.replica.state.index = rebuilt.index
             self.replica.state.digests = rebuilt.digests
         return self.sync.rederived(request, sound, self.now_us)
 
@@ -297,7 +301,8 @@ class SyncNode:
     def recovered(self) -> State:
         """Return the state as a restart would rebuild it from the log."""
         replica = Replica(self.replica.identity, self.limits)
-        assembler = Assembler(SHAPES, NESTED)
+        replica.state.packing.follow(self.state.packing)
+        assembler = Assembler(replica.state)
         for record in self.store.replay(after_ordinal=0):
             if record.kind == 0:
                 replica.recover_batch(self.decode(record.data))

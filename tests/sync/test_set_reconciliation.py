@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from itertools import pairwise
 from random import Random
 
@@ -10,8 +11,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from crdtmem.crdt.dot_hashes import hash_dots
 from crdtmem.crdt.entries import pack_dot
-from crdtmem.sync.set_reconciliation import Comparison, DotSet, decode_answer
+from crdtmem.sync.dot_set import DotSet
+from crdtmem.sync.set_reconciliation import Comparison, decode_answer, encode_answer
 from tests.depth import examples
 
 RANGE_BYTES = 16
@@ -34,7 +37,7 @@ def reconcile(
     size = rounds = 0
     while not comparison.done:
         asked = comparison.ask(64)
-        answers = [responder.answer(dots) for dots in asked]
+        answers = [encode_answer(responder, dots) for dots in asked]
         size += sum(map(len, answers)) + RANGE_BYTES * len(asked)
         rounds += 1
         comparison.take(answers)
@@ -55,8 +58,8 @@ def test_comparison_finds_exact_difference(
     def within(found: set[tuple[int, int]]) -> set[int]:
         return {pack_dot(r, n) for r, n in found if n <= through[r]}
 
-    assert comparison.surplus == within(mine - theirs)
-    assert comparison.lacking == (within(theirs - mine) if both else set())
+    assert set(comparison.surplus) == within(mine - theirs)
+    assert set(comparison.lacking) == (within(theirs - mine) if both else set())
 
 
 @pytest.mark.parametrize(
@@ -107,3 +110,36 @@ def test_comparison_refuses_wrong_number_of_answers() -> None:
     comparison.ask(10)
     with pytest.raises(ValueError, match="number of answers"):
         comparison.take([])
+
+
+near_block_ends = st.builds(
+    lambda block, step: min(max(1, (block << 16) + step), (1 << 64) - 1),
+    st.sampled_from([0, 1, 2, 5, 1 << 16, 1 << 48]),
+    st.integers(-3, 3),
+)
+
+
+@given(st.sets(near_block_ends), st.lists(st.tuples(near_block_ends, near_block_ends), max_size=5))
+@settings(max_examples=examples(60))
+def test_dot_set_answers_ranges_across_its_blocks(
+    sequences: set[int], bounds: list[tuple[int, int]]
+) -> None:
+    replica = (1 << 63) + 1
+    held = dot_set({(replica, sequence) for sequence in sequences})
+    for first, last in map(sorted, bounds):
+        within = sorted(sequence for sequence in sequences if first <= sequence <= last)
+        asked = replica, first, last
+        assert (held.sequences(asked).tolist(), held.count(asked)) == (within, len(within))
+        assert held.fingerprint(asked) == hash_dots(pack_dot(replica, n) for n in within)[0]
+
+
+def test_dot_set_holds_a_dot_in_under_three_bytes() -> None:
+    sequences = np.arange(1, 2_000_000, 4, dtype=np.uint64)
+    tracemalloc.start()
+    try:
+        held = DotSet({1: sequences})
+        encode_answer(held, (1, 1, 2_000_000))
+        held_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert len(held) == len(sequences) > held_bytes / 3

@@ -9,13 +9,13 @@ import pytest
 
 from crdtmem.crdt import merge_states
 from crdtmem.crdt.dot_hashes import hash_dots
-from crdtmem.crdt.snapshot import SnapshotHeader, encode_chunks, load_chunk
+from crdtmem.crdt.snapshot import SnapshotHeader, encode_chunks, encode_table, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.replica import install_snapshot
 from crdtmem.replica.effects import Persist
 from crdtmem.replica.install_snapshot import Installation, Kind
-from crdtmem.sync import set_reconciliation, snapshot_receive
-from crdtmem.sync.set_reconciliation import PinnedDots
+from crdtmem.sync import dot_set, snapshot_receive
+from crdtmem.sync.dot_set import PinnedDots
 from tests.sync.host import Cluster, SyncNode, dump
 from tests.sync.test_snapshot_transfer import DIFFERENCE, fill
 
@@ -25,7 +25,7 @@ SLICE = 100
 @pytest.fixture(autouse=True)
 def _small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_receive, "SLICE_ENTRIES", SLICE)
-    monkeypatch.setattr(set_reconciliation, "STEP_DOTS", SLICE)
+    monkeypatch.setattr(dot_set, "STEP_DOTS", SLICE)
     monkeypatch.setattr(merge_states, "SLICE_PLACES", SLICE)
     monkeypatch.setattr(merge_states, "_MANY", SLICE)
 
@@ -119,7 +119,7 @@ def test_both_replicas_sort_dots_in_steps_before_comparison(
 
     def comparing() -> bool:
         intake = new.sync.inbound._incoming
-        return intake is not None and intake.comparison is not None
+        return intake is not None and intake.difference is not None
 
     steps = 0
     while not comparing():
@@ -252,12 +252,12 @@ def test_installation_is_encoded_only_while_its_flight_is_written(
     cluster, old, new = pair()
     encoded: list[int] = []
 
-    def counted(state: Any) -> Iterator[bytes]:
-        for chunk in encode_chunks(state):
+    def counted(table: Any) -> Iterator[bytes]:
+        for chunk in encode_table(table):
             encoded.append(len(chunk))
             yield chunk
 
-    monkeypatch.setattr(install_snapshot, "encode_chunks", counted)
+    monkeypatch.setattr(install_snapshot, "encode_table", counted)
     header = SnapshotHeader(old.state.vector.copy())
     new.replica.install(Installation(Kind.WHOLE, header, old.state))
     while not isinstance((persist := new.replica.stage(cluster.now_us)[-1]), Persist):

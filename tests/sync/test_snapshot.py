@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt import merge_states
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.datatypes import DATATYPES, NESTED, SHAPES
+from crdtmem.crdt.datatypes import DATATYPES, SHAPES
 from crdtmem.crdt.entries import Stamp, pack_dot
 from crdtmem.crdt.merge_states import Merge
 from crdtmem.crdt.snapshot import (
@@ -310,12 +310,12 @@ def test_installation_is_equal_after_encoding_as_markers() -> None:
         {pack_dot(1, 4), pack_dot(2, 9)},
         batches,
     )
-    assembler = Assembler(SHAPES, NESTED)
+    assembler = Assembler(State(SHAPES))
     found = [part for marker in full.markers() if (part := assembler.feed(marker)) is not None]
     (again,) = found
     assert dump(again.state) == dump(b.state)
-    assert (again.wanted, again.dropped) == (full.wanted, full.dropped)
+    assert (set(again.wanted), set(again.dropped)) == (full.wanted, full.dropped)
     assert [batch.data for batch in again.batches] == [batch.data for batch in batches]
     assert (again.base, again.compared, again.kind) == (full.base, full.compared, full.kind)
     with pytest.raises(MalformedFrame):
-        Assembler(SHAPES, NESTED).feed(list(full.markers())[1])
+        Assembler(State(SHAPES)).feed(list(full.markers())[1])

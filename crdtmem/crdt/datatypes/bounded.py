@@ -56,9 +56,6 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, as_siblings
 from crdtmem.errors import ConditionFailed, InsufficientRights, InvalidValue
 from crdtmem.lean_dataclass import lean_dataclass
 
-RIGHTS_LABEL: Final = "rights"
-"""The last label of the space that holds the requests for rights of the counters above it."""
-
 NOBODY: Final = (1 << 64) - 1
 """A replica id that is never drawn. In an imported counter it holds the stranded rights."""
 

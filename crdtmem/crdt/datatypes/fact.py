@@ -25,6 +25,7 @@ from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, as_siblings, unpack_dot
+from crdtmem.crdt.moves import first_dot, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.spelling import held_form, same_text
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
@@ -211,6 +212,9 @@ class FactType(NestedType):
 
     def leaves_behind(self, segment: Segment) -> bool:
         """Return whether a segment holds labels, or removes claims and so may leave only labels."""
+        if is_of_move(segment.stamp):
+            # A move leaves each fact as it was, and would fill the collector's queue with all.
+            return False
         return segment.values is None or any(field != CLAIM for field in segment.fields)
 
     def collect(self, view: WriteView, stable: Callable[[int], bool]) -> None:
@@ -226,15 +230,15 @@ class FactType(NestedType):
 
     def exists(self, place: FieldSlots | None, reader: Reader) -> bool:
         """Return whether the fact has a live claim."""
-        return place is not None and bool(reader.live(place.get(CLAIM)))
+        return place is not None and bool(reader.live(without_pending(place).get(CLAIM)))
 
     def conflicts(
         self, place: FieldSlots | None, reader: Reader
     ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
         """Yield the claims if their contents differ."""
-        entries = reader.live(None if place is None else place.get(CLAIM))
+        entries = reader.live(None if place is None else without_pending(place).get(CLAIM))
         if _differ(entries):
-            yield CLAIM, entries
+            yield CLAIM, tuple(sorted(entries, key=first_dot))
 
     def resolved(self, entries: tuple[Entry, ...], reader: Reader) -> Any:
         """Return the claim that a reader sees among competing claims."""
@@ -248,6 +252,7 @@ class FactType(NestedType):
         is shown, ``authors`` of all equal claims, ``tags``, ``metadata``, ``decision``,
         ``contested``, and ``claims`` if there are several, also equal ones.
         """
+        place = without_pending(place)
         entries = reader.live(None if place is None else place.get(CLAIM))
         if place is None or not entries:
             return None
@@ -260,7 +265,8 @@ class FactType(NestedType):
         shown["authors"] = sorted({e[2].author for e in agreeing if e[2].author})
         shown["contested"] = len(agreeing) < len(entries)
         if len(entries) > 1:
-            shown["claims"] = [{**thaw(e[1]), **_provenance(e)} for e in entries]
+            listed = sorted(entries, key=first_dot)
+            shown["claims"] = [{**thaw(e[1]), **_provenance(e)} for e in listed]
         shown["tags"] = tags_of(place, reader)
         shown["metadata"] = {
             name: metadata_of(place, name, reader)
@@ -367,7 +373,7 @@ def _differ(entries: tuple[Entry, ...]) -> bool:
 
 def _provenance(entry: Entry) -> dict[str, Any]:
     """Return the author, origin, time and certainty of a claim."""
-    dot, _, stamp = entry
+    dot, stamp = first_dot(entry), entry[2]
     said = {
         "author": stamp.author,
         "region": stamp.region,

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Any
 
 from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.moves import first_position
 from crdtmem.lean_dataclass import hashable_dataclass
 
 Resolve = Callable[[tuple[Entry, ...]], Any]
@@ -40,5 +41,4 @@ class Resolver:
 
 def recency(entry: Entry) -> tuple[int, int, int]:
     """Return the sort key of ``latest`` and of every tie: physical time, order, dot."""
-    dot, _, stamp = entry
-    return stamp.physical_us, stamp.order, dot
+    return entry[2].physical_us, *first_position(entry)

@@ -65,6 +65,7 @@ from crdtmem.integrations.bridge.target import weight as weight
 from crdtmem.integrations.bridge.target_check import TargetCheck
 from crdtmem.integrations.bridge.target_writer import TargetWriter
 from crdtmem.replica.changes import Part as FeedPart
+from crdtmem.replica.read_results import Reading
 from crdtmem.wall_clock import now_us
 
 _CAUGHT_UP_S: Final = 0.05
@@ -260,8 +261,15 @@ class Follower:
         writer, progress = self._writer, self.progress
         progress.pending_us = progress.pending_us or now_us()
         selection = Selection.of(writer.position.selection or ALL)
-        async for places in key_pages(self._memory, selection, writer.position.copied):
-            await self._write_keys(places)
+        async for page in key_pages(self._memory, selection, writer.position.copied):
+            for held in page:
+                place = held.space, held.datatype, held.key
+                if held.reading is None:
+                    await self._write_keys([place])
+                    continue
+                self._note_expiry(place, held.reading)
+                await writer.add(held)
+                writer.move(copied=place)
         await writer.flush(even_if_empty=False)
         # The target deletes streams that are no longer selected.
         streams = {
@@ -294,16 +302,17 @@ class Follower:
             del waiting[: len(some)]
             for held in await asyncio.gather(*[self._read_key(*place) for place in some]):
                 await writer.add(held)
-            if is_copying:
-                writer.move(copied=some[-1])
 
     async def _read_key(self, space: SpaceName, datatype: str, key: str) -> KeyReading:
         reading = await self._memory.read(space, datatype, key)
-        ends = [stamp.expires_at_us for _, _, stamp in reading.entries if stamp.expires_at_us]
-        self._expiries.pop((space, datatype, key), None)
-        if ends and len(self._expiries) < _MOST_EXPIRIES:
-            self._expiries[space, datatype, key] = min(ends)
+        self._note_expiry((space, datatype, key), reading)
         return KeyReading(space, datatype, key, reading if reading.exists else None)
+
+    def _note_expiry(self, place: TypedKey, reading: Reading) -> None:
+        ends = [stamp.expires_at_us for _, _, stamp in reading.entries if stamp.expires_at_us]
+        self._expiries.pop(place, None)
+        if ends and len(self._expiries) < _MOST_EXPIRIES:
+            self._expiries[place] = min(ends)
 
     # ------------------------------------------------------------------ the changes
 
@@ -401,9 +410,9 @@ class Follower:
         erasures = await self._erasures_hash()
         if erasures is not None and erasures != self._writer.position.erasures:
             streams = replace(self._selection, datatypes=frozenset([STREAM]))
-            async for places in key_pages(self._memory, streams):
-                for space, _, stream in places:
-                    await self._delete_vanished_events(space, stream)
+            async for page in key_pages(self._memory, streams):
+                for stream in page:
+                    await self._delete_vanished_events(stream.space, stream.key)
             self._writer.move(erasures=erasures)
         await self._writer.flush(even_if_empty=True)
 

@@ -13,7 +13,15 @@ from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap
-from crdtmem.integrations.bridge.target import PAGE, Selection, StreamPart, TypedKey
+from crdtmem.integrations.bridge.target import (
+    PAGE,
+    STREAM,
+    KeyReading,
+    Selection,
+    StreamPart,
+    TypedKey,
+)
+from crdtmem.replica.select.cursor import key_text
 
 _GAP_POLL_S: Final = 1.0
 """How often to look for events that the node still lacks."""
@@ -21,10 +29,11 @@ _GAP_POLL_S: Final = 1.0
 
 async def key_pages(
     memory: MemoryProtocol, selection: Selection, done: TypedKey | None = None
-) -> AsyncIterator[list[TypedKey]]:
+) -> AsyncIterator[list[KeyReading]]:
     """Yield the selected keys of a memory in order, in pages of one space and datatype each.
 
-    If ``done`` is given, the listing resumes after that key.
+    Streams come without a reading. If ``done`` is given, the listing resumes after that key; the
+    facts of users' spaces come user by user, so it repeats those of that key's home.
     """
     for space in await memory.spaces():
         for datatype in sorted(DATATYPES):
@@ -32,9 +41,30 @@ async def key_pages(
             if not selection.has(*table) or (done is not None and table < done[:2]):
                 continue
             after = done[2] if done is not None and table == done[:2] else ""
+            if datatype != STREAM:
+                async for page in _reading_pages(memory, *table, after):
+                    yield page
+                continue
             while keys := await memory.keys(*table, after=after, limit=PAGE):
                 after = keys[-1]
-                yield [(*table, key) for key in keys]
+                yield [KeyReading(*table, key, None) for key in keys]
+
+
+async def _reading_pages(
+    memory: MemoryProtocol, space: SpaceName, datatype: str, after: str
+) -> AsyncIterator[list[KeyReading]]:
+    """Yield the keys of one table after a key, with their readings.
+
+    A read of each key would unpack every table at the node; a selection with a cursor unpacks none.
+    """
+    cursor: str | None = key_text(space, after)
+    while cursor is not None:
+        page = await memory.select(space, datatype=datatype, after=cursor, limit=PAGE)
+        # The spaces below follow on the same page.
+        own = [item for item in page if item.space == space]
+        if own:
+            yield [KeyReading(space, datatype, item.key, item.reading) for item in own]
+        cursor = page.after if len(own) == len(page) else None
 
 
 async def event_pages(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
-from typing import Final
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.integrations.bridge.comparing import (
@@ -35,8 +34,6 @@ from crdtmem.integrations.bridge.target import (
     weight,
 )
 from crdtmem.integrations.bridge.target_writer import TargetWriter
-
-_READ_AT_ONCE: Final = 20
 
 
 class TargetCheck:
@@ -98,28 +95,25 @@ class TargetCheck:
         """Yield the wanted keys with their values, and the events that the position covers."""
         async for page in key_pages(self._memory, self._selection):
             await self._renew()
-            places = [*filter(is_wanted, page)]
-            async for part in (self._events if page[0][1] == STREAM else self._keys)(places):
+            wanted = [one for one in page if is_wanted((one.space, one.datatype, one.key))]
+            async for part in (self._events if page[0].datatype == STREAM else self._keys)(wanted):
                 yield part
                 await self._renew()
 
-    async def _keys(self, places: list[TypedKey]) -> AsyncIterator[TargetPart]:
+    async def _keys(self, keys: list[KeyReading]) -> AsyncIterator[TargetPart]:
         part, size = TargetPart(), 0
-        for at in range(0, len(places), _READ_AT_ONCE):
-            some = places[at : at + _READ_AT_ONCE]
-            readings = await asyncio.gather(*[self._memory.read(*place) for place in some])
-            for place, reading in zip(some, readings, strict=True):
-                if reading.exists:
-                    part.keys.append(KeyReading(*place, reading))
-                    size += weight(reading.value)
-                if size > PART_BYTES:
-                    yield part
-                    part, size = TargetPart(), 0
+        for held in keys:
+            assert held.reading is not None
+            part.keys.append(held)
+            size += weight(held.reading.value)
+            if size > PART_BYTES:
+                yield part
+                part, size = TargetPart(), 0
         if part:
             yield part
 
-    async def _events(self, places: list[TypedKey]) -> AsyncIterator[TargetPart]:
-        for space, _, stream in places:
+    async def _events(self, streams: list[KeyReading]) -> AsyncIterator[TargetPart]:
+        for space, stream in [(one.space, one.key) for one in streams]:
             known = self._writer.position.cursor(space, stream)
             assert known is not None, "the position of a finished copy covers each stream"
             async for page, _ in event_pages(self._memory, (space, stream), None, self._renew):

@@ -112,6 +112,12 @@ def _reclaim_summary(body: Any) -> str:
     return f"{spent} spent" if type(spent) is int else "all spent"
 
 
+def _moved_space(body: Any) -> str | None:
+    """Return the space of a ``move_facts``; ``None`` for a dry run, which changes nothing."""
+    given = body if type(body) is tuple else ()
+    return None if given[1:] == (True,) else _exported_space(given[:1])
+
+
 def _no_details(_: Any) -> str:
     return ""
 
@@ -126,6 +132,7 @@ AUDITED: Final[Mapping[str, tuple[str, Callable[[Any], str | None]]]] = {
     "invite": ("invite", _no_details),
     "rejoin": ("rejoin", _no_details),
     "rescue": ("rescue", _no_details),
+    "move_facts": ("move facts", _moved_space),
     "reclaim": ("reclaim", _reclaim_summary),
     "leave": ("leave", _no_details),
     "stop": ("stop", _no_details),

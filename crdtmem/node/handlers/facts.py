@@ -1,4 +1,4 @@
-"""Handlers of the verbs that list facts, recall them, and maintain the index of recall.
+"""Handlers of the verbs that list facts, move and recall them, and maintain the index of recall.
 
 A fact is sent as its id and its reading. The final answer to ``facts`` is the position after
 which the next page begins, nil on the last page.
@@ -6,7 +6,7 @@ which the next page begins, nil on the last page.
 A hit has a fact's id, the dot of the claim that was found, the score in millionths, the score's
 parts, and the fact. The final answer to ``recall`` has the context of the index, the number of
 facts that it lacks, the model, the context of the facts as shown, and which earlier facts the hits
-replace. While the first index of a space is built, empty lists of hits keep the client waiting.
+replace. While the model is loaded or indexes are read, empty lists of hits keep the client waiting.
 
 Single facts are read and written by ``read`` and ``commit``.
 """
@@ -14,8 +14,8 @@ Single facts are read and written by ``read`` and ``commit``.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.api.wire.values import encode_context, require
 from crdtmem.crdt.batch import SpaceName
@@ -24,7 +24,7 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import Context
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
-from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
+from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of, kept_alive
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.paging import in_parts
 from crdtmem.wall_clock import now_us
@@ -33,13 +33,15 @@ from crdtmem.wall_clock import now_us
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import IndexReport, RecallQuery
 
+T = TypeVar("T")
+
 INDEX_ACTIONS: Final = ("status", "verify", "repair", "rebuild")
 """The actions of the verb ``index``."""
 
 _FACTS_PER_EVENT: Final = 100
 _QUESTION_LETTERS: Final = 200
 _KEEP_ALIVE_S: Final = 1.0
-"""How often a client that waits for a growing index gets an empty part."""
+"""How often a client that waits for the model or an index gets an empty part."""
 
 
 def fact_verbs(memory: Memory) -> Mapping[str, Handler]:
@@ -67,7 +69,7 @@ class _FactVerbs:
     ) -> tuple[int, ...] | None:
         from crdtmem.api.wire.queries import encode_position
 
-        page = await self._memory.find_facts(space, query)
+        page = await self._patiently(request, space, self._memory.find_facts(space, query))
         # A page is bounded in bytes.
         for part in sliced(page.facts, _FACTS_PER_EVENT):
             await request.emit(part)
@@ -76,7 +78,28 @@ class _FactVerbs:
     def count_facts(self, request: VerbRequest, body: Any) -> None:
         from crdtmem.api.wire.queries import decode_fact_query
 
-        request.run(self._memory.count_facts(*decode_fact_query(body)))
+        request.run(self._count(request, *decode_fact_query(body)))
+
+    async def _count(self, request: VerbRequest, space: SpaceName, query: FactQuery) -> int:
+        return await self._patiently(request, space, self._memory.count_facts(space, query))
+
+    async def _patiently(
+        self, request: VerbRequest, space: SpaceName, query: Coroutine[Any, Any, T]
+    ) -> T:
+        """Await a query; keep the client waiting with empty parts while it reads users' spaces."""
+        replica = self._memory.engine.replica
+        has_users = replica.facts.users.of(replica.names.space(space))
+        return await (kept_alive(request, query) if has_users else query)
+
+    async def move_facts(
+        self, request: VerbRequest, space: SpaceName, dry_run: bool
+    ) -> dict[str, int]:
+        async def report(moved: int, total: int | None, waiting_for: Sequence[str]) -> None:
+            await request.emit((moved, total, waiting_for))
+
+        # It may wait for other members for hours, and commits one small step at a time.
+        request.release_admission()
+        return (await self._memory.move_reporting(space, report, dry_run=dry_run)).as_value()
 
     def recall(self, request: VerbRequest, body: Any) -> None:
         from crdtmem.api.wire.queries import decode_recall_query
@@ -98,7 +121,7 @@ class _FactVerbs:
     ) -> tuple[Any, ...]:
         work = asyncio.ensure_future(self._memory.recall_plain(space, query, timeout_ms=timeout_ms))
         try:
-            await self._keep_alive(request, space, work)
+            await self._keep_alive(request, work)
             hits, end = await work
         finally:
             work.cancel()
@@ -108,16 +131,13 @@ class _FactVerbs:
         # Released clients read the context of the facts at index 3, so newer values follow it.
         return *end[:3], encode_context(self._memory.engine.replica.context), *end[3:]
 
-    async def _keep_alive(
-        self, request: VerbRequest, space: SpaceName, work: asyncio.Future[Any]
-    ) -> None:
-        """Send an empty part whenever the index has grown, so that the client continues to wait."""
+    async def _keep_alive(self, request: VerbRequest, work: asyncio.Future[Any]) -> None:
+        """Send empty parts while recall makes progress, so that the client continues to wait."""
         indexer = self._memory.recall_indexer
-        name = self._memory.engine.replica.names.space(space)
-        taken = indexer.facts_read(name)
+        steps = indexer.steps
         while not (await asyncio.wait({work}, timeout=_KEEP_ALIVE_S))[0]:
-            before, taken = taken, indexer.facts_read(name)
-            if taken != before:
+            before, steps = steps, indexer.steps
+            if steps != before or indexer.is_loading:
                 await request.emit([])
 
     def index(self, request: VerbRequest, space: SpaceName | None, action: str) -> Work:

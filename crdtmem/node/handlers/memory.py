@@ -22,7 +22,7 @@ when the client has room.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -48,6 +48,7 @@ from crdtmem.api.wire.values import (
 from crdtmem.api.wire.verbs import DATATYPE, TIMEOUT
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -60,13 +61,21 @@ from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
 from crdtmem.node.access.workers import check_task_writes
 from crdtmem.node.containers import MOST_CONTAINERS, check_msgpack
-from crdtmem.node.handlers.request import LATER, Handler, Quick, VerbRequest, Work, handlers_of
+from crdtmem.node.handlers.request import (
+    LATER,
+    Handler,
+    Quick,
+    VerbRequest,
+    Work,
+    handlers_of,
+    kept_alive,
+)
 from crdtmem.node.handlers.select import select_verbs
 from crdtmem.node.handlers.single_puts import PutDecoder
 from crdtmem.node.handlers.tasks import task_verbs
 from crdtmem.replica.changes import Lagging
 from crdtmem.replica.group_commit import observed_dots
-from crdtmem.replica.paging import in_parts
+from crdtmem.replica.paging import PART_BYTES, in_parts, weigh
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.reader import REGISTER, ConflictPosition
 from crdtmem.replica.replica import Replica
@@ -630,9 +639,11 @@ class _MemoryVerbs:
         reverse: bool,
     ) -> int:
         require(limit is None or limit > 0, "the limit of a page")
-        keys = await self._memory.keys(
+        listing = self._memory.keys(
             space, datatype, prefix=prefix, after=after, limit=limit, reverse=reverse
         )
+        # The ids of facts may lie in the spaces of many users.
+        keys = await (kept_alive(request, listing) if datatype == FACT else listing)
         for start in range(0, len(keys), _KEYS_PER_EVENT):
             await request.emit(keys[start : start + _KEYS_PER_EVENT])
         return len(keys)
@@ -645,10 +656,10 @@ class _MemoryVerbs:
         if type(body) is tuple and len(body) == 2:
             after, limit = body
             require(type(limit) is int and 0 < limit <= _SPACES_PER_PAGE, "the limit of a page")
-            spaces = self._memory.engine.replica.spaces
+            users = self._memory.engine.replica.facts.users
             first = () if after is None else decode_space(after)
             if grant is None:
-                request.set_result(list(islice(spaces.listed(first, hidden=HIDDEN_SPACES), limit)))
+                request.set_result(list(islice(users.shown(first, hidden=HIDDEN_SPACES), limit)))
             else:
                 request.run(self._covered_page(grant, first, limit))
             return
@@ -673,8 +684,8 @@ class _MemoryVerbs:
         """Return the next spaces that a grant covers; other requests are served in between."""
         found: list[SpaceName] = []
         while len(found) < limit:
-            spaces = self._memory.engine.replica.spaces
-            part = list(islice(spaces.listed(after, hidden=HIDDEN_SPACES), _SPACES_PER_SLICE))
+            users = self._memory.engine.replica.facts.users
+            part = list(islice(users.shown(after, hidden=HIDDEN_SPACES), _SPACES_PER_SLICE))
             found += filter(grant.sees, part)
             if len(part) < _SPACES_PER_SLICE:
                 break
@@ -701,7 +712,7 @@ class _MemoryVerbs:
 
         among = None if request.grant is None else request.grant.sees
         query = MentionQuery(about, author, words, since_us, sources)
-        found = await self._memory.mentions_among(query, space, among)
+        found = await kept_alive(request, self._memory.mentions_among(query, space, among))
         for part in in_parts(map(encode_mention, found), _CONFLICTS_PER_EVENT):
             await request.emit(part)
         return len(found)
@@ -745,7 +756,7 @@ class _MemoryVerbs:
         rows = replica.conflicts(name, now_us(), among=None if grant is None else grant.sees)
         found = (encode_conflict(Conflict(*row)) for row in rows)
         count = 0
-        for part in in_parts(found, _CONFLICTS_PER_EVENT):
+        while part := await self._memory.turns.run(_next_part(found, _CONFLICTS_PER_EVENT)):
             await request.emit(part)
             await asyncio.sleep(0)
             count += len(part)
@@ -763,8 +774,8 @@ class _MemoryVerbs:
         rows = replica.conflicts(name, now_us(), after, None if grant is None else grant.sees)
         found = map(encode_conflict, open_conflicts(Conflict(*row) for row in rows))
         # A part ends at the limit or at its size in bytes; a further conflict means another page.
-        part = next(in_parts(found, limit), None)
-        if part is None:
+        part = await self._memory.turns.run(_next_part(found, limit))
+        if not part:
             return None
         more = next(found, None) is not None
         await request.emit(part)
@@ -859,3 +870,14 @@ class _MemoryVerbs:
                 await request.emit(part)
                 count += len(part)
         return count
+
+
+def _next_part(conflicts: Iterator[Any], most: int) -> Generator[None, None, list[Any]]:
+    """Return the next part as ``in_parts`` would, in slices: each conflict may decode a table."""
+    part: list[Any] = []
+    held_bytes = 0
+    while len(part) < most and held_bytes < PART_BYTES and (found := next(conflicts, None)):
+        part.append(found)
+        held_bytes += weigh(found)
+        yield
+    return part

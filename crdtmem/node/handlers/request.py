@@ -14,11 +14,17 @@ answering; answers to a disconnected client are dropped at no cost.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from crdtmem.api.wire.verbs import VERBS, Verb
 from crdtmem.node.access.grant import Grant
+
+KEEP_ALIVE_S: Final = 1.0
+"""How often a client that waits for a long answer gets an empty part."""
+
+T = TypeVar("T")
 
 
 class VerbRequest(Protocol):
@@ -108,3 +114,14 @@ def _unpacking_handler(verb: Verb, method: Callable[..., Work | None]) -> Handle
             request.run(work)
 
     return handle
+
+
+async def kept_alive(request: VerbRequest, query: Coroutine[Any, Any, T]) -> T:
+    """Await a query whose answer comes in parts; empty parts keep the client from timing out."""
+    work = asyncio.ensure_future(query)
+    try:
+        while not (await asyncio.wait({work}, timeout=KEEP_ALIVE_S))[0]:
+            await request.emit([])
+        return await work
+    finally:
+        work.cancel()

@@ -17,6 +17,7 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.publication import event_parts
+from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.errors import CrdtmemError
 from crdtmem.memory import RESERVED_IDS
 from crdtmem.replica.staging.single import Put
@@ -113,11 +114,11 @@ class PutDecoder:
         return stream, parts, size + _DOT_BYTES
 
     def _check_plain_space(self, labels: Any) -> bool:
-        """Return whether the fast path applies to a space: ASCII labels, no system or task space.
+        """Return whether the fast path applies to a space: ASCII labels, and no special purpose.
 
         Task spaces are excluded since a claim may need the id of its API key: see
         ``access.lasting_writes``.
         """
         space = check_space(decode_space(labels), self._limits)
-        is_special = space[0] == SYSTEM_SPACE[0] or space[-1] == SPACE_LABEL
+        is_special = space[0] == SYSTEM_SPACE[0] or space[-1] == SPACE_LABEL or is_user_space(space)
         return "".join(space).isascii() and not is_special

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from dataclasses import asdict
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.api.conflicts import open_conflicts
 from crdtmem.crdt.batch import GENESIS_HASH, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -24,17 +26,28 @@ from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.task_counts import counts_by_space, worst_queues
 from crdtmem.replica.paging import in_parts
-from crdtmem.replica.staging.quotas import usage
+from crdtmem.replica.read_results import Conflict
+from crdtmem.replica.staging.quotas import usage_of
+from crdtmem.runtime.allowance import packing_status
 from crdtmem.runtime.recovery import rederive
 from crdtmem.runtime.stranded_rights import list_stranded, reclaim
 from crdtmem.runtime.subjects.requests import note_backup
 from crdtmem.store import Progress, Store, VerifyReport
+from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
+    from crdtmem.crdt.table import State
     from crdtmem.memory import Memory
+    from crdtmem.replica.replica import Replica
     from crdtmem.runtime.asyncio_runtime import Runtime
 
 _EVENTS_SHOWN: Final = 20
+_DIGESTS_SHOWN: Final = 1_000
+_QUOTAS_SHOWN: Final = 100
+_PROBLEMS_SHOWN: Final = 1_000
+_VERIFYING_BYTES: Final = 64 << 20
+"""The allowance of the state that is derived from a store without a node."""
+
 _PROGRESS_PAUSE_S: Final = 0.1
 _WRITES_PER_EVENT: Final = 100
 
@@ -82,7 +95,7 @@ class _StoreVerbs:
     async def checkpoint(self, _: VerbRequest) -> dict[str, Any]:
         checkpointer = self._memory.runtime.checkpointer
         assert checkpointer is not None
-        await self._memory.runtime.perform(checkpointer.checkpoint())
+        await self._memory.runtime.perform(checkpointer.checkpoint_when_free())
         return {"written": checkpointer.written}
 
     async def verify(self, request: VerbRequest, deep: bool) -> dict[str, Any]:
@@ -100,8 +113,10 @@ class _StoreVerbs:
         """Derive the state from the store, and return how it differs from the state in memory."""
         runtime = self._memory.runtime
         async with runtime.quiet():
-            derived = await runtime.in_store(lambda: rederive(runtime.store))
             current = runtime.engine.replica.state
+            derived = await runtime.in_store(
+                lambda: rederive(runtime.store, lambda state: state.packing.follow(current.packing))
+            )
             problems = []
             if dict(derived.vector) != dict(current.vector):
                 problems.append("the store leads to another version vector than the one in memory")
@@ -109,7 +124,7 @@ class _StoreVerbs:
                 if derived.digest_of(space).value() != current.digest_of(space).value():
                     name = space_text(space)
                     problems.append(f"space {name}: the store leads to other live dots than memory")
-        return problems
+        return problems[:_PROBLEMS_SHOWN]
 
     async def backup(self, request: VerbRequest, path: str) -> dict[str, Any]:
         if not os.path.isabs(path):  # noqa: PTH117 - a question about text, not about a file
@@ -145,12 +160,20 @@ def verify_closed(store: Store, *, deep: bool, progress: Progress) -> dict[str, 
         differences.append(f"{store.boot.cut_records} records are missing: {store.boot.reason}")
     if deep:
         try:
-            rederive(store)
+            digest = rederive(store, _pack_in_memory).digest()
+            checkpoint = store.checkpoint()
+            if checkpoint is not None and next(checkpoint.summaries(), None) is not None:
+                if rederive(store, _pack_in_memory, summaries=True).digest() != digest:
+                    differences.append("the summaries of the checkpoint differ from its chunks")
         except (StoreCorrupt, MalformedFrame) as error:
             differences.append(f"the store leads to no state: {error.message}")
     # Runs last, so that it detects a writer that came during any of the checks.
     report = store.verify(previous_of=_previous_hash, progress=progress)
     return _verify_answer(report, differences, deep=deep)
+
+
+def _pack_in_memory(state: State) -> None:
+    state.packing.allowance_bytes = _VERIFYING_BYTES
 
 
 def _verify_answer(report: VerifyReport, differences: list[str], *, deep: bool) -> dict[str, Any]:
@@ -203,29 +226,21 @@ async def _with_progress(request: VerbRequest, start: Callable[[Progress], Await
 async def memory_status(memory: Memory, grant: Grant | None = None) -> dict[str, Any]:
     """Return the part of ``crdtmem status --json`` that holds for every store, also without a node.
 
-    Entries per space are limited to the spaces that ``grant`` covers.
+    Entries per space are limited to the spaces that ``grant`` covers, and in number: there are
+    ``digests`` of the first 1,000 spaces, while ``digest`` covers all.
     """
     tasks = await counts_by_space(memory) or {}
+    conflicts = await memory.turns.run(_count_conflicts(memory.engine.replica, grant))
     runtime, engine = memory.runtime, memory.engine
     replica, epoch = engine.replica, engine.epoch
     state = replica.state
     first, second = state.digest()
-    keys = Counter[SpaceName]()
-    for (name, _), table in state.tables.items():
-        if may_see(grant, name):
-            keys[name] += len(table.slots)
     return {
         "context": str(replica.context),
         "vector": {f"{origin:016x}": last for origin, last in sorted(state.vector.items())},
         "digest": f"{first:016x}{second:016x}",
-        "digests": {
-            space_text(space): digest.hex()
-            for space, digest in sorted(state.digests.items())
-            if may_see(grant, space)
-        },
-        "keys": keys.total(),
-        "system_keys": sum(keys[name] for name in HIDDEN_SPACES),
-        "conflicts": sum(may_see(grant, one.space) for one in await memory.conflicts()),
+        **_spaces_status(replica, grant),
+        "conflicts": conflicts,
         "member": epoch.is_member,
         "members": {f"{member:016x}": epoch.region_of(member) for member in sorted(epoch.members)},
         "names": {f"{member:016x}": epoch.name_of(member) for member in sorted(epoch.members)},
@@ -241,11 +256,8 @@ async def memory_status(memory: Memory, grant: Grant | None = None) -> dict[str,
             {"name": alarm.name, "message": alarm.message, "at_us": alarm.at_us}
             for alarm in list(runtime.alarms)[-_EVENTS_SHOWN:]
         ],
+        "packing": packing_status(state),
         "queues": {**replica.queues(), "subscriptions": len(runtime.subscriptions)},
-        "quotas": usage(
-            state,
-            {name: held for name, held in replica.quotas.items() if may_see(grant, name)},
-        ),
         "tasks": worst_queues({name: held for name, held in tasks.items() if may_see(grant, name)}),
         "store": {
             "url": runtime.store.url,
@@ -253,6 +265,43 @@ async def memory_status(memory: Memory, grant: Grant | None = None) -> dict[str,
             "size_bytes": None
             if runtime.broken is not None
             else await runtime.in_store(runtime.store.size_bytes),
+        },
+    }
+
+
+def _count_conflicts(replica: Replica, grant: Grant | None) -> Generator[None, None, int]:
+    """Update the census and count the open conflicts, in slices."""
+    yield from replica.census.catch_up()
+    count = 0
+    for row in replica.conflicts(None, now_us(), among=partial(may_see, grant)):
+        count += len(list(open_conflicts([Conflict(*row)])))
+        yield
+    return count
+
+
+def _spaces_status(replica: Replica, grant: Grant | None) -> dict[str, Any]:
+    """Return the numbers of spaces and keys, the first spaces' digests, and the fullest quotas."""
+    census, state = replica.census, replica.state
+    covered = None
+    if grant is not None and grant.spaces:
+        covered = [space for space in census.below(grant.spaces) if grant.sees(space)]
+    names = census.names() if covered is None else [one for one in covered if one in state.in_space]
+    hidden = {space for space in HIDDEN_SPACES if not may_see(grant, space)}
+    left_out = [one for one in hidden if covered is None and one in state.in_space]
+    shown = islice((space for space in names if space not in hidden), _DIGESTS_SHOWN)
+    fullest = [space for space in census.fullest(_QUOTAS_SHOWN, covered) if space not in hidden]
+    return {
+        "spaces": len(names) - len(left_out),
+        "digests": {
+            space_text(space): digest.hex()
+            for space in shown
+            if (digest := state.digests.get(space)) is not None
+        },
+        "keys": census.keys(covered) - census.keys(left_out),
+        "system_keys": census.keys(HIDDEN_SPACES - hidden),
+        "quotas": {
+            space_text(space): usage_of(state, space, replica.policy(space))
+            for space in sorted(fullest)
         },
     }
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import (
@@ -23,8 +23,8 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health.findings import not_ready
 from crdtmem.node.task_counts import counts_by_space, total_counts
-from crdtmem.replica.staging.quotas import greatest_shares
 from crdtmem.replica.tasks import STATES as TASK_STATES
+from crdtmem.runtime.allowance import packing_status
 from crdtmem.runtime.histogram import BOUNDS_US
 from crdtmem.version import __version__
 
@@ -84,6 +84,7 @@ class _NodeCollector(Collector):
         yield from self._work_metrics()
         yield from self._unlabelled_metrics()
         yield from self._index_metrics()
+        yield from _packing_metrics(packing_status(self._node.memory.engine.state))
         if self.tasks is not None:
             yield from _task_metrics(self.tasks)
 
@@ -180,7 +181,7 @@ class _NodeCollector(Collector):
         checkpointer, driver = node.runtime.checkpointer, node.meshing.driver
         assert checkpointer is not None
         state, admission = memory.engine.state, node.admission.status()
-        tables = list(state.tables.values())
+        census = memory.engine.replica.census
         stranded = memory.engine.reclaimer.index.find(state)
         disk, certificate = health.disk, health.certificate
         figures: list[tuple[str, str, float | None]] = [
@@ -192,10 +193,10 @@ class _NodeCollector(Collector):
             ("clients", "Open connections.", len(node.service.connections)),
             ("loop_lag_seconds", "How late the event loop ran last.",
              0 if driver is None else driver.lag_us / 1e6),
-            ("keys", "Keys.", sum(len(table.slots) for table in tables)),
+            ("keys", "Keys.", census.keys()),
             ("spaces", "Spaces.", len(state.digests)),
             ("conflicts_open", "Places that may hold concurrent values.",
-             sum(len(table.contested) for table in tables)),
+             sum(len(table.contested) for table in census.contested())),
             ("budget_stranded_rights", "Rights of budgets that are stranded with former members.",
              sum(sum(held.values()) for held in stranded.values())),
             ("state_digest", "A number that is equal on all nodes of equal state.",
@@ -228,7 +229,7 @@ class _NodeCollector(Collector):
     def _index_metrics(self) -> Iterator[Metric]:
         memory = self._node.memory
         engine, usage = memory.engine, memory.search_service.usage()
-        shares = greatest_shares(engine.state, engine.replica.quotas)
+        shares = engine.replica.census.greatest_shares()
         yield _gauge(
             "crdtmem_quota_used_ratio",
             "The highest share of a quota that any space has used.",
@@ -247,6 +248,31 @@ class _NodeCollector(Collector):
             "Questions to recall, by whether a cached answer was valid.",
             [({"cache": "hit"}, usage.hits), ({"cache": "miss"}, usage.misses)],
         )
+
+
+def _packing_metrics(status: dict[str, Any]) -> Iterator[Metric]:
+    yield _gauge(
+        "crdtmem_tables",
+        "Tables, each one datatype of one space, by whether they are packed.",
+        [({"form": form}, status[f"{form}_tables"]) for form in ("unpacked", "packed")],
+    )
+    for name, text in (
+        ("allowance_bytes", "Memory for unpacked tables; less while the node is short of memory."),
+        ("unpacked_bytes", "Estimated memory of the unpacked tables that could be packed."),
+        ("packed_bytes", "Size of the chunks of packed tables."),
+        ("shelf_bytes", "Size of the chunks that lie on disk."),
+    ):
+        yield _gauge(f"crdtmem_{name}", text, [({}, status[name] or 0)])
+    yield _counter(
+        "crdtmem_table_uses",
+        "Uses of idle tables: a hit was in line to be packed, a miss had to be unpacked.",
+        [({"result": "hit"}, status["hits"]), ({"result": "miss"}, status["misses"])],
+    )
+    yield _counter(
+        "crdtmem_shelf_failures",
+        "Chunks that stayed in memory, because the disk of the shelf was full or failed.",
+        [({}, status["shelf_failures"])],
+    )
 
 
 def _task_metrics(counts: Counter[str]) -> Iterator[Metric]:

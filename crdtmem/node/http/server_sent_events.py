@@ -34,6 +34,7 @@ from pydantic import Field
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.access.grant import Grant, may_see
@@ -150,12 +151,14 @@ async def _send_vector_ready(
     indexer: RecallIndexer, only: SpaceName | None, events: EventWriter, grant: Grant | None
 ) -> None:
     """Send ``vector-ready`` when an index has caught up; a slow reader gets only the latest."""
-    ready: dict[SpaceName, None] = {}
+    # By home: the space whose index has caught up last.
+    ready: dict[SpaceName, SpaceName] = {}
     news = asyncio.Event()
 
     async def note(space: SpaceName) -> None:
-        if only in (None, space) and may_see(grant, space):
-            ready[space] = None
+        home = home_of(space)
+        if only in (None, home) and may_see(grant, home):
+            ready[home] = space
             news.set()
 
     indexer.on_settled.append(note)
@@ -163,8 +166,7 @@ async def _send_vector_ready(
         while await news.wait():
             news.clear()
             for space in [*ready]:
-                del ready[space]
-                context = indexer.watermark(space)
+                context = indexer.watermark(ready.pop(space))
                 if context is not None:
                     covered = {"space": list(space), "context": str(context)}
                     await events.send("vector-ready", covered)

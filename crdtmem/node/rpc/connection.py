@@ -40,6 +40,7 @@ from crdtmem.api.wire.framing import (
     payload_of_messages,
 )
 from crdtmem.api.wire.values import encode_refusal
+from crdtmem.crdt.features import FEATURES
 from crdtmem.errors import (
     CrdtmemError,
     LimitExceeded,
@@ -983,9 +984,9 @@ class ControlService:
         self._all_closed = asyncio.Event()
 
     def greeting(self) -> dict[str, Any]:
-        """Return the greeting of a new client, with its credits."""
+        """Return the greeting of a new client, with its credits and this program's features."""
         granted = {"requests": IN_FLIGHT_REQUESTS, "bytes": IN_FLIGHT_BYTES}
-        return {**self._greeting(), "credits": granted}
+        return {**self._greeting(), "credits": granted, "features": sorted(FEATURES)}
 
     def left(self, connection: ControlConnection) -> None:
         """Remove a closed connection."""

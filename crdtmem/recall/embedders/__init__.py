@@ -48,6 +48,16 @@ def travels(embedder: str | Embedder | None) -> bool:
     return embedder.travels
 
 
+def is_quick(embedder: str | Embedder | None) -> bool:
+    """Return whether embedding a text again costs no more than reading its vector from a file.
+
+    That is known only of this package's own models. It does not load a model.
+    """
+    if embedder is None or isinstance(embedder, str):
+        return embedder in _DETERMINISTIC
+    return getattr(embedder, "is_quick", False) is True
+
+
 def make_embedder(name: str = DEFAULT_EMBEDDER) -> Embedder:
     """Load an embedder; blocks for up to a few seconds.
 

@@ -39,6 +39,7 @@ class StaticEmbedder(FunctionEmbedder):
     """WordLlama's 256 dimensions. Takes 16 MB, and a quarter of a second to load."""
 
     travels = False
+    is_quick = True
 
     def __init__(self) -> None:
         """Raise ``UnknownName`` if the package or its weights are missing."""
@@ -84,6 +85,7 @@ class HashedEmbedder(FunctionEmbedder):
     """
 
     travels = False
+    is_quick = True
 
     def __init__(self) -> None:
         # Imported late, because it takes a second.

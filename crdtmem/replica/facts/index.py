@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass, field
 from heapq import merge
 from itertools import islice
@@ -27,15 +27,19 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
-from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, FactType, metadata_of, shown_claim, tags_of
-from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, as_slot
-from crdtmem.crdt.spelling import composed, held_form, is_within, other_forms
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
+from crdtmem.crdt.entries import MOVED, SEQUENCE_BITS, Entry, Slot
+from crdtmem.crdt.moves import without_pending
+from crdtmem.crdt.slices import finish, sliced
+from crdtmem.crdt.spelling import composed, held_form, other_forms
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
 from crdtmem.replica.facts.rows import (
-    ALL,
     AS_WRITTEN,
     INDEXED,
     SEVERAL,
@@ -44,13 +48,14 @@ from crdtmem.replica.facts.rows import (
     Row,
     listed,
 )
+from crdtmem.replica.facts.users import UserSpaces, lasting_facts
+from crdtmem.replica.facts.views import CLAIMED, STAMPED, FactView, FactViews, nested_value
+from crdtmem.replica.facts.views import Lookup as Lookup
+from crdtmem.replica.facts.views import Position as Position
 from crdtmem.replica.filters import OPERATORS, FilterCompiler, contains, is_equal
 from crdtmem.replica.followed_filters import FollowedFilters, is_lasting
 from crdtmem.replica.paging import PART_BYTES
 from crdtmem.replica.read_results import SpaceReader
-
-Lookup = Callable[[str], Any]
-"""Returns the value of a record under a name, ``None`` if it has none."""
 
 Filter = Callable[[Lookup], bool]
 """Returns whether a record matches."""
@@ -110,12 +115,6 @@ def _times(value: Any, name: str) -> Any:
 FOUND_AT_MOST: Final = 1_000
 """Most facts of one page."""
 
-Position = tuple[int, int]
-"""Where a fact stands among all, newest first: order and dot of the claim that is shown.
-
-As a cursor, the high bits of the dot's sequence may name the moment of the first page.
-"""
-
 _UPDATES_KEPT: Final = 50_000
 _LISTINGS_KEPT: Final = 8
 _SEQUENCE_BITS: Final = 40
@@ -123,30 +122,18 @@ _MOMENTS: Final = (1 << SEQUENCE_BITS - _SEQUENCE_BITS) - 1
 
 _SLICE: Final = 500
 _SHOWN_AT_ONCE: Final = 200
+_SMALL_SPACES_KEPT: Final = 1_024
+"""The most spaces of at most a slice of facts whose rows are kept."""
 _DONE: Final = object()
-_FACT: Final = FactType()
-_CLAIMED: Final = frozenset(
-    {"text", "object", "valid_at_us", "invalid_at_us", "source", "instruction", "created_at_us"}
-) | frozenset(INDEXED)
-_STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
-    "author": lambda entry: entry[2].author,
-    "region": lambda entry: entry[2].region,
-    "trust": lambda entry: entry[2].trust,
-    "recorded_at_us": lambda entry: entry[2].physical_us,
-    "expires_at_us": lambda entry: entry[2].expires_at_us,
-    "confidence": lambda entry: entry[2].metadata.get("c"),
-    "about": lambda entry: entry[2].metadata.get("s"),
-    "evidence": lambda entry: entry[2].metadata.get("v"),
-}
 _NAMES: Final = ", ".join(
-    ["id", *sorted(_CLAIMED | set(_STAMPED)), "contested", "tags", "metadata.NAME"]
+    ["id", *sorted(CLAIMED | set(STAMPED)), "contested", "tags", "metadata.NAME"]
 )
 
 
 def _is_known(name: str) -> bool:
     return (
-        name in _CLAIMED
-        or name in _STAMPED
+        name in CLAIMED
+        or name in STAMPED
         or name in ("id", "contested", "tags")
         or (name.startswith("metadata.") and len(name) > len("metadata."))
     )
@@ -186,23 +173,10 @@ def look_up(fact: Mapping[str, Any]) -> Lookup:
 
     def look(name: str) -> Any:
         if name.startswith("metadata."):
-            return _within(fact.get("metadata", {}).get, name.removeprefix("metadata."))
+            return nested_value(fact.get("metadata", {}).get, name.removeprefix("metadata."))
         return fact.get(name)
 
     return look
-
-
-def _within(look: Lookup, name: str) -> Any:
-    """Return the value under a name, or under names of nested maps joined by dots."""
-    held = look(name)
-    parts = name.split(".")
-    for count in range(len(parts) - 1, 0, -1):
-        if held is not None:
-            break
-        outer = look(".".join(parts[:count]))
-        if type(outer) is dict:
-            held = _within(outer.get, ".".join(parts[count:]))
-    return held
 
 
 def check_scopes(scopes: Mapping[str, str]) -> None:
@@ -269,13 +243,15 @@ class _Updates:
         self._count = 0
         self._listings: dict[tuple[SpaceName, int], _EarlierClaims] = {}
 
-    def note(self, segment: Segment, table: Table, moment: int) -> None:
+    def note(self, segment: Segment, users: UserSpaces, moment: int) -> None:
         """Note a segment of facts before its publication at ``moment``."""
         keys = (segment.keys,) if type(segment.keys) is str else dict.fromkeys(segment.keys)
+        home = home_of(segment.space)
+        find = users.finder_of_writes(segment.space)
         for key in keys:
-            claims = table.slots.get(key, {}).get(CLAIM)
+            claims = without_pending(find(key) or {}).get(CLAIM)
             if claims is not None:
-                self._latest.append((moment, segment.space, key, claims))
+                self._latest.append((moment, home, key, claims))
                 self._count += 1
 
     def former(self, space: SpaceName, begun: int) -> _EarlierClaims:
@@ -331,172 +307,287 @@ class _EarlierClaims:
         return map(self._listed.__getitem__, range(end - 1, -1, -1))
 
 
+ReaderOf = Callable[[], SpaceReader]
+"""Returns the reader of the present moment."""
+
+
 class FactIndex:
-    """The facts of a replica's spaces, indexed by the names that queries use."""
+    """The facts of a replica's spaces, indexed by the names that queries use.
+
+    A query of a space also covers its users' spaces, without unpacking them unless it names the
+    user.
+    """
 
     def __init__(self, state: State) -> None:
         self._state = state
+        self.users = UserSpaces(state)
         self._held: dict[SpaceName, FactRows] = {}
+        # The small spaces among these, the one that was queried last at the end.
+        self._small: dict[SpaceName, None] = {}
         self._updates = _Updates()
         self._filters = FollowedFilters()
+        self._newest = NewestOfUsers(state, self.users)
+        state.packing.on_pack.append(self._note_packed)
 
     def note_updates(self, segments: Iterable[Segment], vector: Mapping[int, int]) -> None:
         """Record the claims that a batch replaces, before its publication with this vector."""
         for segment in segments:
-            if segment.datatype == _FACT.code:
-                table = self._state.find(segment.space, segment.datatype)
-                if table is not None:
-                    self._updates.note(segment, table, sum(vector.values()))
+            if segment.datatype == FACT:
+                self.users.before_publishing(segment)
+                self._updates.note(segment, self.users, sum(vector.values()))
 
     def note(self, segment: Segment) -> None:
         """Mark the facts of a published segment for the next update of the index."""
+        self.users.note(segment)
+        if MOVED in segment.stamp.metadata:
+            self._newest.forget()
+        keys = (segment.keys,) if type(segment.keys) is str else segment.keys
         held = self._held.get(segment.space)
         if held is not None:
-            keys = segment.keys
-            held.stale.update(dict.fromkeys((keys,) if type(keys) is str else keys))
+            held.stale.update(dict.fromkeys(keys))
+        else:
+            self._filters.note(segment.space, keys)
 
     def forget(self) -> None:
         """Drop the index, after the state was replaced."""
         self._held.clear()
+        self._small.clear()
         self._filters.forget()
 
-    def form_of(self, space: SpaceName, name: str, scope: str) -> str:
+    def _note_packed(self, table: Table) -> None:
+        if table.datatype == FACT:
+            self._drop(table.space)
+
+    def _drop(self, space: SpaceName) -> None:
+        """Drop the rows of a space. Its filters stay, and get the changes from now on."""
+        self._small.pop(space, None)
+        held = self._held.pop(space, None)
+        if held is not None:
+            self._filters.note(space, held.stale)
+
+    def form_of(self, space: SpaceName, name: str, scope: str, user: Any = None) -> str:
         """Return the stored form of a scope, or the given form if no fact of the space has it.
 
-        While more facts than a slice are not indexed, it returns the given form.
+        Of the users' spaces only that of ``user`` is searched. While more facts than a slice are
+        not indexed, it returns the given form.
         """
         if not other_forms(scope):
             return scope
-        work = self._catch_up(space)
-        if next(work, _DONE) is not _DONE:
+        spaces = self.users.spaces_for(space, {"user": user}) if type(user) is str else [space]
+        if any(next(self._catch_up(one), _DONE) is not _DONE for one in spaces):
             return scope
-        sets = self._held[space].sets
-        return held_form(scope, lambda form: (AS_WRITTEN + name, form) in sets)
+        sets = [self._rows(one).sets for one in spaces]
+        return held_form(scope, lambda form: any((AS_WRITTEN + name, form) in one for one in sets))
 
     def find(
-        self, space: SpaceName, query: FactQuery, reader_of: Callable[[], SpaceReader]
+        self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
     ) -> Generator[None, None, FactPage]:
         """Find a page of facts, a slice at a time; returns it. Raises as ``FactQuery`` does."""
         wanted = query.compiled()
         after, begun = _parse_cursor(query.after, sum(self._state.vector.values()))
-        former = self._updates.former(space, begun)
-        found: list[tuple[Position, str]] = []
-        size, last = min(query.limit + 1, _SLICE), after
-        while len(found) <= query.limit:
-            rows, row = yield from self._ready(space, query)
+        former = self._updates.former(home_of(space), begun)
+        of_users: dict[str, tuple[Position, FactView]] = {}
+        scan = None
+        if self._is_about_all_users(space, query.scopes):
+            yield from self.users.catch_up(space)
             former.catch_up()
-            listed = merge(rows.before(row, last), former.before(last), reverse=True)
-            part, reader = list(islice(listed, size)), reader_of()
+            scan = UserScan(
+                space, query.scopes, wanted, query.where.get("contested") is True, former.claims,
+                repr((query.scopes, query.where, query.ended, begun)), reader_of,
+            )  # fmt: skip
+            of_users = yield from self._newest.find(scan, after, query.limit + 1)
+        # Last, since this also finds the facts of users that were updated in the meantime.
+        found = yield from self._find_by_rows(space, query, wanted, (after, former), reader_of)
+        if of_users:
+            places = {key: position for key, (position, _) in of_users.items()}
+            places.update({key: position for position, key in found})
+            found = sorted([(position, key) for key, position in places.items()], reverse=True)
+        # Facts may have changed since the filter was applied; the page shows this moment.
+        former.catch_up()
+        views = self._views(space, query.scopes, reader_of())
+        shown = [
+            (
+                key,
+                of_users[key][1] if key in of_users and key not in former.claims else views.of(key),
+            )
+            for _, key in found[: query.limit]
+        ]
+        facts, looked_at = yield from _values(shown, wanted)
+        if looked_at == len(found):
+            return FactPage(facts, None)
+        last = found[looked_at - 1][0]
+        if scan is not None:
+            self._newest.keep(scan, last)
+        return FactPage(facts, _cursor(last, begun))
+
+    def _find_by_rows(
+        self,
+        space: SpaceName,
+        query: FactQuery,
+        wanted: Filter,
+        listing: tuple[Position | None, _EarlierClaims],
+        reader_of: ReaderOf,
+    ) -> Generator[None, None, list[tuple[Position, str]]]:
+        """Find more than a page in the space itself, and in the space of the query's user."""
+        last, former = listing
+        found: list[tuple[Position, str]] = []
+        size = min(query.limit + 1, _SLICE)
+        while len(found) <= query.limit:
+            ready = yield from self._ready(space, query)
+            former.catch_up()
+            lists = [rows.before(row, last) for rows, row in ready]
+            part = list(islice(merge(*lists, former.before(last), reverse=True), size))
+            views = self._views(space, query.scopes, reader_of())
             for order, dot, key in part:
                 if last != (order, dot):
                     last = order, dot
-                    view = self._view(space, key, query.scopes, reader)
-                    if view is not None and last == self._place_of(
-                        view, key, former, query, reader
-                    ):
+                    view = views.of(key)
+                    if view is not None and last == views.listed_at(view, former.claims.get(key)):
                         if wanted(view.look):
                             found.append((last, key))
             if len(part) < size:
                 break
             yield
             size = min(4 * size, _SLICE)
-        reader, facts = reader_of(), list[tuple[str, dict[str, Any]]]()
-        looked_at = held_bytes = 0
-        # Facts may have changed since the filter was applied; the page shows this moment.
-        views = [
-            (key, self._view(space, key, query.scopes, reader)) for _, key in found[: query.limit]
-        ]
-        if len(views) > _SHOWN_AT_ONCE:
-            for _, view in views:
-                if view is not None:
-                    view.keep()
-        for key, view in views:
-            if held_bytes >= PART_BYTES:
-                break
-            if looked_at and not looked_at % _SHOWN_AT_ONCE:
-                yield
-            looked_at += 1
-            if view is not None and wanted(view.look):
-                facts.append((key, view.value()))
-                # Encoding a small value is quicker than a walk through it.
-                held_bytes += len(pack(facts[-1][1]))
-        if looked_at == len(found):
-            return FactPage(facts, None)
-        return FactPage(facts, _cursor(found[looked_at - 1][0], begun))
-
-    def _place_of(
-        self,
-        view: _FactView,
-        key: str,
-        former: _EarlierClaims,
-        query: FactQuery,
-        reader: SpaceReader,
-    ) -> Position:
-        """Return the position that a fact had when the listing began."""
-        was = former.claims.get(key)
-        claims = () if was is None else self._claimed(was, query.scopes, reader)
-        return _position(claims, reader) if claims else view.position
+        return found
 
     def matching(
-        self, space: SpaceName, query: FactQuery, reader_of: Callable[[], SpaceReader]
+        self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
     ) -> Generator[None, None, list[str]]:
         """Return the ids of all facts that match a query, without its limit, a slice at a time."""
-        wanted = query.compiled()
-        yield from self._catch_up(space)
         found: list[str] = []
-        held = self._held[space]
-        keys = iter(held.listed_ids(_row_of(held, query)))
-        while part := list(islice(keys, _SLICE)):
-            reader = reader_of()
-            for key in part:
-                view = self._view(space, key, query.scopes, reader)
-                if view is not None and wanted(view.look):
-                    found.append(key)
+        for part in self._matches(space, query, reader_of):
+            found += [key for key, _ in part]
             yield
         return found
 
+    def matching_in(
+        self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
+    ) -> Generator[None, None, list[str]]:
+        """Return those ids of ``matching`` that one table holds: a home's, or a user's."""
+        home, wanted = home_of(space), query.compiled()
+        if self._is_about_all_users(home, query.scopes):
+            yield from self.users.catch_up(home)
+        if space == home:
+            keys = yield from self._listed_ids(home, query)
+            parts = self._views_at_home(home, keys, query.scopes, reader_of)
+        else:
+            parts = views_in(self._state, self.users, space, query.scopes, reader_of)
+        found: list[str] = []
+        for part in parts:
+            found += [key for key, view in part if wanted(view.look)]
+            yield
+        return found
+
+    def _matches(
+        self,
+        space: SpaceName,
+        query: FactQuery,
+        reader_of: ReaderOf,
+        take_ids: Callable[[list[str]], None] | None = None,
+    ) -> Iterator[Viewed]:
+        """Yield each matching fact once, in slices that may be empty.
+
+        The ids of the home are taken first, so a fact that moves to a user's space counts once.
+        If the query matches every fact, ``take_ids`` may get the ids of a packed table instead.
+        """
+        wanted, scopes, users = query.compiled(), query.scopes, self.users
+        of_all = self._is_about_all_users(space, scopes)
+        for _ in users.catch_up(space) if of_all else ():
+            yield []
+        listing = self._listed_ids(space, query)
+        try:
+            while True:
+                next(listing)
+                yield []
+        except StopIteration as done:
+            keys: list[str] = done.value
+        for part in self._views_at_home(space, keys, scopes, reader_of):
+            yield [(key, view) for key, view in part if wanted(view.look)]
+        spaces = users.spaces_for(space, scopes)[1:]
+        at_home = set(keys) if spaces else set()
+        for own in spaces:
+            if not of_all:
+                # A query for one user is a use of that user's table.
+                self._rows(own)
+            elif take_ids is not None and scopes is None and not query.where:
+                ids = lasting_facts(self._state.table(own, FACT))
+                if ids and not any(map(users.shared(space).__contains__, ids)):
+                    take_ids([key for key in ids if key not in at_home])
+                    yield []
+                    continue
+            for part in views_in(self._state, users, own, scopes, reader_of):
+                yield [
+                    (key, view)
+                    for key, view in part
+                    if key not in at_home
+                    and (not of_all or users.is_first_holder(own, key))
+                    and wanted(view.look)
+                ]
+
+    def _listed_ids(self, space: SpaceName, query: FactQuery) -> Generator[None, None, list[str]]:
+        """Return the ids in a space's own table that may match a query."""
+        held = yield from self._catch_up(space)
+        return held.listed_ids(self._row_of(space, held, query))
+
+    def _views_at_home(
+        self,
+        space: SpaceName,
+        keys: list[str],
+        scopes: Mapping[str, str] | None,
+        reader_of: ReaderOf,
+    ) -> Iterator[Viewed]:
+        for part in sliced(keys, _SLICE):
+            views = self._views(space, scopes, reader_of())
+            yield [(key, view) for key in part if (view := views.of(key)) is not None]
+
     def count(
-        self, space: SpaceName, query: FactQuery, reader_of: Callable[[], SpaceReader]
+        self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
     ) -> Generator[None, None, int]:
         """Return the number of all facts that match a query, without its limit, in slices."""
-        wanted = query.compiled()
-        yield from self._catch_up(space)
-        held, policy = self._held[space], reader_of().policy
-        always = SpaceReader(0, policy)
+        if self.users.include(space):
+            total = 0
 
-        def is_match(key: str, reader: SpaceReader) -> bool:
-            view = self._view(space, key, query.scopes, reader)
-            return view is not None and wanted(view.look)
+            def add(part: Sized) -> None:
+                nonlocal total
+                total += len(part)
+
+            for part in self._matches(space, query, reader_of, add):
+                add(part)
+                yield
+            return total
+        wanted = query.compiled()
+        held = yield from self._catch_up(space)
+        policy = reader_of().policy
+
+        def test(reader: SpaceReader) -> Callable[[str], bool]:
+            views = self._views(space, query.scopes, reader)
+            return lambda key: (view := views.of(key)) is not None and wanted(view.look)
 
         def sieve(keys: Iterable[str]) -> tuple[list[str], list[str]]:
-            slots = self._state.table(space, _FACT.code).slots
+            slots = self._state.table(space, FACT).slots
             held = [key for key in keys if key in slots]
             unsettled = [key for key in held if not all(map(is_lasting, slots[key].values()))]
             settled = dict.fromkeys(held).keys() - unsettled if unsettled else held
-            return [key for key in settled if is_match(key, always)], unsettled
+            return list(filter(test(SpaceReader(0, policy)), settled)), unsettled
 
         name = repr((query.scopes, thaw(dict(query.where)), policy))
         followed = yield from self._filters.ready(
-            space, name, lambda: held.listed_ids(_row_of(held, query)), sieve
+            space, name, lambda: held.listed_ids(self._row_of(space, held, query)), sieve
         )
-        reader = reader_of()
-        return (yield from followed.count(lambda key: is_match(key, reader)))
+        return (yield from followed.count(test(reader_of())))
 
     def scopes(
-        self, space: SpaceName, most: int, reader_of: Callable[[], SpaceReader]
+        self, space: SpaceName, most: int, reader_of: ReaderOf
     ) -> Generator[None, None, list[HeldScope]]:
         """Return the users, agents, sessions and runs that have facts, a slice of facts at a time.
 
         Raises ``LimitExceeded`` as soon as there are more than ``most``.
         """
-        yield from self._catch_up(space)
         found: dict[Row, HeldScope] = {}
-        keys = iter(self._held[space].listed_ids(ALL))
-        while part := list(islice(keys, _SLICE)):
-            slots, reader = self._state.table(space, _FACT.code).slots, reader_of()
-            for key in part:
-                place = slots.get(key)
-                _count_scopes(found, reader.live(None if place is None else place.get(CLAIM)))
+        for part in self._matches(space, FactQuery(None), reader_of):
+            for _, view in part:
+                _count_scopes(found, view.claims)
             if len(found) > most:
                 raise LimitExceeded(
                     f"over {most:,} users, agents, sessions and runs have facts here",
@@ -506,18 +597,48 @@ class FactIndex:
         return [found[row] for row in sorted(found)]
 
     def show(
-        self, space: SpaceName, key: str, scopes: Mapping[str, str] | None, reader: SpaceReader
+        self,
+        space: SpaceName,
+        key: str,
+        scopes: Mapping[str, str] | None,
+        reader: SpaceReader,
+        within: Table | None = None,
     ) -> dict[str, Any] | None:
-        """Return a fact as readers see it, with the claims of these scopes only."""
-        view = self._view(space, key, scopes, reader)
+        """Return a fact as readers see it, with the claims of these scopes only.
+
+        ``within`` is a view of a table that holds the fact, which is then not unpacked.
+        """
+        if self._is_about_all_users(space, scopes):
+            finish(self.users.catch_up(space))
+        view = FactViews(self.users.finder(space, scopes, within), scopes, reader).of(key)
         return None if view is None else view.value()
 
-    def _catch_up(self, space: SpaceName) -> Generator[None, None, None]:
-        """Index the facts that changed since the last query, or all at the first."""
-        held = self._held.get(space)
+    def _is_about_all_users(self, space: SpaceName, scopes: Mapping[str, str] | None) -> bool:
+        """Return whether a query has to search all users' spaces of a home."""
+        return (scopes is None or "user" not in scopes) and bool(self.users.of(space))
+
+    def _views(
+        self, space: SpaceName, scopes: Mapping[str, str] | None, reader: SpaceReader
+    ) -> FactViews:
+        return FactViews(self.users.finder(space, scopes), scopes, reader)
+
+    def _rows(self, space: SpaceName) -> FactRows:
+        """Return the rows of a space, which may be new; drop the oldest of many small spaces."""
+        held, table = self._held.get(space), self._state.table(space, FACT)
         if held is None:
-            held = self._held[space] = FactRows(self._state.table(space, _FACT.code))
-        while held.stale:
+            held = self._held[space] = FactRows(table)
+        self._small.pop(space, None)
+        if table.size <= _SLICE:
+            self._small[space] = None
+            if len(self._small) > _SMALL_SPACES_KEPT:
+                self._drop(next(iter(self._small)))
+        return held
+
+    def _catch_up(self, space: SpaceName) -> Generator[None, None, FactRows]:
+        """Index the facts that changed since the last query, or all at the first."""
+        # A table is not packed, and its rows are not dropped, while its slots are referred to.
+        _pinned = self._state.table(space, FACT).slots
+        while (held := self._rows(space)).stale:
             part = list(islice(held.stale, _SLICE))
             for key in part:
                 del held.stale[key]
@@ -525,41 +646,63 @@ class FactIndex:
             self._filters.note(space, part)
             if held.stale:
                 yield
+        return held
 
     def _ready(
         self, space: SpaceName, query: FactQuery
-    ) -> Generator[None, None, tuple[FactRows, Row]]:
-        """Update the index, and return the shortest of its lists that hold all matching facts."""
+    ) -> Generator[None, None, list[tuple[FactRows, Row]]]:
+        """Update the indexes of a space and of the query's user, and return a list of each.
+
+        It is the shortest list that holds all matching facts.
+        """
         while True:
-            yield from self._catch_up(space)
-            held = self._held[space]
-            row, waited = _row_of(held, query), False
-            for _ in held.catch_up(row):
-                waited = True
-                yield
+            of_all = self._is_about_all_users(space, query.scopes)
+            spaces = [space] if of_all else self.users.spaces_for(space, query.scopes)
+            _pinned = [self._state.table(one, FACT).slots for one in spaces]
+            ready, waited = [], False
+            for one in spaces:
+                for _ in self._catch_up(one):
+                    waited = True
+                    yield
+                held = self._rows(one)
+                ready.append((held, self._row_of(one, held, query)))
+                for _ in held.catch_up(ready[-1][1]):
+                    waited = True
+                    yield
             if not waited:
-                return held, row
+                return ready
 
-    def _view(
-        self,
-        space: SpaceName,
-        key: str,
-        scopes: Mapping[str, str] | None,
-        reader: SpaceReader,
-    ) -> _FactView | None:
-        """Return a view of a fact's claims in these scopes, ``None`` if it has none there."""
-        place = self._state.table(space, _FACT.code).slots.get(key)
-        entries = self._claimed(None if place is None else place.get(CLAIM), scopes, reader)
-        return _FactView(key, place, entries, reader) if entries else None
+    def _row_of(self, space: SpaceName, held: FactRows, query: FactQuery) -> Row:
+        """Return the shortest row that holds all matching facts."""
+        asked = [*(query.scopes or {}).items()]
+        asked += [(name, query.where[name]) for name in INDEXED if name in query.where]
+        # With users' spaces, the claims of a contested fact may lie in two tables.
+        if query.where.get("contested") is True and not self.users.include(space):
+            asked.append(SEVERAL)
+        return held.fewest(asked)
 
-    def _claimed(
-        self, slot: Slot | None, scopes: Mapping[str, str] | None, reader: SpaceReader
-    ) -> tuple[Entry, ...]:
-        """Return the live claims in these scopes."""
-        entries = reader.live(slot)
-        if scopes is None:
-            return entries
-        return tuple([entry for entry in entries if is_within(scopes, entry[1])])
+
+def _values(
+    views: list[tuple[str, FactView | None]], wanted: Filter
+) -> Generator[None, None, tuple[list[tuple[str, dict[str, Any]]], int]]:
+    """Return the values of the facts that still match, and how many views fit into the page."""
+    if len(views) > _SHOWN_AT_ONCE:
+        for _, view in views:
+            if view is not None:
+                view.keep()
+    facts: list[tuple[str, dict[str, Any]]] = []
+    looked_at = held_bytes = 0
+    for key, view in views:
+        if held_bytes >= PART_BYTES:
+            break
+        if looked_at and not looked_at % _SHOWN_AT_ONCE:
+            yield
+        looked_at += 1
+        if view is not None and wanted(view.look):
+            facts.append((key, view.value()))
+            # Encoding a small value is quicker than a walk through it.
+            held_bytes += len(pack(facts[-1][1]))
+    return facts, looked_at
 
 
 def _count_scopes(found: dict[Row, HeldScope], claims: tuple[Entry, ...]) -> None:
@@ -577,68 +720,3 @@ def _count_scopes(found: dict[Row, HeldScope], claims: tuple[Entry, ...]) -> Non
             held.first_us = min(held.first_us, claim.get("created_at_us", written_us))
             held.last_us = max(held.last_us, written_us)
             counted.add(row)
-
-
-def _row_of(held: FactRows, query: FactQuery) -> Row:
-    """Return the shortest row that holds all matching facts."""
-    asked = [*(query.scopes or {}).items()]
-    asked += [(name, query.where[name]) for name in INDEXED if name in query.where]
-    if query.where.get("contested") is True:
-        asked.append(SEVERAL)
-    return held.fewest(asked)
-
-
-def _position(claims: tuple[Entry, ...], reader: SpaceReader) -> Position:
-    """Return the position of a fact with these claims."""
-    entry = shown_claim(claims, reader)[1]
-    return entry[2].order, entry[0]
-
-
-class _FactView:
-    """A view of one fact for filters, which copies no values."""
-
-    __slots__ = ("_claim", "_entries", "_entry", "_id", "_place", "_reader")
-
-    def __init__(
-        self, identity: str, place: Any, entries: tuple[Entry, ...], reader: SpaceReader
-    ) -> None:
-        self._id = identity
-        self._place = place
-        self._entries = entries
-        self._reader = reader
-        self._claim, self._entry = shown_claim(entries, reader)
-
-    def keep(self) -> None:
-        """Keep the present entries of the fact for later lookups."""
-        self._place = dict(self._place)
-
-    @property
-    def position(self) -> Position:
-        """The position of the fact."""
-        return self._entry[2].order, self._entry[0]
-
-    def look(self, name: str) -> Any:
-        """Return the fact's value under a name."""
-        if name in _CLAIMED:
-            return self._claim.get(name)
-        stamped = _STAMPED.get(name)
-        if stamped is not None:
-            return stamped(self._entry)
-        if name == "id":
-            return self._id
-        if name == "tags":
-            return tags_of(self._place, self._reader)
-        if name == "contested":
-            return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
-        place, reader = self._place, self._reader
-        return _within(lambda label: metadata_of(place, label, reader), name[len("metadata.") :])
-
-    def _shown(self) -> dict[Any, Any]:
-        """Return the fact's fields with just these claims."""
-        return {**self._place, CLAIM: as_slot(list(self._entries))}
-
-    def value(self) -> dict[str, Any]:
-        """Return the fact as readers see it, with these claims."""
-        value = _FACT.value(self._shown(), self._reader)
-        assert value is not None, "a fact in view is claimed"
-        return value

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import Slot, as_siblings
+from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
 from crdtmem.replica import lazy_order
@@ -35,7 +36,7 @@ _NONE: Final[frozenset[str]] = frozenset()
 
 def listed(key: str, claims: Slot | None) -> list[Listed]:
     """Return the positions at which a fact with these claims is listed."""
-    return [(entry[2].order, entry[0], key) for entry in as_siblings(claims)]
+    return [(*first_position(entry), key) for entry in as_siblings(claims)]
 
 
 class FactRows:

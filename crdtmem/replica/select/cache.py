@@ -1,7 +1,8 @@
 """Caches what selections derive from the items below a prefix, and notes which items changed.
 
 Each entry belongs to one prefix of spaces and one datatype. Published batches name the keys that
-changed; an entry reads these again before its next use. The entries that were used last stay.
+changed; an entry reads these again before its next use. The entries that were used last stay. An
+entry is dropped once the tables of many of its items were packed.
 """
 
 from __future__ import annotations
@@ -9,11 +10,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.table import Table
 from crdtmem.replica.select.selection import Query, spaces_below
 
 if TYPE_CHECKING:
@@ -23,6 +27,7 @@ ItemName = tuple[SpaceName, str]
 """The space and the key of an item."""
 
 _ENTRIES_AT_MOST: Final = 1_000
+_DECODED_PER_SLICE: Final = 16
 
 
 class CacheEntry(ABC):
@@ -32,6 +37,10 @@ class CacheEntry(ABC):
         self._replica = replica
         self._prefix = prefix
         self._datatype = datatype
+        # The number of items that were listed, by space, and of those that were packed since.
+        self._listed: dict[SpaceName, int] = {}
+        self._listed_count = self._packed_count = 0
+        self.is_built = False
 
     @property
     @abstractmethod
@@ -48,22 +57,51 @@ class CacheEntry(ABC):
 
     def slot(self, name: ItemName) -> Any:
         """Return the slot of an item, ``None`` if it holds nothing."""
-        table = self._replica.state.tables.get((name[0], self._datatype))
-        return None if table is None else table.slots.get(name[1])
+        return self._replica.views.slot(name[0], self._datatype, name[1])
+
+    @abstractmethod
+    def is_listed(self, space: SpaceName, packed: Packed) -> bool:
+        """Return whether ``names`` has to list the items of a packed table."""
 
     def names(self) -> Iterator[list[ItemName]]:
-        """Yield all items in lists of at most ``SLICE``; the state may change in between."""
-        tables, found = self._replica.state.tables, list[ItemName]()
+        """Yield the items in lists of about ``SLICE``; the state may change in between."""
+        tables, views, found = self._replica.state.tables, self._replica.views, list[ItemName]()
         for space in spaces_below(self._replica, self._prefix):
             table = None if space is None else tables.get((space, self._datatype))
+            if space is None:
+                yield []
             if space is None or table is None:
                 continue
-            for part in sliced(list(table.slots)):
+            if table.packed is None:
+                self._listed[space] = table.size
+            elif self.is_listed(space, table.packed):
+                yield from ([] for _ in views.load(table))
+            else:
+                self._listed_count += 1
+                continue
+            self._listed_count += table.size
+            for part in sliced(list(views.of(table).slots)):
                 found += [(space, key) for key in part]
-                if len(found) >= SLICE:
+                if len(found) >= SLICE or table.packed is not None:
                     yield found
                     found = []
         yield found
+
+    def take_slice(self, changed: dict[ItemName, None], most: int) -> Iterator[ItemName]:
+        """Take some items out of ``changed``; fewer if the caller decodes tables to read them."""
+        packing = self._replica.state.packing
+        last = packing.decodings + _DECODED_PER_SLICE
+        for name in sorted(islice(changed, most)):
+            del changed[name]
+            yield name
+            if packing.decodings >= last:
+                return
+
+    def note_packed(self, space: SpaceName) -> bool:
+        """Note that a table is packed; return false if the entry should be dropped."""
+        self._packed_count += self._listed.pop(space, 0)
+        # While it is built, a reader would have to begin again, perhaps without end.
+        return not self.is_built or 2 * self._packed_count <= self._listed_count
 
 
 D = TypeVar("D", bound=CacheEntry)
@@ -94,6 +132,14 @@ class PrefixCache(Generic[D]):
                     if not entry.note([(segment.space, key) for key in keys]):
                         del self._entries[name]
 
+    def _note_packed(self, table: Table) -> None:
+        space = composed(table.space)
+        for length in range(len(space) + 1) if self._entries else ():
+            name = space[:length], table.datatype
+            entry = self._entries.get(name)
+            if entry is not None and not entry.note_packed(table.space):
+                del self._entries[name]
+
     def forget(self) -> None:
         """Drop all entries, after the state was replaced."""
         self._entries.clear()
@@ -104,13 +150,16 @@ class PrefixCache(Generic[D]):
 
     def ready(self, replica: ReadSide, query: Query) -> Generator[None, None, D]:
         """Return the up-to-date entry of a query, a slice at a time."""
-        name = composed(query.prefix), query.datatype
+        name, on_pack = (composed(query.prefix), query.datatype), replica.state.packing.on_pack
+        if self._note_packed not in on_pack:
+            on_pack.append(self._note_packed)
         while True:
             entry = self._entries.get(name)
             if entry is None:
                 entry = self._entries[name] = self._make(replica, query.prefix, query.datatype)
             self._entries.move_to_end(name)
             yield from entry.catch_up()
+            entry.is_built = True
             if self._entries.get(name) is entry:
                 self._drop_oldest()
                 return entry

@@ -9,6 +9,7 @@ facts, each name is known, a list is equal as a whole only, and operands may be 
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -25,6 +26,8 @@ _EXACT_BITS: Final = 120
 _ITEMS_AT_MOST: Final = 10_000
 _MISSING: Final[Any] = object()
 _EXISTS: Final = "exists"
+_ALSO_COMPOSED: Final = re.compile("[K;`]")
+"""The ASCII characters that are the form NFC of another one, such as of the Kelvin sign."""
 _QUICK: Final = frozenset({str, bool})
 """Types of operands that ``==`` compares as ``eq`` does; the numbers 1 and ``True`` are equal to
 ``==`` only."""
@@ -37,6 +40,18 @@ def compile_value_filter(where: Mapping[str, Any]) -> ValueFilter | None:
     """
     copied = plain_filter(where)
     return FilterCompiler(_compare, (*OPERATORS, _EXISTS)).all_of(copied) if copied else None
+
+
+def required_texts(where: Mapping[str, Any]) -> list[bytes]:
+    """Return ASCII texts that every encoded value contains if a valid filter selects it."""
+    texts: list[bytes] = []
+    for name, wanted in where.items():
+        if name == "AND":
+            texts += [text for one in wanted for text in required_texts(one)]
+        operand = wanted.get("$eq", wanted.get("eq")) if type(wanted) is dict else wanted
+        if name != "NOT" and type(operand) is str and operand.isascii():
+            texts.append(max(_ALSO_COMPOSED.split(operand), key=len).encode())
+    return texts
 
 
 def _compare(name: Any, operator: str, operand: Any) -> ValueFilter:

@@ -7,6 +7,11 @@ pages move nothing. The cost of a page is that of the keys between its first and
 
 Equal state, time and query give equal pages. Work is done in slices, between which writes go on:
 an item that is written or deleted while its page is read may or may not be on it.
+
+The facts of a space with users' spaces come user by user: see ``replica.home_walks``.
+
+A first page of a few spaces is a use of them, and unpacks their tables. Every other selection is a
+walk (``crdt.table_walks``), and unpacks nothing.
 """
 
 from __future__ import annotations
@@ -21,20 +26,31 @@ from typing import TYPE_CHECKING, Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.entries import Siblings
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.entries import MOVED, Siblings
+from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES, resolver_text
 from crdtmem.crdt.resolvers import require_resolver
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed, other_forms
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.table_walks import passes
+from crdtmem.crdt.user_spaces import home_of, is_user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.followed_filters import FollowedFilter, is_lasting
-from crdtmem.replica.lazy_order import FEW
+from crdtmem.replica.home_walks import listed_slot, shares_facts, tables_of
+from crdtmem.replica.lazy_order import FEW, smallest_items_after
 from crdtmem.replica.paging import PART_BYTES, weigh
 from crdtmem.replica.read_results import Reading, SpaceReader
 from crdtmem.replica.select.cursor import KeyPosition, key_position, key_text
-from crdtmem.replica.select.filter import ValueFilter, compile_value_filter, plain_filter
+from crdtmem.replica.select.filter import (
+    ValueFilter,
+    compile_value_filter,
+    plain_filter,
+    required_texts,
+)
 
 if TYPE_CHECKING:
     from crdtmem.replica.reader import ReadSide
@@ -53,6 +69,8 @@ Page = tuple[list[Item], str | None]
 
 _READINGS_PER_SLICE: Final = 200
 _SPACES_AT_ONCE: Final = 100
+_SPACES_OF_USE: Final = 8
+"""A selection of more spaces unpacks none of them."""
 _LISTING: Final = "keep_all"  # Shows a single value as a list, too.
 _DIMENSIONS_AT_MOST: Final = 16_384
 
@@ -143,12 +161,17 @@ class Scan:
         self.kind = DATATYPES_BY_CODE[query.datatype]
         self.hidden = frozenset() if query.prefix in HIDDEN_SPACES else HIDDEN_SPACES
         self.items: list[Item] = []
+        self.last: KeyPosition = (), ""
+        """The key of the last item, and the space in which it is stored."""
         self._among = among
         self._composed = composed(query.prefix)
         self._resolves = query.resolver != "" and not self.kind.nested
         self._testers: dict[SpaceName, Callable[[Any], bool]] = {}
         self._bytes = 0
-        self._text = repr(plain_filter(query.where))
+        self._taken_from: SpaceName | None = None
+        where = plain_filter(query.where)
+        self._text = repr(where)
+        self._texts = required_texts(where) if query.datatype in (REGISTER, FACT) else []
 
     # ------------------------------------------------------------------ spaces
 
@@ -166,11 +189,49 @@ class Scan:
 
         The state may change while the iterator waits.
         """
-        tables, datatype = self.replica.state.tables, self.query.datatype
-        for name in spaces_below(self.replica, self.query.prefix, first):
-            table = None if name is None else tables.get((name, datatype))
-            if name is None or (table is not None and table.slots and self.is_below(name)):
-                yield table
+        for name in spaces_below(self.replica, self.query.prefix, home_of(first)):
+            if name is None:
+                yield None
+            elif self.is_below(name):
+                yield from tables_of(self.replica, name, self.query.datatype, first)
+
+    def use_few_spaces(self) -> Iterator[None]:
+        """Unpack the tables for the first page of a few spaces, such as those of one user."""
+        if self.query.after is not None or not self.replica.state.packing.packed_tables:
+            return
+        few: list[Table] = []
+        for table in self.tables():
+            if table is None or len(few) == _SPACES_OF_USE:
+                return
+            few.append(table)
+        for table in few:
+            # Reading the slots is the use.
+            if table.slots:
+                yield
+
+    def is_shared(self, table: Table) -> bool:
+        """Return whether the slots of a table may be only parts of facts, which tell nothing."""
+        return shares_facts(self.replica.facts.users, table)
+
+    def slots_of(self, table: Table) -> Generator[None, None, Mapping[str, Any]]:
+        """Return the slots of a table, until the next pause; none if no key of it can be wanted."""
+        if table.packed is not None:
+            if not (self.is_shared(table) or (yield from passes(table, self._sieve))):
+                return {}
+            yield
+            yield from self.replica.views.load(table)
+        return self.replica.views.of(table).slots
+
+    def _sieve(self, _: Table, packed: Packed) -> Iterator[bool]:
+        """Yield whether a packed table holds the texts that the filter asks for."""
+        # A resolver may make a new text of siblings.
+        missing = [] if packed.has_siblings else self._texts
+        # The fields of a key may lie in two chunks.
+        for chunk in packed.chunks() if missing else ():
+            missing = [text for text in missing if text not in chunk]
+            yield not missing
+        if not missing:
+            yield True
 
     # ------------------------------------------------------------------ keys
 
@@ -206,7 +267,7 @@ class Scan:
 
     def is_followed(self, table: Table) -> bool:
         """Return whether this table's matches are cached: see ``followed_filters``."""
-        return self.query.datatype == 1 and len(table.slots) > FEW
+        return self.query.datatype == 1 and table.packed is None and table.size > FEW
 
     def _name(self, table: Table) -> str:
         """Return the name of the filter in a table; what siblings read as depends on the policy."""
@@ -250,8 +311,7 @@ class Scan:
 
     def slot(self, space: SpaceName, key: str) -> Any:
         """Return the slot of a key, ``None`` if it holds nothing."""
-        table = self.replica.state.tables.get((space, self.query.datatype))
-        return None if table is None else table.slots.get(key)
+        return self.replica.views.slot(space, self.query.datatype, key)
 
     def wants(self, space: SpaceName, key: str) -> bool:
         """Return whether the query selects a key that a table holds."""
@@ -267,11 +327,14 @@ class Scan:
         if is_wanted is None:
             is_wanted = self.tester(table) if self.is_below(space) else _wants_none
             self._testers[space] = is_wanted
-        return table.slots, is_wanted
+        return self.replica.views.of(table).slots, is_wanted
 
     def keys(self, table: Table, after: str, count: int) -> Generator[None, None, list[str]]:
         """Return the first ``count`` wanted keys of a table after one, a slice at a time."""
-        is_wanted, slots = self.tester(table), table.slots
+        slots = yield from self.slots_of(table)
+        if not slots:
+            return []
+        is_wanted = bool if self.is_shared(table) else self.tester(table)
         if len(slots) <= FEW:
             found = [key for key, slot in slots.items() if key > after and is_wanted(slot)]
             found.sort()
@@ -281,6 +344,8 @@ class Scan:
             slot = slots.get(key)
             return slot is not None and is_wanted(slot)
 
+        if table.packed is not None:
+            return (yield from smallest_items_after(list(slots), after, count, is_shown))
         orders = self.replica.key_orders
         if self.test is None or not self.is_followed(table):
             return (yield from orders.page(table, after, count, is_shown))
@@ -298,14 +363,19 @@ class Scan:
     ) -> Generator[None, None, bool]:
         """Read an item, and add it if it is still wanted; return false if the page is full."""
         replica, query = self.replica, self.query
-        work = replica.read_in_slices(space, query.datatype, key, self.now_us)
-        if work is None:
-            reading = replica.read(space, query.datatype, key, self.now_us)
-        else:
-            reading = yield from work
+        table, home = replica.state.table(space, query.datatype), home_of(space)
+        if space != self._taken_from:
+            self._taken_from = space
+            if table.packed is not None:
+                yield
+                yield from replica.views.load(table)
+        slot = listed_slot(replica.views, replica.facts.users, table, key)
+        if slot is None:
+            return True
+        reading = yield from replica.read_viewed(home, query.datatype, key, slot, self.now_us)
         if self._resolves and reading.exists:
             reader = self._reader(space)
-            reading.value = self.kind.value(self.slot(space, key), reader)
+            reading.value = self.kind.value(slot, reader)
             reading.resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
         if not reading.exists or (self.test is not None and not self.test(reading.value)):
             return True
@@ -314,7 +384,8 @@ class Scan:
         self._bytes += weigh(reading.value)
         if not self.kind.nested:
             self._bytes += sum([weigh(entry[2].metadata) for entry in reading.entries])
-        self.items.append((space, key, reading, score))
+        self.items.append((home, key, reading, score))
+        self.last = space, key
         if len(self.items) % _READINGS_PER_SLICE == 0:
             yield
         return True
@@ -329,17 +400,19 @@ def spaces_below(
 ) -> Iterator[SpaceName | None]:
     """Yield the spaces below a prefix that hold anything, in order, and ``None`` at each pause.
 
-    They begin with ``first``. The state may change while the iterator waits.
+    They begin with ``first``; a home stands for its users' spaces. The state may change while the
+    iterator waits.
     """
-    tables = replica.state.in_space
+    tables, users = replica.state.in_space, replica.facts.users
     for form in sorted({prefix, *other_forms(prefix)}):
         name, asked = max(form, first), _SPACES_AT_ONCE
         if name[: len(form)] != form:
             continue
-        if any(table.slots for table in tables.get(name, {}).values()):
+        is_held = any(table.size for table in tables.get(name, {}).values())
+        if (is_held and not is_user_space(name)) or users.hold_facts(name):
             yield name
         while True:
-            names = list(islice(replica.spaces.listed(name), asked))
+            names = list(islice(users.shown(name), asked))
             below = [name for name in names if name[: len(form)] == form]
             yield from below
             if len(below) < asked:
@@ -351,6 +424,7 @@ def spaces_below(
 def select_by_key(scan: Scan) -> Generator[None, None, Page]:
     """Return a page in the order of space and key, a slice at a time."""
     begin: KeyPosition = ((), "") if scan.query.after is None else key_position(scan.query.after)
+    yield from scan.use_few_spaces()
     for table in scan.tables(begin[0]):
         if table is None:
             yield
@@ -362,7 +436,7 @@ def select_by_key(scan: Scan) -> Generator[None, None, Page]:
             keys = yield from scan.keys(table, after, count)
             for key in keys:
                 if not (yield from scan.take(table.space, key)):
-                    return scan.items, key_text(*scan.items[-1][:2])
+                    return scan.items, key_text(*scan.last)
             if len(keys) < count:
                 break
             after = keys[-1]
@@ -371,25 +445,37 @@ def select_by_key(scan: Scan) -> Generator[None, None, Page]:
 
 def count_items(scan: Scan) -> Generator[None, None, int]:
     """Return the number of items that a query selects on all its pages, a slice at a time."""
-    is_length = scan.test is None and scan.query.datatype == 1 and not scan.replica.state.expiring
     count = 0
     for table in scan.tables():
         if table is None:
             yield
-        elif is_length:
-            count += len(table.slots)
-        elif scan.kind.nested and scan.test is not None:
-            for key in list(table.slots):
+        elif scan.is_shared(table) or (scan.kind.nested and scan.test is not None):
+            for key in list((yield from scan.slots_of(table))):
                 count += yield from _is_counted(scan, table.space, key)
+        elif scan.test is None and _has_only_items(scan, table):
+            count += table.size
+            if table.packed is not None and MOVED in table.packed.metadata_names:
+                yield
         elif scan.is_followed(table):
             count += yield from _count_from_filter_cache(scan, table)
         else:
-            is_wanted = scan.tester(table)
-            for part in sliced(list(table.slots.values())):
-                count += sum(map(is_wanted, part))
+            slots = list((yield from scan.slots_of(table)).values())
+            for part in sliced(slots):
+                count += sum(map(scan.tester(table), part))
                 if len(part) == SLICE:
                     yield
     return count
+
+
+def _has_only_items(scan: Scan, table: Table) -> bool:
+    """Return whether each key of a table is known to exist, without a look at its entries."""
+    packed = table.packed
+    if packed is None:
+        return table.datatype == REGISTER and not scan.replica.state.expiring
+    if packed.expires_us is not None or table.datatype != FACT:
+        return packed.expires_us is None and table.datatype == REGISTER
+    moved = packed.columns() if MOVED in packed.metadata_names else ()
+    return not (packed.collectible or any(MOVING in (one.fields or ()) for one in moved))
 
 
 def _count_from_filter_cache(scan: Scan, table: Table) -> Generator[None, None, int]:

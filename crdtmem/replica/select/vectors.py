@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.select.cache import CacheEntry, ItemName, PrefixCache
@@ -41,6 +42,7 @@ _ROW_BLOCK: Final = 128
 
 _BLOCKS_PER_SLICE: Final = 8
 _NAMES_PER_SLICE: Final = 200
+_LEAST_BEHIND: Final = 100_000
 _SPARE: Final = 16
 """Items beyond the limit that are compared by their original vectors too."""
 
@@ -143,7 +145,8 @@ class _Vectors(CacheEntry):
         super().__init__(replica, prefix, datatype)
         self._matrices: dict[int, _Matrix] = {}
         self._rows: dict[ItemName, list[tuple[int, int]]] = {}
-        self._beyond: dict[ItemName, None] = {}
+        # The spaces with vectors for which the cache had no room.
+        self._beyond: dict[SpaceName, None] = {}
         self._changed: dict[ItemName, None] = {}
         self._making: Iterator[list[ItemName]] | None = self.names()
 
@@ -152,10 +155,18 @@ class _Vectors(CacheEntry):
         """The bytes of the matrices."""
         return sum(matrix.rows.nbytes for matrix in self._matrices.values())
 
+    def is_listed(self, space: SpaceName, packed: Packed) -> bool:
+        """Return whether a packed table has vectors, and the cache has room for them."""
+        if _VECTORS not in packed.metadata_names:
+            return False
+        if self.size > CACHED_BYTES:
+            self._beyond[space] = None
+        return space not in self._beyond
+
     def note(self, names: Iterable[ItemName]) -> bool:
-        """Note items as changed."""
+        """Note items as changed; return false if reading all items again is quicker."""
         self._changed.update(dict.fromkeys(names))
-        return True
+        return len(self._changed) <= max(_LEAST_BEHIND, self._listed_count)
 
     def catch_up(self) -> Iterator[None]:
         """Take in the vectors of all items, then of those that changed."""
@@ -171,8 +182,7 @@ class _Vectors(CacheEntry):
 
     def _take_changes(self) -> Iterator[None]:
         while self._changed:
-            for name in list(islice(self._changed, _NAMES_PER_SLICE)):
-                del self._changed[name]
+            for name in self.take_slice(self._changed, _NAMES_PER_SLICE):
                 self._take(name)
             if self._changed:
                 yield
@@ -180,10 +190,9 @@ class _Vectors(CacheEntry):
     def _take(self, name: ItemName) -> None:
         for dimensions, row in self._rows.pop(name, ()):
             self._matrices[dimensions].remove(row)
-        self._beyond.pop(name, None)
         vectors = _vectors_of(as_siblings(self.slot(name)))
         if vectors and self.size > CACHED_BYTES:
-            self._beyond[name] = None
+            self._beyond[name[0]] = None
         elif vectors:
             rows = self._rows[name] = []
             for vector in vectors:
@@ -197,9 +206,16 @@ class _Vectors(CacheEntry):
         held = self._matrices.get(dimensions)
         if held is not None:
             yield held
-        for names in sliced(list(self._beyond), _NAMES_PER_SLICE):
+        uncached = (
+            (space, key)
+            for space in list(self._beyond)
+            for key in list(
+                self._replica.views.of(self._replica.state.table(space, self._datatype)).slots
+            )
+        )
+        for names in sliced(uncached, _NAMES_PER_SLICE):
             part = _Matrix(dimensions)
-            for name in names:
+            for name in filterfalse(self._rows.__contains__, names):
                 for vector in _vectors_of(as_siblings(self.slot(name))):
                     if len(vector) == dimensions:
                         part.add(name, vector)
@@ -216,6 +232,7 @@ class NearestItems:
         """Return the nearest items, the nearest first, a slice at a time."""
         assert scan.query.near is not None
         wanted = _Wanted(scan.query.near, scan.query.metric)
+        yield from scan.use_few_spaces()
         vectors = yield from self.cache.ready(scan.replica, scan.query)
         skipped = 0 if scan.query.after is None else rank_position(scan.query.after)
         count, best = skipped + scan.query.limit + _SPARE, dict[ItemName, float]()
@@ -260,7 +277,12 @@ def _nearest(
             lowest = float(np.partition(scores, len(scores) - asked)[len(scores) - asked])
         rows = np.flatnonzero((scores >= lowest) & (scores < above) & (scores > -np.inf))
         for part in sliced(rows.tolist(), SLICE):
+            packing = scan.replica.state.packing
+            decodings = packing.decodings
             for row in part:
+                if packing.decodings > decodings:
+                    yield
+                    decodings = packing.decodings
                 name = matrix.owners[row]
                 if name is None or scan.slot(*name) is None or not scan.wants(*name):
                     continue

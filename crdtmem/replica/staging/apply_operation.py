@@ -79,7 +79,9 @@ from crdtmem.replica.long_updates import parts_of_update, takes_slices
 from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.staging.fast_paths import COUNT_RUN, PUT_RUN
 from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
+from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
 from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.staging.user_facts import stage_of_fact
 from crdtmem.replica.superseded_dots import SupersededDots, has_expired
 from crdtmem.replica.transaction import (
     ORIGIN,
@@ -496,6 +498,8 @@ def carry_out_all(
             if step.space != SYSTEM_SPACE:
                 check_sibling_limit(stage.overlay, step, limits)
             stage.put_run(step, policy)
+        elif step.name in (COPY, SETTLE):
+            results.append(stage_move(stage, step))
         else:
             results.append(carry_out(stage, step, policy, limits, superseded, orders))
     return results
@@ -622,8 +626,11 @@ def carry_out(
             options = replace(options, observed=renewed)
     metadata = NO_METADATA if options is None else stage.interned(options.entry_metadata())
     ordered = policy.trust_ordered or kind.trust_ordered
+    whole = stage_of_fact(stage, operation) if operation.datatype == FactType.code else stage
+    if whole is None:
+        return None
     view = StagedView(
-        stage, table, operation.key, options, metadata, trust_ordered=ordered, policy=policy,
+        whole, table, operation.key, options, metadata, trust_ordered=ordered, policy=policy,
         records_changes=_records_name_changes(operation, policy), orders=orders,
     )  # fmt: skip
     if options is not None and options.observed is not None and kind.code == LogType.code:
@@ -638,12 +645,8 @@ def carry_out(
                 operation.space, operation.datatype, operation.key, operation.name, arguments,
                 operation.options,
             )  # fmt: skip
-    expires = options is not None and options.expires_at_us is not None
-    if expires and not kind.may_expire(operation.name, operation.arguments):
-        raise InvalidValue(
-            f"a {kind.name} cannot expire, because its entries guard against late writes",
-            hint="write it without an expiry, and delete it later",
-        )
+    if options is not None and options.expires_at_us is not None:
+        _require_expirable(kind, operation)
     if options is not None and options.conditional:
         _require_observed(kind, view, operation, superseded or SupersededDots())
     elif (
@@ -658,10 +661,9 @@ def carry_out(
         _refuse_long_delete(stage.overlay, table, operation, limits)
     if operation.name == "change" and options is None and operation.arguments[:1] == ([],):
         return None
-    if not repeats:
-        given, trust = (operation.name, operation.arguments), stage.transaction.trust
-        if kind.changes_nothing(view, *given, trust, view.is_alike):
-            return None
+    given, trust = (operation.name, operation.arguments), stage.transaction.trust
+    if not repeats and kind.changes_nothing(view, *given, trust, view.is_alike):
+        return None
     try:
         result = kind.apply(view, operation.name, operation.arguments)
     except InsufficientRights as error:
@@ -673,6 +675,15 @@ def carry_out(
         # Prolongations of the deleted entries must not apply to later writes.
         view.remove(view.supersede(view.slot(WHOLE_KEY)), WHOLE_KEY)
     return result
+
+
+def _require_expirable(kind: DataType, operation: Operation) -> None:
+    """Refuse an expiry for entries that have to last."""
+    if not kind.may_expire(operation.name, operation.arguments):
+        raise InvalidValue(
+            f"a {kind.name} cannot expire, because its entries guard against late writes",
+            hint="write it without an expiry, and delete it later",
+        )
 
 
 def _write_overwritten(kind: DataType, view: _EmptyView, arguments: tuple[Any, ...]) -> None:

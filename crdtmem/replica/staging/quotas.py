@@ -17,12 +17,11 @@ transaction is not counted.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from heapq import nlargest
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import MOVED
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
-from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.errors import QuotaExceeded
 from crdtmem.replica.group_commit import Flight
@@ -36,32 +35,17 @@ _REMOVALS: Final = frozenset(
 
 
 _UNLIMITED: Final = Policy()
-_SPACES_SHOWN: Final = 100
 
 
 def keys_of(state: State, space: SpaceName) -> int:
     """Return how many keys a space holds; a key with two datatypes counts twice."""
-    found = (state.find(space, datatype) for datatype in state.shapes)
-    return sum(len(table.slots) for table in found if table is not None)
+    return sum([table.size for table in state.in_space.get(space, {}).values()])
 
 
 def entries_of(state: State, space: SpaceName) -> int:
     """Return how many live entries a space holds."""
     digest = state.digests.get(space)
     return 0 if digest is None else digest.count
-
-
-def usage(state: State, quotas: Mapping[SpaceName, Policy]) -> dict[str, dict[str, Any]]:
-    """Return counts and quotas of the fullest spaces with a quota, by the text form of their names.
-
-    One policy may count for thousands of spaces.
-    """
-
-    def share(space: SpaceName) -> float:
-        return max(greatest_shares(state, {space: quotas[space]}).values(), default=0)
-
-    fullest = nlargest(_SPACES_SHOWN, quotas, key=share)
-    return {space_text(space): usage_of(state, space, quotas[space]) for space in sorted(fullest)}
 
 
 def usage_of(state: State, space: SpaceName, policy: Policy) -> dict[str, int | None]:
@@ -72,20 +56,6 @@ def usage_of(state: State, space: SpaceName, policy: Policy) -> dict[str, int | 
         "entries": entries_of(state, space),
         "quota_entries": policy.quota_entries,
     }
-
-
-def greatest_shares(state: State, quotas: Mapping[SpaceName, Policy]) -> dict[str, float]:
-    """Return the greatest used share of any quota of keys and of entries, where there are some.
-
-    A quota of 0 closes a space on purpose, and is left out.
-    """
-    shares: dict[str, list[float]] = {"keys": [], "entries": []}
-    for space, policy in quotas.items():
-        if policy.quota_keys:
-            shares["keys"].append(keys_of(state, space) / policy.quota_keys)
-        if policy.quota_entries:
-            shares["entries"].append(entries_of(state, space) / policy.quota_entries)
-    return {counted: max(found) for counted, found in shares.items() if found}
 
 
 def only_removes(steps: Iterable[Any], space: SpaceName | None = None) -> bool:
@@ -108,6 +78,9 @@ def begin_quota_check(
 
     Must be called before the transaction is staged.
     """
+    if MOVED in stage.transaction.metadata:
+        # A move adds nothing, although its entries are held twice for a while.
+        return None
     steps = stage.transaction.steps
     spaces = {
         # What a transaction removes makes room for the next one, but it is never refused itself.

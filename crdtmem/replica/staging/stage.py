@@ -38,6 +38,7 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.errors import LimitExceeded
 from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.group_commit import LocalBatch
 from crdtmem.replica.staging.bulk import (
     as_column_item,
@@ -106,6 +107,8 @@ class TransactionStage:
         self.first = batch.next
         # Counts the additions to spaces with a quota: see ``quotas.QuotaCheck``.
         self.quota_check: Any = None
+        # Finds the entries of a fact in users' spaces: see ``user_facts``.
+        self.users: UserSpaces | None = None
         # Whether a run that is the only step keeps a journal too: a quota may refuse it.
         self.journalled = False
         # The metadata of the last operation that had any, and its encoding.

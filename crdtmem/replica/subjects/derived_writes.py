@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.subjects import SUBJECTS, persons_of
 from crdtmem.crdt.table import Overlay, State
@@ -23,16 +23,18 @@ from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, latest_request
 from crdtmem.replica.transaction import ORIGIN, UNDOES, Operation, Transaction, with_added_subjects
 
 Source = tuple[SpaceName, str, Entry]
-"""An entry of a register, with its space and key."""
+"""An entry of a register or fact, with its space and key."""
 
 
 class DerivedWrite(Transaction):
     """A transaction that a replica makes because of some entries, its ``sources``."""
 
-    __slots__ = ("sources",)
+    __slots__ = ("datatype", "sources")
 
-    def __init__(self, sources: Iterable[Source]) -> None:
+    def __init__(self, sources: Iterable[Source], datatype: int = REGISTER) -> None:
+        """``datatype`` is that of the sources."""
         super().__init__()
+        self.datatype = datatype
         self.sources = tuple(sources)
 
     def add_with_subjects(self, operation: Operation) -> None:
@@ -40,14 +42,16 @@ class DerivedWrite(Transaction):
         self.add(with_added_subjects(operation, persons_of(entry for _, _, entry in self.sources)))
 
 
-def is_erased(source: Source, erased: ErasedSubjects, state: State) -> bool:
+def is_erased(
+    source: Source, erased: ErasedSubjects, state: State, datatype: int = REGISTER
+) -> bool:
     """Return whether an erasure concerns an entry, which the state may still hold."""
     space, key, (dot, _, stamp) = source
     return bool(erased.erasures) and (
         erased.erasure_by_subject(dot, stamp, state.vector) is not None
         or (
             erased.has_places
-            and erased.erasure_by_place(space, REGISTER, key, None, dot) is not None
+            and erased.erasure_by_place(space, datatype, key, None, dot) is not None
         )
     )
 
@@ -73,11 +77,15 @@ def check_sources(
     """
     state = overlay.state
     if isinstance(transaction, DerivedWrite):
-        if any(is_erased(source, erased, state) for source in transaction.sources):
-            return ConditionFailed("an entry was erased while a decision about it waited")
+        datatype = transaction.datatype
+        if any(is_erased(source, erased, state, datatype) for source in transaction.sources):
+            return ConditionFailed(
+                "an entry was erased while a decision about it waited", erased=True
+            )
         for _, key, (dot, _, _) in transaction.sources:
-            if key.startswith(REQUEST_PREFIX):
-                # A decision has the author of its request, who may have got a pseudonym since.
+            if datatype == FACT or key.startswith(REQUEST_PREFIX):
+                # A decision has the author of its request, and a moved fact keeps its author.
+                # Either may have got a pseudonym since.
                 transaction.author = erased.author_of(transaction.author, dot)
         return None
     (request,), key = transaction.steps, _task_of(transaction)

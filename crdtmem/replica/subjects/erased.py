@@ -41,6 +41,7 @@ from crdtmem.crdt.entries import (
     parse_dot,
 )
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.event import EventRow, subjects_of_event, with_author
@@ -61,12 +62,12 @@ from crdtmem.crdt.subjects import (
     subject_hash,
 )
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table_walks import Places, Sieve, TableViews, change_stamps, walk
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.group_commit import Pending
-from crdtmem.replica.subjects.index import places_with_metadata
+from crdtmem.replica.subjects.index import labels_apart, subject_sieve
 from crdtmem.replica.transaction import ORIGIN, RESCUE, Operation, PutRun, Transaction
 
-_KEYS_AT_ONCE: Final = 1_000
 _STEPS_AT_ONCE: Final = 1_000
 _RECORDS: Final = 100
 _STEP_BYTES: Final = 1_000
@@ -374,10 +375,25 @@ class ErasedSubjects:
 
     def pseudonymise_authors(self, state: State) -> Iterator[None]:
         """Give the erased authors in the state pseudonyms, a slice at a time."""
-        for some in _entries_of(state) if self.has_authors else ():
-            for _, _, (dot, _, stamp) in some:
-                self._pseudonymise(dot, stamp)
-            yield
+
+        def sieve(_: Table, packed: Packed) -> Iterator[bool]:
+            if packed.authors is not None:
+                if any(map(self._may_get_pseudonym, packed.authors)):
+                    yield True
+                return
+            for columns in packed.columns():
+                yield any(self._may_get_pseudonym(origin[2]) for origin in columns.origins)
+
+        def change(_: Table, places: Places) -> bool:
+            entries = [entry for _, _, slot in places for entry in as_siblings(slot)]
+            renamed = [self._pseudonymise(dot, stamp) for dot, _, stamp in entries]
+            return True in renamed
+
+        return change_stamps(state, sieve, change) if self.has_authors else iter(())
+
+    def _may_get_pseudonym(self, author: str) -> bool:
+        """Return whether ``author_of`` replaces a name for some dot."""
+        return self._renamed.get(author, author) != author or self.is_author_erased(author)
 
     @property
     def has_places(self) -> bool:
@@ -511,8 +527,19 @@ class ErasedSubjects:
 
         for _ in self.pseudonymise_authors(state):
             yield []
-        for found in search(state, is_chosen, by_place):
+        for found in search(state, is_chosen, by_place, self._sieve):
             yield [step for place in found for step in erase_operations(*place)]
+
+    def _sieve(self, table: Table, packed: Packed) -> Iterator[bool]:
+        """Yield for each chunk whether an erasure names one of its subjects or places."""
+        yield from subject_sieve(lambda name: bool(self._erasures_of(name)))(table, packed)
+        for columns in packed.columns() if self.has_places else ():
+            names = {*columns.places(), *[(key, None) for key in columns.keys]}
+            yield any(
+                place_hash(secret, table.space, table.datatype, key, field) in places
+                for secret, places in self._by_place.items()
+                for key, field in names
+            )
 
     def _erased_by_place(self, table: Table, key: str, slot: Any) -> Chosen:
         place = table.space, table.datatype, key
@@ -524,32 +551,26 @@ class ErasedSubjects:
         return gone
 
 
-def _entries_of(state: State) -> Iterator[Iterator[tuple[Table, Field | None, Entry]]]:
-    """Yield all entries of a state in slices, each entry with its table and field."""
-    for table in list(state.tables.values()):
-        for keys in sliced(list(table.slots), _KEYS_AT_ONCE):
-            yield (
-                (table, field, entry)
-                for slot in [table.slots.get(key) for key in keys]
-                if slot is not None
-                for field, entries in _fields(table, slot)
-                for entry in entries
-            )
-
-
 def drop_operation_ids(state: State) -> Iterator[None]:
     """Remove the operation ids from the entries of a state, a slice at a time.
 
     They may name a person whose entries were written in the same transaction. Only logs need them,
     to recognise copies.
     """
-    for table, places in places_with_metadata(state):
+
+    def sieve(table: Table, packed: Packed) -> tuple[bool, ...]:
+        return (True,) if "i" in packed.metadata_names and table.datatype != LogType.code else ()
+
+    def change(table: Table, places: Places) -> bool:
+        is_changed = False
         for _, field, slot in places:
             for _, _, stamp in as_siblings(slot):
                 if "i" in stamp.metadata and not _is_in_log(table, field):
                     left = {name: item for name, item in stamp.metadata.items() if name != "i"}
-                    stamp.metadata = left or NO_METADATA
-        yield
+                    stamp.metadata, is_changed = left or NO_METADATA, True
+        return is_changed
+
+    return change_stamps(state, sieve, change)
 
 
 def _is_in_log(table: Table, field: Field | None) -> bool:
@@ -586,27 +607,35 @@ def _original_dot(metadata: Metadata, joined: Container[int]) -> int | None:
 
 
 def search(
-    state: State, is_chosen: EntryTest, more: Callable[[Table, str, Any], Chosen] | None = None
+    state: State,
+    is_chosen: EntryTest,
+    more: Callable[[Table, str, Any], Chosen] | None = None,
+    sieve: Sieve | None = None,
 ) -> Iterator[list[Found]]:
-    """Yield the places of users' spaces with chosen entries, after each slice of the work.
+    """Yield the places with chosen entries, without those of hidden spaces, after each slice.
 
-    ``more`` chooses further entries of a key, given its slot. Keys may come and go meanwhile.
+    ``more`` chooses further entries of a key, given its slot. ``sieve`` rules packed tables out.
+    Keys may come and go meanwhile.
     """
-    for table in list(state.tables.values()):
-        if table.space in HIDDEN_SPACES:
-            continue
-        for keys in sliced(list(table.slots), _KEYS_AT_ONCE):
-            found: list[Found] = []
-            for key in keys:
-                slot = table.slots.get(key)
-                if slot is None:
-                    continue
-                chosen = chosen_entries(table, slot, is_chosen)
-                if more is not None:
-                    chosen |= more(table, key, slot)
-                if chosen:
-                    found.append((table.space, table.datatype, key, chosen))
-            yield found
+    tables = (table for table in list(state.tables.values()) if table.space not in HIDDEN_SPACES)
+    views = TableViews(state, 0)
+    for table, keys in walk(state, tables, sieve):
+        found: list[Found] = []
+        for key in keys:
+            slot = table.slots.get(key)
+            if slot is None:
+                continue
+            chosen = chosen_entries(table, slot, is_chosen)
+            if more is not None:
+                chosen |= more(table, key, slot)
+            if chosen:
+                found.append((table.space, table.datatype, key, chosen))
+            if chosen and table.datatype == FactType.code and _removes_all_claims(slot, chosen):
+                found += [
+                    (space, table.datatype, key, _all_dots(table, labels))
+                    for space, labels in labels_apart(views, table.space, key, slot)
+                ]
+        yield found
 
 
 def erasure_transactions(steps: Iterable[Operation], limits: Limits) -> list[Transaction]:
@@ -649,8 +678,12 @@ def chosen_entries(table: Table, slot: Any, is_chosen: EntryTest) -> Chosen:
     if isinstance(kind, DocumentType) or (
         isinstance(kind, FactType) and _removes_all_claims(slot, chosen)
     ):
-        return {field: [entry[0] for entry in entries] for field, entries in _fields(table, slot)}
+        return _all_dots(table, slot)
     return chosen
+
+
+def _all_dots(table: Table, slot: Any) -> Chosen:
+    return {field: [entry[0] for entry in entries] for field, entries in _fields(table, slot)}
 
 
 def _is_total(field: Field | None) -> bool:

@@ -19,6 +19,7 @@ from typing import Final
 
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_walks import pausing
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.subjects.erased import ErasedSubjects, erasure_transactions
 from crdtmem.replica.subjects.index import SubjectIndex
@@ -76,14 +77,7 @@ class SubjectEraser:
         """Yield the operations that remove the erased entries, a slice at a time."""
         erasures = list(self._erased.erasures.values())
         if not any(one.places or one.authors for one in erasures if one.id not in self.swept):
-            work = self._index.about_erased(erasures)
-            while True:
-                try:
-                    next(work)
-                except StopIteration as done:
-                    state = done.value
-                    break
-                yield []
+            state = yield from pausing(self._index.about_erased(erasures), list[Operation]())
         yield from self._erased.removals(state)
 
     def flag_late_arrivals(self, flight: Flight) -> None:

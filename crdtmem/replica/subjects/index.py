@@ -5,30 +5,48 @@ without subjects adds nothing, and a removal takes nothing away, so a mark is a 
 checks against the state. Whenever the number of marks has doubled, the next marked writes each
 check a few marks, and drop those that are outdated.
 
+A packed table has no marks of places. It has one mark as a whole for each subject in its summary,
+until a search finds it unpacked. A table with many subjects is *crowded*: it has no mark, and every
+search looks at its summary, or at the stamps in its chunks.
+
 An erasure names its subject by a keyed hash. So the first erasure with a secret hashes all names
 once, and later names are hashed as they come.
 
-Invariant: once ``catch_up`` has ended, each published entry with a subject has a mark. After a
-snapshot or a repair, that takes one walk through the state.
+Invariant: once ``catch_up`` has ended, each published entry with a subject has a mark, or lies in a
+crowded table. After a snapshot or a repair, that takes one walk through the state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import lru_cache
 from itertools import islice, repeat
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
-from crdtmem.crdt.batch import Segment
+from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.document import DocumentType
-from crdtmem.crdt.datatypes.fact import FactType
-from crdtmem.crdt.entries import Field, Metadata, Siblings, Slot, as_siblings
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.entries import Field, FieldSlots, Metadata, as_siblings
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table_walks import (
+    TABLES_PER_SLICE,
+    Sieve,
+    TableViews,
+    metadata_in,
+    passes,
+    place_slices,
+)
+from crdtmem.crdt.user_spaces import is_user_space, user_space
 
 _LEAST_SWEPT: Final = 1_024
 """Fewer marks are not swept."""
+
+_MOST_NAMES: Final = 3
+"""A packed table with more subjects is crowded: a mark takes about 300 bytes."""
 
 _CHECKS_PER_MARK: Final = 2
 _WHOLE: Final = frozenset({DocumentType.code, FactType.code})
@@ -37,6 +55,9 @@ _WHOLE: Final = frozenset({DocumentType.code, FactType.code})
 _Mark: TypeAlias = "str | tuple[str, Field | None]"
 """A key, or in a table with fields a key and a field."""
 
+_ANY_PLACE: Final[dict[_Mark, None]] = {"": None}
+"""The mark of a table as a whole; no key is empty."""
+
 
 class SubjectIndex:
     """An in-memory index from each subject to the places that may hold entries about it."""
@@ -44,6 +65,12 @@ class SubjectIndex:
     def __init__(self, state: State) -> None:
         self._state = state
         self._marks: dict[str, dict[Table, dict[_Mark, None]]] = {}
+        # By table: the subjects that have marks of its places, and those that mark it as a whole.
+        self._by_place: dict[Table, dict[str, None]] = {}
+        self._as_whole: dict[Table, tuple[str, ...]] = {}
+        self._crowded: dict[Table, None] = {}
+        # The tables that ``catch_up`` has to mark.
+        self._unmarked: dict[Table, None] = {}
         # By secret and hash: the names that have marks.
         self._hashed: dict[bytes, dict[bytes, str]] = {}
         # Generators that complete the marks, and then the hashes: see ``catch_up``.
@@ -51,6 +78,7 @@ class SubjectIndex:
         self._sweep: Iterator[None] | None = None
         self._sweep_at = _LEAST_SWEPT
         self._size = 0
+        state.packing.on_pack.append(self._mark_anew)
 
     def __len__(self) -> int:
         """Return the number of marks."""
@@ -75,39 +103,91 @@ class SubjectIndex:
             for _ in islice(self._sweep, _CHECKS_PER_MARK * (self._size - before)):
                 continue
 
-    def _add(self, name: str, table: Table, marks: Iterable[_Mark]) -> None:
+    def _tables_of(self, name: str) -> dict[Table, dict[_Mark, None]]:
+        """Return the marks of a subject by table, for adding one."""
         tables = self._marks.get(name)
         if tables is None:
             tables = self._marks[name] = {}
             for secret, names in self._hashed.items():
                 names[subject_hash(secret, name)] = name
-        held = tables.setdefault(table, {})
-        self._size -= len(held)
-        held.update(zip(marks, repeat(None)))
-        self._size += len(held)
+        return tables
+
+    def _add(self, name: str, table: Table, marks: Iterable[_Mark]) -> None:
+        tables = self._tables_of(name)
+        held = tables.get(table)
+        if held is None:
+            held = tables[table] = {}
+            self._by_place.setdefault(table, {})[name] = None
+        if held is not _ANY_PLACE:
+            self._size -= len(held)
+            held.update(zip(marks, repeat(None)))
+            self._size += len(held)
+
+    def _unmark(self, name: str, table: Table) -> None:
+        """Drop a subject's marks in a table. A running search keeps those that it has taken."""
+        tables = self._marks[name]
+        self._size -= len(tables.pop(table))
+        if not tables:
+            del self._marks[name]
+            for secret, names in self._hashed.items():
+                names.pop(subject_hash(secret, name), None)
+
+    def _unmark_table(self, table: Table) -> None:
+        for name in (*self._by_place.pop(table, ()), *self._as_whole.pop(table, ())):
+            self._unmark(name, table)
+        self._crowded.pop(table, None)
+
+    def _mark_anew(self, table: Table) -> None:
+        """Drop the marks of a table that is being packed, or was unpacked."""
+        self._unmark_table(table)
+        self._unmarked[table] = None
+
+    def _mark_by_summary(self, table: Table, packed: Packed) -> None:
+        names = packed.subjects
+        self._unmark_table(table)
+        if names is None or len(names) > _MOST_NAMES:
+            self._crowded[table] = None
+        elif names:
+            self._as_whole[table] = names
+            self._size += len(names)
+            for name in names:
+                self._tables_of(name)[table] = _ANY_PLACE
 
     def forget(self) -> None:
         """Drop all marks, after the state was replaced; the next search makes them again."""
         self._marks, self._hashed, self._size = {}, {}, 0
-        self._building, self._sweep = [self._build()], None
+        self._by_place, self._as_whole, self._crowded = {}, {}, {}
+        self._unmarked = dict.fromkeys(self._state.tables.values())
+        self._building, self._sweep = [], None
 
     def catch_up(self) -> Generator[None, None, None]:
         """Complete the index, a slice at a time. Several callers share the work."""
-        while self._building:
+        while self._building or self._unmarked:
+            if not self._building:
+                self._building.append(self._mark_tables())
             if next(self._building[0], self) is self:
                 del self._building[0]
             else:
                 yield
 
-    def _build(self) -> Iterator[None]:
-        for table, places in places_with_metadata(self._state):
+    def _mark_tables(self) -> Iterator[None]:
+        while self._unmarked:
+            table, _ = self._unmarked.popitem()
+            if table.packed is None:
+                yield from self._mark_places(table)
+            else:
+                self._mark_by_summary(table, table.packed)
+                if len(self._unmarked) % TABLES_PER_SLICE == 0:
+                    yield
+        self._sweep_at = max(_LEAST_SWEPT, 2 * self._size)
+
+    def _mark_places(self, table: Table) -> Iterator[None]:
+        for places in place_slices(table):
             for key, field, slot in places:
-                mark = ((key, field) if table.nested else key,)
                 for _, _, stamp in as_siblings(slot):
                     for name in _names_of(stamp.metadata) if SUBJECTS in stamp.metadata else ():
-                        self._add(name, table, mark)
+                        self._add(name, table, ((key, field) if table.nested else key,))
             yield
-        self._sweep_at = max(_LEAST_SWEPT, 2 * self._size)
 
     def _hash_all(self, secret: bytes) -> Iterator[None]:
         for names in sliced(list(self._marks)):
@@ -118,40 +198,29 @@ class SubjectIndex:
     # ------------------------------------------------------------------ checking
 
     def _sweep_all(self) -> Iterator[None]:
-        """Drop the outdated marks of all subjects; yields after each mark."""
-        for name in list(self._marks):
-            for _ in self._check_marks(name):
-                yield
+        """Drop the outdated marks of places; yields after each mark."""
+        for table in list(self._by_place):
+            for name in list(self._by_place.get(table, ())):
+                held = self._marks.get(name, {}).get(table, _ANY_PLACE)
+                for mark in () if held is _ANY_PLACE else list(held):
+                    if table.packed is None:
+                        self._check(name, table, table.view(), mark)
+                    yield
         self._sweep, self._sweep_at = None, max(_LEAST_SWEPT, 2 * self._size)
 
-    def _check_marks(self, name: str) -> Iterator[tuple[Table, str, Field | None] | None]:
-        """Check each indexed place of a subject against the state, and yield the valid ones.
-
-        A place that no longer holds an entry about the subject is dropped, and yields ``None``.
-        """
-        for table, held in list(self._marks.get(name, {}).items()):
-            for mark in list(held):
-                key, field = (mark, None) if isinstance(mark, str) else mark
-                entries = as_siblings(table.slot(key, field))
-                if any(name in _names_of(stamp.metadata) for _, _, stamp in entries):
-                    yield table, key, field
-                else:
-                    self._drop(name, table, mark)
-                    yield None
-
-    def _drop(self, name: str, table: Table, mark: _Mark) -> None:
-        tables = self._marks.get(name, {})
-        held = tables.get(table, {})
-        if mark not in held:
-            return
-        del held[mark]
-        self._size -= 1
-        if not held:
-            del tables[table]
-        if not tables:
-            del self._marks[name]
-            for secret, names in self._hashed.items():
-                names.pop(subject_hash(secret, name), None)
+    def _check(self, name: str, table: Table, content: Table, mark: _Mark) -> bool:
+        """Return whether a marked place holds an entry about a subject; if not, drop the mark."""
+        entries = as_siblings(content.slot(*_place_of(mark)))
+        if any(name in _names_of(stamp.metadata) for _, _, stamp in entries):
+            return True
+        held = self._marks.get(name, {}).get(table, {})
+        if mark in held:
+            del held[mark]
+            self._size -= 1
+            if not held:
+                self._unmark(name, table)
+                del self._by_place[table][name]
+        return False
 
     # ------------------------------------------------------------------ searching
 
@@ -161,52 +230,125 @@ class SubjectIndex:
         The generator yields between slices of the work. The result is for reading only, and may
         lack entries that are written meanwhile.
         """
-        yield from self.catch_up()
-        marks, found = self._marks, State(self._state.shapes)
-        found.vector = self._state.vector
-        places = (place for name in names for place in self._check_marks(composed(name)))
-        for number, place in enumerate(places, 1):
-            if place is not None:
-                _copy(found, *place)
-            if number % SLICE == 0:
-                yield
-        # The state may have been replaced between two slices.
-        return found if marks is self._marks else (yield from self.about(*names))
+        sought = dict.fromkeys(map(composed, names))
+        by_stamps = subject_sieve(sought.__contains__)
+
+        def sieve(table: Table, packed: Packed) -> Iterable[bool]:
+            return by_stamps(table, packed) if any(map(packed.may_name, sought)) else ()
+
+        while True:
+            yield from self.catch_up()
+            if found := (yield from self._search(sought, sought.__contains__, sieve)):
+                return found
 
     def about_erased(self, erasures: Iterable[Erasure]) -> Generator[None, None, State]:
         """Return the same as ``about``, for the subjects of some erasures."""
-        erasures = list(erasures)
-        yield from self.catch_up()
-        while new := [one.secret for one in erasures if one.secret not in self._hashed]:
-            self._hashed[new[0]] = {}
-            self._building.append(self._hash_all(new[0]))
+        hashes = {(one.secret, one.subject): None for one in erasures}
+        secrets = {secret: None for secret, _ in hashes}
+
+        def is_sought(name: str) -> bool:
+            return any((secret, subject_hash(secret, name)) in hashes for secret in secrets)
+
+        while True:
             yield from self.catch_up()
-        names = [self._hashed[one.secret].get(one.subject) for one in erasures]
-        return (yield from self.about(*filter(None, dict.fromkeys(names))))
+            if new := [secret for secret in secrets if secret not in self._hashed]:
+                self._hashed[new[0]] = {}
+                self._building.append(self._hash_all(new[0]))
+                continue
+            names = filter(None, [self._hashed[secret].get(one) for secret, one in hashes])
+            work = self._search(dict.fromkeys(names), is_sought, subject_sieve(is_sought))
+            if found := (yield from work):
+                return found
+
+    def _search(
+        self, names: Iterable[str], is_sought: Callable[[str], bool], sieve: Sieve
+    ) -> Generator[None, None, State | None]:
+        """Search the marks of ``names`` and the crowded tables, directly after ``catch_up``.
+
+        Returns ``None`` if the state was replaced between two slices.
+        """
+        marks, found = self._marks, State(self._state.shapes)
+        found.vector = self._state.vector
+        views = TableViews(self._state, 0)
+        # All at once: a table that is packed later gets other marks.
+        marked = [(name, dict(marks.get(name, ()))) for name in names]
+        whole = dict(self._crowded)
+        for name, tables in marked:
+            for table, held in tables.items():
+                if held is _ANY_PLACE:
+                    whole[table] = None
+                    continue
+                for some in sliced(list(held)):
+                    content = views.of(table)
+                    for mark in some:
+                        if self._check(name, table, content, mark):
+                            _copy(found, content, *_place_of(mark))
+                    yield
+        for number, table in enumerate(whole, 1):
+            if (yield from passes(table, sieve)):
+                yield from _copy_about(found, views, table, is_sought)
+            if table.packed is None:
+                # It may grow large, and never be packed again.
+                self._mark_anew(table)
+            if number % TABLES_PER_SLICE == 0:
+                yield
+        for table in [one for one in found.tables.values() if one.datatype == FactType.code]:
+            for keys in sliced(list(table.slots)):
+                for key in keys:
+                    for space, fields in labels_apart(views, table.space, key, table.slots[key]):
+                        found.table(space, FactType.code).slots[key] = fields
+                yield
+        return found if marks is self._marks else None
 
 
-def places_with_metadata(
-    state: State,
-) -> Iterator[tuple[Table, list[tuple[str, Field | None, Slot]]]]:
-    """Yield the places whose entries may have metadata, for each slice of a table.
-
-    The state may change between two slices.
-    """
-    for table in list(state.tables.values()):
-        slots = table.slots
-        if table.nested:
-            names = ((key, field) for key in list(slots) for field in list(slots.get(key, ())))
-            for some in sliced(names):
-                held = [(*place, table.slot(*place)) for place in some]
-                yield table, [one for one in held if one[2] and _may_have_metadata(one[2])]  # type: ignore[misc]
-            continue
-        for keys in sliced(list(slots)):
-            pairs = zip(keys, map(slots.get, keys), strict=True)
-            yield table, [(key, None, one) for key, one in pairs if one and _may_have_metadata(one)]
+def labels_apart(
+    views: TableViews, space: SpaceName, key: str, fields: FieldSlots
+) -> Iterator[tuple[SpaceName, FieldSlots]]:
+    """Yield the fields of a claimed fact that lie without a claim in its home or user's space."""
+    users = [entry[1].get("user") for entry in as_siblings(fields.get(CLAIM))]
+    if is_user_space(space):
+        others = [space[:-1]] if users else []
+    else:
+        others = [user_space(space, user) for user in users if type(user) is str]
+    for other in dict.fromkeys(others):
+        table = views.state.find(other, FactType.code)
+        labels = None if table is None else views.unlikely_slot(table, key)
+        if labels and CLAIM not in labels:
+            yield other, labels
 
 
-def _may_have_metadata(slot: Any) -> bool:
-    return type(slot) is Siblings or bool(slot[2].metadata)
+def subject_sieve(is_sought: Callable[[str], bool]) -> Sieve:
+    """Return the sieve for entries with a subject, in form NFC, of which ``is_sought`` is true."""
+
+    def sieve(_: Table, packed: Packed) -> Iterator[bool]:
+        if packed.subjects is None:
+            for columns in packed.columns():
+                names = {name for one in metadata_in(columns.rows) for name in _names_of(one)}
+                yield any(map(is_sought, names))
+        elif any(map(is_sought, packed.subjects)):
+            yield True
+
+    return sieve
+
+
+def _copy_about(
+    found: State, views: TableViews, table: Table, is_sought: Callable[[str], bool]
+) -> Iterator[None]:
+    """Add the places of a table that have a sought subject to another state, a slice at a time."""
+    yield from views.load(table)
+    is_named = lru_cache(SLICE)(is_sought)
+    # A view shares the slots of an unpacked table, or is a copy that the search may outlast.
+    content = views.of(table)
+    for places in place_slices(content):
+        for key, field, slot in places:
+            stamps = [stamp for _, _, stamp in as_siblings(slot) if SUBJECTS in stamp.metadata]
+            if any(is_named(name) for stamp in stamps for name in _names_of(stamp.metadata)):
+                _copy(found, content, key, field)
+        yield
+
+
+def _place_of(mark: _Mark) -> tuple[str, Field | None]:
+    return (mark, None) if isinstance(mark, str) else mark
 
 
 def _names_of(metadata: Metadata) -> list[str]:

@@ -1,7 +1,8 @@
 """Finds the live entries that concern a person, an author or some words.
 
 A search looks through all keys of the chosen spaces, a slice at a time, since nothing says in
-advance what may name a person. Each result says where the entry is and what matched.
+advance what may name a person. A packed table is decoded only if its stamps and texts may match.
+Each result says where the entry is and what matched.
 
 An operator may erase all results, so a name of up to four letters matches only as a whole word: Ted
 is not in "created", nor Ash in "hash". A longer name matches anywhere, also inside an email
@@ -15,23 +16,30 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
+from operator import attrgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import thaw
+from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.document import DocumentType, update_of, visible
+from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import member_field, parse_field
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
-from crdtmem.crdt.entries import Entry, Field, as_siblings, unpack_dot, written_us
+from crdtmem.crdt.entries import NO_METADATA, Entry, Field, as_siblings, unpack_dot, written_us
+from crdtmem.crdt.moves import as_original, without_pending
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
-from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import PART_OF, Event, EventRow, event_of
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
 
@@ -114,6 +122,14 @@ class MentionQuery:
         """Return whether a text has the words, as it is or with its escapes resolved."""
         return any(map(self._occurs_in, unescaped_forms(text)))
 
+    def may_be_in(self, texts: str) -> bool:
+        """Return whether ``is_in`` may be true of one of several texts, joined by spaces.
+
+        No escape contains a space, so each form of a text is a part of a form of the whole.
+        """
+        sought = self.folded.strip()
+        return any(sought in folded(form) for form in unescaped_forms(texts))
+
     def _occurs_in(self, text: str) -> bool:
         sought, plain = self.folded, folded(text)
         if sought not in plain:
@@ -156,21 +172,69 @@ def mentions(
     ``EventSearch`` reads them from stores and archives. Entries that expired may be found until
     they are removed.
     """
-    for table in sorted(state.tables.values(), key=lambda one: (one.space, one.datatype)):
-        if not is_sought(table.space, space, among):
-            continue
-        for keys in sliced(sorted(table.slots), _KEYS_AT_ONCE):
-            if table.datatype == DocumentType.code:
-                for key in keys:
-                    yield from _document_mentions(table, key, query)
-            else:
-                yield [mention for key in keys for mention in _key_mentions(table, key, query)]
+    tables: list[Table] = []
+    for some in sliced(list(state.tables.values()), TABLES_PER_SLICE):
+        tables += [table for table in some if is_sought(table.space, space, among)]
+        yield []
+    none: list[Mention] = []
+    tables = yield from pausing(sorted_in_slices(tables, attrgetter("space", "datatype")), none)
+    for table, keys in walk(state, tables, partial(_sieve, query), in_order=True):
+        if table.datatype == DocumentType.code:
+            for key in keys:
+                yield from _document_mentions(table, key, query)
+        else:
+            yield [mention for key in keys for mention in _key_mentions(table, key, query)]
+
+
+def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
+    """Yield for each chunk of a packed table whether the query may find an entry in it."""
+    if query.author and packed.authors is not None and query.author not in packed.authors:
+        return
+    if query.sources and _EVIDENCE not in packed.metadata_names:
+        return
+    for chunk in packed.chunks():
+        _, _, _, origins, rows, keys, fields, _, _, values, _ = unpack(chunk)
+        if not any(_is_row_admitted(origins, row, query) for row in rows):
+            yield False
+        elif query.words and (fields is None or table.datatype == FactType.code):
+            authors = [origin[2] for origin in origins]
+            yield query.may_be_in(_joined_texts([*keys, *set(fields or ()), *values, *authors]))
+        else:
+            # Fields are encoded, and words may span the parts of a blob or a document's updates.
+            yield True
+
+
+def _is_row_admitted(origins: Any, row: tuple[Any, ...], query: MentionQuery) -> bool:
+    """Return the same as ``_is_admitted`` for the row of a stamp in a chunk."""
+    metadata = (len(row) > 3 and row[4]) or NO_METADATA
+    named = metadata.get(SUBJECTS, ()), metadata.get(_EVIDENCE, ())
+    return row[1] + row[2] >= query.since_us and query.admits(origins[row[0]][2], *named)
+
+
+def _joined_texts(values: Iterable[Any]) -> str:
+    """Return a text that contains the ``_text`` of each frozen value."""
+    texts: list[str] = []
+    for value in values:
+        if type(value) is str:
+            texts.append(value)
+        elif type(value) is dict:
+            # Claims and most documents are flat, and a generator for each member would be slow.
+            for name, item in value.items():
+                texts.append(name)
+                if type(item) is str:
+                    texts.append(item)
+                else:
+                    texts += (str(item),) if type(item) is int else texts_of(item)
+        else:
+            texts += texts_of(value)
+    return " ".join(texts)
 
 
 def is_sought(
     name: SpaceName, space: SpaceName | None, among: Callable[[SpaceName], bool] | None
 ) -> bool:
-    """Return whether a search covers a space."""
+    """Return whether a search covers a space; a user's space counts as its home."""
+    name = home_of(name)
     covered = space in (None, name) and name not in HIDDEN_SPACES
     return covered and (among is None or among(name))
 
@@ -244,7 +308,8 @@ def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> Mention 
 def _entries(table: Table, key: str) -> list[tuple[Field | None, Entry]]:
     """Return the entries of a key with their fields, but for the events of a stream."""
     slot = table.slots.get(key)
-    fields = slot.items() if table.nested and slot else [(None, slot)]
+    slot = without_pending(slot) if table.datatype == FactType.code else slot
+    fields = (slot or {}).items() if table.nested else [(None, slot)]
     return [
         (name, entry)
         for name, held in fields
@@ -264,7 +329,7 @@ def _key_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Menti
     name = DATATYPES_BY_CODE[table.datatype].name
     for name_of_field, entry in _entries(table, key):
         if _is_admitted(entry, query):
-            place = table.space, name, key, _shown_field(table, name_of_field)
+            place = home_of(table.space), name, key, _shown_field(table, name_of_field)
             value = _with_next_part(table, key, name_of_field, entry[1], query)
             if found := _mention_if_words_match(query, place, value, _stamp_of(entry)):
                 yield found
@@ -298,13 +363,7 @@ def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[
     from crdtmem.crdt.datatypes.yjs_updates import materialise_in_slices, plain_value
 
     work = materialise_in_slices([update_of(entry) for entry in visible(entries)])
-    while True:
-        try:
-            next(work)
-        except StopIteration as done:
-            content = _text(list(plain_value(done.value).values()))
-            break
-        yield []
+    content = _text(list(plain_value((yield from pausing(work, list[Mention]()))).values()))
     place = table.space, DocumentType.name, key, None
     is_found = False
     for some in sliced(admitted, _KEYS_AT_ONCE):
@@ -321,7 +380,7 @@ def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[
 
 
 def _stamp_of(entry: Entry) -> _Stamp:
-    dot, _, stamp = entry
+    dot, _, stamp = as_original(entry)
     at_us = written_us(stamp.metadata, stamp.physical_us)
     return stamp.author, stamp.region, at_us, str(unpack_dot(dot)), stamp.metadata.get(SUBJECTS, ())
 
@@ -335,7 +394,7 @@ def _mention_if_words_match(
     """
     author, region, time_us, dot, subjects = stamp
     space, datatype, key, field = place
-    text = _text(thaw(value))
+    text = _text(value)
     matched = [name for name in ("about", "author") if getattr(query, name)]
     matched += ["evidence"] if query.sources else []
     if query.words:

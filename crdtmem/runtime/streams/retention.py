@@ -131,11 +131,9 @@ class Retention:
             self._executor.stop_for(error)
 
     def _streams(self) -> list[SpaceKey]:
-        tables = self._executor.engine.state.tables.items()
-        streams = [
-            (space, table.slots) for (space, code), table in tables if code == StreamType.code
-        ]
-        return [(space, name) for space, slots in streams for name in slots]
+        state, code = self._executor.engine.state, StreamType.code
+        spaces = state.index.spaces(code)
+        return [(space, name) for space in spaces for name in state.tables[space, code].slots]
 
     def run(self) -> Procedure[None]:
         """Delete what was cut, and cut streams as their policies say.

@@ -16,10 +16,12 @@ from crdtmem.api.export import Record, event_record, overwritten_records, record
 from crdtmem.crdt.batch import SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import Entry, Field
+from crdtmem.crdt.entries import Entry, Field, as_siblings
+from crdtmem.crdt.moves import as_original, first_dot, without_pending
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import load_chunk
@@ -40,7 +42,7 @@ from crdtmem.runtime.turns import Turns
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
 
-_PLACES_AT_ONCE: Final = 100
+_PLACES_AT_ONCE: Final = 25
 _RECORDS_AT_ONCE: Final = 200
 _BYTES_AT_ONCE: Final = 1 << 20
 
@@ -116,9 +118,15 @@ async def _past_versions(
     ``found`` holds the live entries, which are skipped, as are erased ones.
     """
     replica, known = runtime.engine.replica, DotBitmap()
-    for *_, chosen in found:
+    for number, (space, code, key, chosen) in enumerate(found, 1):
         for dots in chosen.values():
             known.update(dots)
+        # The log has a moved entry under the dot of its original.
+        fact = without_pending(replica.views.slot(space, code, key)) if code == FACT else None
+        for field, slot in (fact or {}).items():
+            known.update(map(first_dot, as_siblings(slot)) if field in chosen else ())
+        if number % _PLACES_AT_ONCE == 0:
+            await asyncio.sleep(0)
     # The updates of a document contain those that were merged into them.
     documents = {(space, key) for space, code, key, _ in found if code == DocumentType.code}
     position: int | None = 0
@@ -148,7 +156,8 @@ def _read_log(store: Store, name: str, after: int) -> tuple[list[_Logged], int |
     for number, record in enumerate(store.replay(after_ordinal=after), 1):
         size += len(record.data)
         if packed in record.data:
-            found += [one for one in _entries_of(record) if _is_about(one, name)]
+            named = [one for one in _entries_of(record) if _is_about(one, name)]
+            found += [one._replace(entry=as_original(one.entry)) for one in named]
         if number == _RECORDS_AT_ONCE or size >= _BYTES_AT_ONCE:
             return found, record.ordinal
     return found, None

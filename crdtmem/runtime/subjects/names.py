@@ -7,10 +7,12 @@ it. The place with the name is then erased like any other place.
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator, Mapping
+from collections.abc import Container, Generator, Iterator, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.export import Record, record_transaction, records_of_search_hit
+from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.map import MapType
@@ -18,14 +20,14 @@ from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, as_siblings
+from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
-from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.table_walks import walk
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import Found
 from crdtmem.replica.transaction import ORIGIN, Transaction
 
-_KEYS_AT_ONCE: Final = 1_000
 _SETS: Final = frozenset({AddWinsSet.code, RemoveWinsSet.code})
 
 Names = Mapping[Any, str]
@@ -51,25 +53,34 @@ def plan_renames(
     their names, because their events cannot be written again.
     """
     found = RenamePlan([], [])
-    for table in list(replica.state.tables.values()):
-        if table.space in HIDDEN_SPACES or table.datatype == StreamType.code:
-            continue
-        for keys in sliced(list(table.slots), _KEYS_AT_ONCE):
-            for key in keys:
-                fields = _slots_to_rename(table, key, names)
-                if not fields:
-                    continue
-                dots = {
-                    field: [one[0] for one in as_siblings(slot) if one[0] not in gone]
-                    for field, slot in fields.items()
-                }
-                place = table.space, table.datatype, key
-                for record in records_of_search_hit(replica, (*place, dots), now_us):
-                    written = record_transaction([_renamed(record, names)], replica.limits)
-                    found.writes.append(written.seal(replica.limits))
-                found.places.append((*place, {None: [], **dots} if key in names else dots))
-            yield
+    tables = (
+        table
+        for table in list(replica.state.tables.values())
+        if table.space not in HIDDEN_SPACES and table.datatype != StreamType.code
+    )
+    for table, keys in walk(replica.state, tables, partial(_sieve, names)):
+        for key in keys:
+            fields = _slots_to_rename(table, key, names)
+            if not fields:
+                continue
+            dots = {
+                field: [one[0] for one in as_siblings(slot) if one[0] not in gone]
+                for field, slot in fields.items()
+            }
+            place = table.space, table.datatype, key
+            for record in records_of_search_hit(replica, (*place, dots), now_us):
+                written = record_transaction([_renamed(record, names)], replica.limits)
+                found.writes.append(written.seal(replica.limits))
+            found.places.append((*place, {None: [], **dots} if key in names else dots))
+        yield
     return found
+
+
+def _sieve(names: Names, _: Table, packed: Packed) -> Iterator[bool]:
+    """Yield for each chunk whether it contains a name; keys and fields hold theirs encoded."""
+    encoded = [pack(name) for name in names]
+    for chunk in packed.chunks():
+        yield any(name in chunk for name in encoded)
 
 
 def _slots_to_rename(table: Table, key: str, names: Names) -> dict[Field | None, Any]:

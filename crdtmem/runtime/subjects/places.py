@@ -6,7 +6,7 @@ or document, all parts of a blob, and the record and contents of a file.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Any, Final
 
 from crdtmem.api.blob import blob_descriptor
@@ -19,7 +19,9 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings, parse_dot
-from crdtmem.crdt.table import State
+from crdtmem.crdt.table_walks import TableViews
+from crdtmem.replica.facts.users import UserSpaces
+from crdtmem.replica.home_walks import fact_parts
 from crdtmem.replica.subjects.erased import Chosen, Found
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.subjects.unmarked_copies import Copy
@@ -30,24 +32,34 @@ _FILE_DATATYPES: Final = REGISTER, code_of("multi_value"), DocumentType.code
 _Key = tuple[SpaceName, int, str]
 
 
-def places_of(state: State, mentions: Iterable[Mention]) -> list[Found]:
-    """Return the places of some mentions, each with the entries that it holds."""
+def places_of(
+    views: TableViews, users: UserSpaces, mentions: Iterable[Mention]
+) -> Generator[None, None, list[Found]]:
+    """Return the places of some mentions, each with the entries that it holds, in slices."""
     found: list[Found] = []
     whole: dict[_Key, None] = {}
     for mention in mentions:
         key = mention.space, code_of(mention.datatype), mention.key
-        whole |= dict.fromkeys(_keys_of_same_file(state, *key))
+        whole |= dict.fromkeys(_keys_of_same_file(views, *key))
+        if key[1] == FactType.code:
+            yield from users.catch_up(key[0])
+            spaces = fact_parts(views, users, key[0], key[2])
+            whole |= {(space, *key[1:]): None for space in spaces}
         if key[1] in (FactType.code, DocumentType.code):
             whole[key] = None
         if key not in whole:
-            found.append((*key, _place_of(mention, _dots_at(state, *key))))
-    return found + [(*key, {None: [], **_dots_at(state, *key)}) for key in whole]
+            found.append((*key, _place_of(mention, _dots_at(views, *key))))
+        yield
+    for key in whole:
+        found.append((*key, {None: [], **_dots_at(views, *key)}))
+        yield
+    return found
 
 
-def place_of_copy(state: State, copy: Copy) -> Found:
+def place_of_copy(views: TableViews, copy: Copy) -> Found:
     """Return the place of an unmarked copy, with the entries that it holds."""
     key, field = copy[:3], copy.field
-    dots = _dots_at(state, *key)
+    dots = _dots_at(views, *key)
     if field is None:
         return *key, {None: [], **dots}
     if copy.datatype == StreamType.code:
@@ -66,33 +78,30 @@ def _place_of(mention: Mention, dots: Chosen) -> Chosen:
     return held if dots else {None: []}
 
 
-def _keys_of_same_file(state: State, space: SpaceName, datatype: int, key: str) -> Iterator[_Key]:
+def _keys_of_same_file(
+    views: TableViews, space: SpaceName, datatype: int, key: str
+) -> Iterator[_Key]:
     """Yield all keys of the file or blob that a key is a part of; none for any other key."""
     blobs = (
         [key]
-        if datatype in _BLOB_DATATYPES and any(map(blob_descriptor, _values(state, space, key)))
+        if datatype in _BLOB_DATATYPES and any(map(blob_descriptor, _values(views, space, key)))
         else []
     )
     file = file_of(key) if blobs or datatype in _FILE_DATATYPES else None
-    records = [] if file is None else list(filter(is_record, _values(state, space, file)))
+    records = [] if file is None else list(filter(is_record, _values(views, space, file)))
     if file is not None and records:
         yield from [(space, code, file) for code in _FILE_DATATYPES]
         blobs += [blob_key(file, str(one.get("hash"))) for one in records if one.get("large")]
     yield from [(space, code, blob) for blob in blobs for code in _BLOB_DATATYPES]
 
 
-def _slot_at(state: State, space: SpaceName, datatype: int, key: str) -> Any:
-    table = state.find(space, datatype)
-    return None if table is None else table.slots.get(key)
-
-
-def _values(state: State, space: SpaceName, key: str) -> list[Any]:
+def _values(views: TableViews, space: SpaceName, key: str) -> list[Any]:
     """Return the values of a register."""
-    return [entry[1] for entry in as_siblings(_slot_at(state, space, REGISTER, key))]
+    return [entry[1] for entry in as_siblings(views.slot(space, REGISTER, key))]
 
 
-def _dots_at(state: State, space: SpaceName, datatype: int, key: str) -> Chosen:
+def _dots_at(views: TableViews, space: SpaceName, datatype: int, key: str) -> Chosen:
     """Return the dots of a key by field, which is ``None`` in a datatype without fields."""
-    slot = _slot_at(state, space, datatype, key)
-    fields = {} if slot is None else slot if state.shapes[datatype].nested else {None: slot}
+    slot = views.slot(space, datatype, key)
+    fields = {} if slot is None else slot if views.state.shapes[datatype].nested else {None: slot}
     return {field: [entry[0] for entry in as_siblings(held)] for field, held in fields.items()}

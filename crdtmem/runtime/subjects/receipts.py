@@ -194,7 +194,8 @@ def in_archive(engine: Engine) -> set[str]:
     """
     erased = engine.replica.erased
     new = erased.erasures.keys() - erased.archived
-    tables = [table for table in engine.state.tables.values() if table.datatype == StreamType.code]
+    state = engine.state
+    tables = [state.table(one, StreamType.code) for one in state.index.spaces(StreamType.code)]
     if new and any(BEGIN + "archive" in slot for table in tables for slot in table.slots.values()):
         return new
     reports = {one: filter(is_erasure_report, erased.done.get(one, {}).values()) for one in new}

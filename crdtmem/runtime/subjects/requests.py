@@ -15,12 +15,13 @@ from typing import Any, Final, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
+from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import BEGIN, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import ERASURES_SPACE
-from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import EventRow
 from crdtmem.crdt.subjects import (
     BACKUPS,
@@ -35,6 +36,8 @@ from crdtmem.crdt.subjects import (
     record_value,
     subjects_of,
 )
+from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, NotCaughtUp, UnknownName
 from crdtmem.replica.effects import Alarm
@@ -83,7 +86,8 @@ async def places_about(runtime: Runtime, turns: Turns, subject: str) -> list[Fou
 
     found: list[Found] = []
     await turns.run(work())
-    return found
+    # The order of the index depends on which tables are packed.
+    return await turns.run(sorted_in_slices(found, lambda one: (home_of(one[0]), *one[1:3])))
 
 
 async def find_mentions(
@@ -104,7 +108,10 @@ async def find_mentions(
             yield
 
     await turns.run(work())
-    return found
+    # The facts of users' spaces take their places among those of their homes.
+    return await turns.run(
+        sorted_in_slices(found, lambda one: (one.space, DATATYPES[one.datatype].code, one.key))
+    )
 
 
 async def find_events(
@@ -185,9 +192,10 @@ async def archived_events(
     Raises ``HistoryGap`` if this process has no archive.
     """
     state, archive = runtime.engine.state, runtime.archive
-    for table in list(state.tables.values()):
-        if table.datatype != StreamType.code or not is_sought(table.space, space, among):
+    for held in list(state.index.spaces(StreamType.code)):
+        if not is_sought(held, space, among):
             continue
+        table = state.table(held, StreamType.code)
         for stream in [
             name for name, fields in table.slots.items() if _ARCHIVE_CUT_FIELD in fields
         ]:
@@ -239,8 +247,10 @@ async def erase_subject(
 
     copies = [*await unmarked_copies(runtime, name), *await copies_of(runtime, turns, places)]
     copies += [Copy(*place[:3]) for place in await places_about(runtime, turns, MANY_SUBJECTS)]
-    state, secret = runtime.engine.state, _hashing_secret(runtime.engine)
-    named = [*places_of(state, places), *[place_of_copy(state, copy) for copy in copies]]
+    views = TableViews(runtime.engine.state)
+    named = await turns.run(places_of(views, runtime.engine.replica.facts.users, places))
+    named += [place_of_copy(views, copy) for copy in copies]
+    secret = _hashing_secret(runtime.engine)
     # Documents are named as places too: another member may just be merging their updates, and
     # the merged update names no subject.
     named += [
@@ -293,7 +303,8 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
 
     further: list[str] = []
     for copies in sliced(await unmarked_copies(runtime, None), _PLACES_PER_RECORD):
-        named = [place_of_copy(runtime.engine.state, copy) for copy in copies]
+        views = TableViews(runtime.engine.state)
+        named = [place_of_copy(views, copy) for copy in copies]
         secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
         reason = "copies that erasures of an earlier version have missed"
         hashes = _hashes_of(secret, named)

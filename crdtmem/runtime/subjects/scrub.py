@@ -44,6 +44,7 @@ from crdtmem.crdt.subjects import (
     is_by_erasure,
 )
 from crdtmem.crdt.table import State
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import MalformedFrame
@@ -100,7 +101,7 @@ class _Survey:
         self._superseding_kept: set[int] = set()
         self.spaces: set[SpaceName] = set()
         self.removals: dict[SpaceName, VersionVector] = {}
-        """By space, a vector that covers the removals that will be redacted."""
+        """By space as callers name it, a vector that covers the removals that will be redacted."""
         # The first dots of transactions whose author gets a pseudonym.
         self._renamed = DotBitmap()
         # The keys that go as a whole, since their parts name no subject themselves.
@@ -157,7 +158,7 @@ class _Survey:
                 self._held.update((dot,))
                 if not (stamp.metadata or self._by_place or self._erased_keys):
                     continue
-                if self._is_erased((table.space, table.datatype, key), field, dot, stamp):
+                if self._is_erased((home_of(table.space), table.datatype, key), field, dot, stamp):
                     self._add(table.space, (dot,))
 
     def _needs_decoding(self, space: SpaceName, shared: Metadata | None, part: Any) -> bool:
@@ -174,7 +175,7 @@ class _Survey:
         names = (keys,) if type(keys) is str else unpack_keys(keys)
         if self._by_place:
             return any(self._erased.names_key(space, datatype, key) for key in names)
-        return any((space, datatype, key) in self._erased_keys for key in names)
+        return any((home_of(space), datatype, key) in self._erased_keys for key in names)
 
     def _feed_segments(self, segments: Iterable[Segment]) -> None:
         for segment in segments:
@@ -184,7 +185,7 @@ class _Survey:
                 self.gone.add_run(segment.first, segment.count)
             if segment.space in HIDDEN_SPACES or not segment.space:
                 continue
-            place = segment.space, segment.datatype
+            place = home_of(segment.space), segment.datatype
             erases = is_by_erasure(segment.stamp, is_removal=segment.values is None)
             for dot, key, field, _, superseded in segment.deltas():
                 if segment.values is not None:
@@ -198,7 +199,7 @@ class _Survey:
                 elif erases or all(map(self.gone.__contains__, superseded)):
                     # The removal names the place too.
                     self._add(segment.space, (dot, *superseded))
-                    covered = self.removals.setdefault(segment.space, VersionVector())
+                    covered = self.removals.setdefault(place[0], VersionVector())
                     covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
 
     def _stays_in_log(self, dot: int) -> bool:
@@ -378,6 +379,7 @@ class SubjectScrub:
         if erased.secrets:
             for _ in chain(engine.replica.operations.hide(), drop_operation_ids(engine.state)):
                 yield Pause(0)
+        engine.replica.views.forget()
         yield from self._expiry.renew_checkpoints(through)
         ends = {
             (*ERASURES_SPACE, *space): ExpiryPoint(through, covered)

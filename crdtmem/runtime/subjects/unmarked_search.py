@@ -11,13 +11,13 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Final
 
-from crdtmem.coordination.decisions import entries_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.streams.summary import is_summary, stream_of
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_walks import walk
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.subjects.unmarked_copies import Copy, UnmarkedCopies
@@ -66,16 +66,15 @@ def _summaries(
     state: State, streams: set[tuple[SpaceName, str]]
 ) -> Generator[None, None, list[Copy]]:
     found: list[Copy] = []
-    for space in {space for space, _ in streams}:
-        table = state.find(space, REGISTER)
-        for keys in sliced([] if table is None else list(table.slots)):
-            named = [key for key in keys if (space, stream_of(key)) in streams]
-            found += [
-                Copy(space, REGISTER, key)
-                for key in named
-                if any(is_summary(value) for _, value, _ in entries_of(state, (space, key)))
-            ]
-            yield
+    tables = [state.find(space, REGISTER) for space in {space for space, _ in streams}]
+    for table, keys in walk(state, filter(None, tables)):
+        found += [
+            Copy(table.space, REGISTER, key)
+            for key in keys
+            if (table.space, stream_of(key)) in streams
+            and any(is_summary(value) for _, value, _ in as_siblings(table.slot(key)))
+        ]
+        yield
     return found
 
 

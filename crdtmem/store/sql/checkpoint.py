@@ -1,9 +1,9 @@
 """Writes and reads checkpoints in the tables of an SQL store, in chunks.
 
 A checkpoint of a large state takes seconds. Meanwhile commits must not wait, and a crash must leave
-the previous checkpoint intact. So each chunk is a small transaction without an fsync. ``commit``
-seals header, position and number of chunks in one durable transaction; the order of the WAL then
-makes every earlier chunk durable too.
+the previous checkpoint intact. So chunks are written in small transactions without an fsync.
+``commit`` seals header, position and number of chunks in one durable transaction; the order of the
+WAL then makes every earlier chunk durable too.
 
 The previous whole checkpoint is kept until the next one begins, in case the newest is damaged. This
 needs no more space, since two exist during every write anyway. So the log is never cut beyond the
@@ -11,17 +11,23 @@ oldest whole checkpoint. Retired chunks are deleted a few per written chunk, and
 never in one long transaction.
 
 A checkpoint is first being written, then whole, then retired. The position of a chunk is
-(checkpoint id << 32 | number), and its digest covers the position.
+(checkpoint id << 32 | number), and its digest covers the position. The summary of some chunks is a
+row like a chunk, at the position of the first of them plus 2^31. Versions that know no summaries do
+not read these rows, and delete them with the checkpoint. Such a row begins with the CRC-32 of each
+of its chunks, by which readers check them: the digests would take a fifth of a start, and are left
+to ``inspect``.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+import zlib
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from hashlib import blake2b
-from typing import TypeVar
+from itertools import starmap
+from typing import Any, TypeVar
 
 from crdtmem.errors import Closed, InvalidValue, StoreCorrupt, StoreError
 from crdtmem.store.base import DIGEST_BYTES, Checkpoint
@@ -36,9 +42,13 @@ Guard = Callable[[str], AbstractContextManager[None]]
 
 _WRITING, _WHOLE, _RETIRED = 0, 1, 2
 _NUMBER_BITS = 32
-_MAX_CHUNKS = (1 << _NUMBER_BITS) - 1
-_DROPPED_PER_CHUNK = 2  # so that retired chunks vanish twice as fast as new ones appear
-_DROPPED_PER_SLICE = 64
+_LAST_NUMBER = (1 << _NUMBER_BITS) - 1
+_FIRST_SUMMARY = 1 << (_NUMBER_BITS - 1)
+_ROWS_AT_ONCE = 64  # the most rows that are read or deleted together
+_READ_BYTES = 1 << 20
+_DROPPED_PER_BYTE = 2  # so that retired chunks vanish twice as fast as new ones appear
+_DROPPED_BYTES = 512 << 10  # in a slice between commits
+_DROPPED_AT_OPEN_BYTES = 8 << 20
 _ZEROED_PER_SLICE = 256  # pages
 _POSITION = struct.Struct("<Q")
 _SEALED = struct.Struct("<QQQ")
@@ -67,33 +77,43 @@ class SqlCheckpoints:
     def __init__(self, database: SqlDatabase, guard: Guard) -> None:
         self._database = database
         self._sound: set[int] = set()
+        # The selected checkpoint, if its chunks were not read at the open.
+        self._unverified: int | None = None
+        self.is_doubted = False
+        """Whether a reader has found damage in it, so that ``load`` has to select another."""
         self.guard = guard
         self.current: Checkpoint | None = None
         self.covered_ordinal = 0
         """The ordinal up to which every kept whole checkpoint covers the log; 0 without one."""
 
     def load(self) -> tuple[str, ...]:
-        """Select the newest whole checkpoint that passes verification; returns problems of all.
+        """Select the newest whole checkpoint that passes verification; returns the problems found.
 
-        Raises the errors of the database's library untranslated.
+        The chunks of an older one are not read until they are needed, which would double the time.
+        Nor are those of a checkpoint with summaries, which loads as fast as it is verified: its
+        reader finds any damage, and starts over. Raises the errors of the database's library
+        untranslated.
         """
-        sound, problems = self._examine()
+        self._unverified = None
+        sound, problems = self._examine(is_thorough=False)
+        self.is_doubted = False
         self._sound = set(sound)
-        newest_first = [sound[identity] for identity in sorted(sound, reverse=True)]
+        newest_first = list(sound.values())
         self.current = newest_first[0] if newest_first else None
         self.covered_ordinal = newest_first[-1].after_ordinal if newest_first else 0
         return problems
 
     def inspect(self) -> tuple[str, ...]:
         """Return the problems of the whole checkpoints, without selecting one."""
-        return self._examine()[1]
+        return self._examine(is_thorough=True)[1]
 
-    def _examine(self) -> tuple[dict[int, Checkpoint], tuple[str, ...]]:
-        """Return the whole checkpoints that pass verification, by id, and all problems."""
+    def _examine(self, *, is_thorough: bool) -> tuple[dict[int, Checkpoint], tuple[str, ...]]:
+        """Return the whole checkpoints that pass verification, newest first, and all problems."""
         sound: dict[int, Checkpoint] = {}
         problems: list[str] = []
         for row in self._database.rows(
-            "SELECT id, after_ordinal, chunk_count, header, seal FROM checkpoint WHERE state = ?",
+            "SELECT id, after_ordinal, chunk_count, header, seal FROM checkpoint WHERE state = ? "
+            "ORDER BY id DESC",
             (_WHOLE,),
         ):
             try:
@@ -103,8 +123,14 @@ class SqlCheckpoints:
                 candidate = self._candidate(identity, after_ordinal, chunk_count, header)
                 if _seal(identity, after_ordinal, chunk_count, header) != seal:
                     raise StoreCorrupt(f"the seal of checkpoint {identity} does not match")
-                for _ in candidate.chunks():
-                    continue
+                summaries = self._rows(identity, _FIRST_SUMMARY, _LAST_NUMBER)
+                if not (is_thorough or sound or self.is_doubted) and next(summaries, None):
+                    self._unverified = identity
+                elif is_thorough or not sound:
+                    for _ in self._chunks(identity, chunk_count, by_digests=True):
+                        continue
+                if is_thorough and not all(starmap(_chunk_is_sound, summaries)):
+                    problems.append(f"a summary of checkpoint {identity} is damaged")
             except StoreCorrupt as error:
                 problems.append(error.message)
             else:
@@ -120,7 +146,7 @@ class SqlCheckpoints:
         dropped = True
         while dropped:
             with self._database.transaction(durable=False):
-                dropped = self._drop_retired(_DROPPED_PER_SLICE)
+                dropped = self._drop_retired(_DROPPED_AT_OPEN_BYTES)
 
     def begin(self, header: bytes, after_ordinal: int) -> SqlCheckpointWriter:
         """Begin a checkpoint; of the whole ones only the newest is kept from now on."""
@@ -142,19 +168,24 @@ class SqlCheckpoints:
             self.covered_ordinal = self.current.after_ordinal
         return SqlCheckpointWriter(self, identity, header, after_ordinal)
 
-    def write_chunk(self, identity: int, number: int, data: bytes) -> None:
-        """Insert one chunk and delete a few retired ones."""
-        if number > _MAX_CHUNKS:
-            raise InvalidValue(f"a checkpoint holds at most {_MAX_CHUNKS} chunks")
-        position = _position(identity, number)
-        # The chunks that it deletes are about as large as this one, and are overwritten.
-        size = len(data) * (1 + _DROPPED_PER_CHUNK)
-        with self._database.transaction(durable=False, payload_bytes=size):
-            self._database.connection.execute(
+    def write(self, identity: int, first: int, chunks: Sequence[bytes], summary: bytes) -> None:
+        """Insert chunks from the number ``first`` on, with their summary; delete retired ones."""
+        if first + len(chunks) > _FIRST_SUMMARY:
+            raise InvalidValue(f"a checkpoint holds at most {_FIRST_SUMMARY} chunks")
+        placed = list(enumerate(chunks, _position(identity, first)))
+        if summary:
+            checksums = struct.pack(f"<I{len(chunks)}I", len(chunks), *map(zlib.crc32, chunks))
+            placed.append((_position(identity, _FIRST_SUMMARY + first), checksums + summary))
+        size = sum([len(data) for _, data in placed])
+        # The chunks that it deletes are overwritten.
+        with self._database.transaction(
+            durable=False, payload_bytes=size * (1 + _DROPPED_PER_BYTE)
+        ):
+            self._database.connection.executemany(
                 "INSERT INTO chunk(position, digest, data) VALUES (?, ?, ?)",
-                (position, _chunk_digest(position, data), data),
+                [(position, _chunk_digest(position, data), data) for position, data in placed],
             )
-            self._drop_retired(_DROPPED_PER_CHUNK)
+            self._drop_retired(size * _DROPPED_PER_BYTE)
 
     def finish(self, identity: int, header: bytes, after_ordinal: int, chunk_count: int) -> None:
         """Seal a checkpoint durably, which makes it the newest whole one."""
@@ -190,7 +221,7 @@ class SqlCheckpoints:
 
     def drop_retired(self) -> Iterator[None]:
         """Delete the chunks of retired checkpoints, a few in each slice."""
-        while self._in_transaction(lambda: self._drop_retired(_DROPPED_PER_CHUNK)):
+        while self._in_transaction(lambda: self._drop_retired(_DROPPED_BYTES)):
             yield
 
     def overwrite_free_pages(self) -> Iterator[None]:
@@ -213,7 +244,7 @@ class SqlCheckpoints:
             self._in_transaction(write, payload_bytes=size)
             left, number = left - pages, number + 1
             yield
-        while self._in_transaction(lambda: self._drop_retired(_DROPPED_PER_CHUNK, zeros=identity)):
+        while self._in_transaction(lambda: self._drop_retired(_DROPPED_BYTES, zeros=identity)):
             yield
 
     def _in_transaction(self, work: Callable[[], T], payload_bytes: int = 0) -> T:
@@ -240,56 +271,122 @@ class SqlCheckpoints:
         return int(self._database.value("SELECT max(ordinal) FROM log") or 0)
 
     def chunk_count(self) -> int:
-        """Return the number of chunks in the tables, in any state."""
-        return int(self._database.value("SELECT count(*) FROM chunk"))
+        """Return the number of chunks in the tables, in any state, without summaries."""
+        count = "SELECT count(*) FROM chunk WHERE position & ? = 0"
+        return int(self._database.value(count, (_FIRST_SUMMARY,)))
 
     def _retire(self, identity: int) -> None:
         self._database.connection.execute(
             "UPDATE checkpoint SET state = ? WHERE id = ?", (_RETIRED, identity)
         )
 
-    def _drop_retired(self, limit: int, *, zeros: int | None = None) -> bool:
-        """Delete up to ``limit`` retired chunks, in a transaction; ``False`` if none is left.
+    def _drop_retired(self, room_bytes: int, *, zeros: int | None = None) -> bool:
+        """Delete retired chunks, in a transaction; ``False`` if none is left.
 
-        The checkpoint ``zeros`` holds nothing that has to be overwritten.
+        It deletes about ``room_bytes``, but at least two chunks. The checkpoint ``zeros`` holds
+        nothing that has to be overwritten.
         """
-        identity = self._database.value(
-            "SELECT min(id) FROM checkpoint WHERE state = ?", (_RETIRED,)
-        )
+        database = self._database
+        identity = database.value("SELECT min(id) FROM checkpoint WHERE state = ?", (_RETIRED,))
         if identity is None:
             return False
-        with self._database.without_overwriting() if identity == zeros else nullcontext():
-            gone = self._database.connection.execute(
-                "DELETE FROM chunk WHERE position IN (SELECT position FROM chunk "
-                "WHERE position >= ? AND position <= ? LIMIT ?)",
-                (_position(identity, 0), _position(identity, _MAX_CHUNKS), limit),
-            ).rowcount
-        if gone < limit:
-            self._database.connection.execute("DELETE FROM checkpoint WHERE id = ?", (identity,))
+        first, last, most = (
+            _position(identity, 0),
+            _position(identity, _LAST_NUMBER),
+            2 * _ROWS_AT_ONCE,
+        )
+        rows = database.rows(
+            "SELECT position, length(data) FROM chunk WHERE position >= ? AND position <= ? "
+            "ORDER BY position LIMIT ?",
+            (first, last, most),
+        )
+        through = last
+        for count, (position, size) in enumerate(rows, 1):
+            room_bytes -= size or 0
+            if count == most or (room_bytes <= 0 and 2 <= count < len(rows)):
+                through = position
+                break
+        with database.without_overwriting() if identity == zeros else nullcontext():
+            database.connection.execute(
+                "DELETE FROM chunk WHERE position >= ? AND position <= ?", (first, through)
+            )
+        if through == last:
+            database.connection.execute("DELETE FROM checkpoint WHERE id = ?", (identity,))
         return True
 
     def _candidate(
         self, identity: int, after_ordinal: int, chunk_count: int, header: bytes
     ) -> Checkpoint:
-        read = self._reader(identity, chunk_count)
-        return Checkpoint(header, after_ordinal, chunk_count, read)
+        chunks = partial(self._chunks, identity, chunk_count)
+        return Checkpoint(
+            header, after_ordinal, chunk_count, chunks, partial(self._summaries, identity)
+        )
 
-    def _reader(self, identity: int, chunk_count: int) -> Callable[[], Iterator[bytes]]:
-        def read() -> Iterator[bytes]:
-            for number in range(chunk_count):
-                position = _position(identity, number)
+    def _chunks(self, identity: int, count: int, *, by_digests: bool = False) -> Iterator[bytes]:
+        """Yield the chunks of a checkpoint, each verified. Raises ``StoreCorrupt``."""
+        rows = self._rows(identity, 0, count - 1)
+        checksums = (
+            numbered
+            for first, listed, _ in (() if by_digests else self._summary_rows(identity))
+            for numbered in enumerate(listed, first)
+        )
+        summarized, checksum = next(checksums, (-1, 0))
+        for number in range(count):
+            position, digest, data = next(rows, (0, None, None))
+            if number == summarized:
+                is_sound = isinstance(data, bytes) and zlib.crc32(data) == checksum
+                summarized, checksum = next(checksums, (-1, 0))
+            else:
+                is_sound = _chunk_is_sound(_position(identity, number), digest, data)
+            if not is_sound or position != _position(identity, number):
+                raise self._damage(
+                    identity, f"chunk {number} of checkpoint {identity} is missing or damaged"
+                )
+            yield data
+
+    def _damage(self, identity: int, message: str) -> StoreCorrupt:
+        """Return the error for damage in a checkpoint, and doubt that if it was not verified."""
+        self.is_doubted |= identity == self._unverified
+        return StoreCorrupt(
+            message,
+            hint="reopen the store: it falls back to the checkpoint before",
+            is_replaceable=identity == self._unverified,
+        )
+
+    def _summaries(self, identity: int) -> Iterator[tuple[int, bytes]]:
+        return ((first, summary) for first, _, summary in self._summary_rows(identity))
+
+    def _summary_rows(self, identity: int) -> Iterator[tuple[int, tuple[int, ...], bytes]]:
+        """Yield each sound summary after the number of its first chunk and their checksums."""
+        for position, digest, data in self._rows(identity, _FIRST_SUMMARY, _LAST_NUMBER):
+            if _chunk_is_sound(position, digest, data):
+                checksums = struct.Struct(f"<4x{int.from_bytes(data[:4], 'little')}I")
+                first = position - _position(identity, _FIRST_SUMMARY)
+                yield first, checksums.unpack_from(data), data[checksums.size :]
+
+    def _rows(self, identity: int, first: int, last: int) -> Iterator[tuple[Any, ...]]:
+        """Yield position, digest and data of the rows between two numbers, unchecked.
+
+        Each query is for as many rows as made ``_READ_BYTES`` in the one before.
+        """
+        position, end, limit = _position(identity, first), _position(identity, 0) + last, 1
+        while position <= end:
+            try:
                 with translated("reading a checkpoint", self._database.where):
                     rows = self._database.rows(
-                        "SELECT digest, data FROM chunk WHERE position = ?", (position,)
+                        "SELECT position, digest, data FROM chunk WHERE position >= ? "
+                        "AND position <= ? ORDER BY position LIMIT ?",
+                        (position, end, limit),
                     )
-                if not rows or not _chunk_is_sound(position, *rows[0]):
-                    raise StoreCorrupt(
-                        f"chunk {number} of checkpoint {identity} is missing or damaged",
-                        hint="reopen the store: it falls back to the checkpoint before",
-                    )
-                yield rows[0][1]
-
-        return read
+            except StoreCorrupt as error:
+                raise self._damage(identity, error.message) from error
+            yield from rows
+            if len(rows) < limit:
+                return
+            # A damaged page may hold positions out of order.
+            position = max(position + limit, rows[-1][0] + 1)
+            size = sum([len(data) for _, _, data in rows if type(data) is bytes])
+            limit = max(1, min(2 * limit, _ROWS_AT_ONCE, limit * _READ_BYTES // max(size, 1)))
 
 
 class SqlCheckpointWriter:
@@ -305,12 +402,12 @@ class SqlCheckpointWriter:
         self._count = 0
         self.open = True
 
-    def write(self, chunk: bytes) -> None:
-        """Add one chunk."""
+    def write(self, *chunks: bytes, summary: bytes = b"") -> None:
+        """Add some chunks, and maybe their summary."""
         self._require_open()
         with self._checkpoints.guard("writing a checkpoint"):
-            self._checkpoints.write_chunk(self._identity, self._count, chunk)
-        self._count += 1
+            self._checkpoints.write(self._identity, self._count, chunks, summary)
+        self._count += len(chunks)
 
     def commit(self, after_ordinal: int | None = None) -> None:
         """Seal the checkpoint durably."""

@@ -100,6 +100,9 @@ class SqlDatabase(ABC):
         ``payload_bytes`` is the approximate size of what it writes.
         """
 
+    def note_payload(self, size_bytes: int) -> None:  # noqa: B027 - only SQLite counts them
+        """Note bytes that a transaction writes beyond its ``payload_bytes``."""
+
     def without_overwriting(self) -> AbstractContextManager[None]:
         """Return a context in which deletions need not overwrite the pages that they free.
 

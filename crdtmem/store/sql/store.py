@@ -63,7 +63,7 @@ class SqlStore(StoreEngine):
                 self._commit(pending)
             else:
                 return
-        except IO_ERRORS as error:
+        except (*IO_ERRORS, StoreError) as error:
             self._break(store_error(error, "committing", self.where))
         pending.committed()
         self._committed()
@@ -75,16 +75,22 @@ class SqlStore(StoreEngine):
         if pending.claims_identity:
             state = replace(state, owed="")
             metadata[BOOT] = state.encode()
-        position = StorePosition(pending.last_ordinal, self._position.revision + bool(metadata))
+        revision = self._position.revision + bool(metadata)
         if metadata:
-            metadata[REVISION] = b"%d" % position.revision
+            metadata[REVISION] = b"%d" % revision
+        database = self._database
         payload_bytes = sum(len(record.data) for record in pending.records)
-        with self._database.group_commit(payload_bytes):
-            self._database.insert_records(pending.records)
-            self._database.put_metadata(metadata.items())
+        # A group commit may keep its statements in memory until its end.
+        begin = database.transaction if pending.markers else database.group_commit
+        with begin(payload_bytes=payload_bytes):
+            database.insert_records(pending.records)
+            for page in pending.marker_pages():
+                database.insert_records(page)
+                database.note_payload(sum(len(record.data) for record in page))
+            database.put_metadata(metadata.items())
             for change in pending.events:
-                change(self._database.events)
-        self._position = position
+                change(database.events)
+        self._position = StorePosition(pending.last_ordinal, revision)
         self._state = state
 
     @abstractmethod
@@ -202,8 +208,13 @@ class SqlStore(StoreEngine):
         return writer
 
     def checkpoint(self) -> Checkpoint | None:
-        """Return the newest whole checkpoint that passed verification."""
+        """Return the newest whole checkpoint in which no damage was found."""
         self._require_usable()
+        if self._checkpoints.is_doubted and not (self._writer is not None and self._writer.open):
+            with self._guard("verifying the checkpoints"):
+                self._checkpoints.load()
+                if not self.read_only:
+                    self._checkpoints.discard_leftovers()
         return self._checkpoints.current
 
     def _cut(self, which: int, replica: int, below: int) -> int:

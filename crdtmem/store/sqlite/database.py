@@ -234,6 +234,10 @@ class SqliteDatabase(SqlDatabase):
             raise
         self.unsettled_bytes += payload_bytes + _COMMIT_OVERHEAD_BYTES
 
+    def note_payload(self, size_bytes: int) -> None:
+        """Note further bytes in the WAL."""
+        self.unsettled_bytes += size_bytes
+
     @contextmanager
     def without_overwriting(self) -> Iterator[None]:
         """Relax ``secure_delete`` for a block that deletes only rows which are zeroed already."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from crdtmem import Shared
+from crdtmem import MovedFacts, Shared, attach
 from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.mcp.serving import connected, result_of, run
 
@@ -48,3 +48,34 @@ def test_server_of_one_user_marks_all_that_it_writes(tmp_path: Path) -> None:
         erase_alice(memory, tmp_path)
         assert not any(b"alice" in path.read_bytes() for path in tmp_path.glob("agents.db*"))
     run(after)
+
+
+def test_tools_answer_alike_before_and_after_a_move_to_a_space_for_each_user(
+    tmp_path: Path,
+) -> None:
+    url = f"sqlite:///{tmp_path / 'agents.db'}"
+
+    async def scene() -> None:
+        async with connected("--node", url, "--user", "alice") as client:
+            made = await result_of(client, "remember", text="Alice likes tea.")
+            await result_of(client, "remember", text="Alice hates tea.", replaces=made["id"])
+            entity = {"name": "Alice", "entityType": "person", "observations": ["is tall"]}
+            await result_of(client, "create_entities", entities=[entity])
+
+            async def answers() -> list[object]:
+                listed = [await result_of(client, tool) for tool in ("recall", "read_graph")]
+                return [*listed, await result_of(client, "history", id=made["id"])]
+
+            expected = await answers()
+            async with await attach(url) as memory:
+                assert await memory.move_facts("memory") == MovedFacts(3, 1, 0, 0)
+                assert await answers() == expected
+                await result_of(client, "forget", id=made["id"])
+                await result_of(client, "remember", text="Alice likes rain.")
+                found = await result_of(client, "recall", question="What about rain?")
+                assert "rain" in str(found["memories"][0])
+                assert "tea" not in str(found)
+                # The new fact went to the user's space.
+                assert await memory.move_facts("memory", dry_run=True) == MovedFacts(0, 0, 0, 0)
+
+    run(scene)

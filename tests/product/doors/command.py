@@ -182,8 +182,9 @@ def _set_policy(door, parts, policy):
     lifted = [name for name, limit in limits.items() if limit is None]
     removed = {f"no_{name}": True for name in lifted if not name.startswith("quota")}
     quotas = [name.removeprefix("quota_") for name in lifted if name.startswith("quota")]
-    below = {"below" if policy.below else "no_below": True}
-    given = {"resolver": policy.resolver, **limits, **removed, "no_quota": quotas, **below}
+    switches = {"below": policy.below, "facts_per_user": policy.facts_per_user}
+    flags = {name if is_on else f"no_{name}": True for name, is_on in switches.items()}
+    given = {"resolver": policy.resolver, **limits, **removed, "no_quota": quotas, **flags}
     return in_json(door.run("policy", parts.space_text, **given))
 
 
@@ -233,6 +234,12 @@ def _some_facts(door, parts, *words):
 @COMMANDS.of("facts.count")
 def _count_facts(door, parts):
     return in_json(door.facts(parts, "count")["count"])
+
+
+@COMMANDS.of("move_facts")
+def _move_facts(door, parts, space, dry_run=False):
+    moved = door.run("facts", "move", space_text(space), dry_run=dry_run)
+    return in_json(_without(moved, "space", "dry_run"))
 
 
 @COMMANDS.of("facts.instructions.write")

@@ -155,6 +155,13 @@ def _recall(door, parts, question, **asked):
     return in_json(door.send(parts, "POST", f"facts/{parts.method}", body))
 
 
+@ROUTES.of("move_facts")
+def _move_facts(door, parts, space, dry_run=False):
+    return in_json(
+        door.send(parts, "POST", "admin/move-facts", {"space": space, "dry_run": dry_run})
+    )
+
+
 @ROUTES.of("facts.instructions.write")
 def _write_instruction(door, parts, name, text):
     return in_json(door.send(parts, "PUT", f"instructions/{name}", {"text": text}))

@@ -42,7 +42,7 @@ def _tagged(step: Step, statement: str) -> str:
     return f"{statement} {step.text('fact', step.user)}"
 
 
-def _add(step: Step, statement: str, **said: Any) -> str:
+def add_fact(step: Step, statement: str, **said: Any) -> str:
     text = _tagged(step, statement)
     added = step.write(facts_of(step).add(text, **said))
     assert added["action"] == ("update" if added["id"] in _held(step) else "add"), added
@@ -63,8 +63,8 @@ def _plain_facts(step: Step) -> list[str]:
 def tell_a_change(step: Step) -> None:
     """Add a statement and the later one that outdates it, then ask about them."""
     change = step.one_of(*changes_of(step.user))
-    _add(step, change.before)
-    _add(step, change.after)
+    add_fact(step, change.before)
+    add_fact(step, change.after)
     _ask(step, change.question)
 
 
@@ -82,7 +82,7 @@ def add_fact_with_details(step: Step) -> None:
     }
     said = {name: value for name, value in details.items() if step.one_of(True, False)}
     key = step.one_of({}, {"key": "diet"})
-    fact_id = _add(step, step.one_of(*changes_of(step.user)).after, **said, **key)
+    fact_id = add_fact(step, step.one_of(*changes_of(step.user)).after, **said, **key)
     fact = step.read(facts_of(step).get(fact_id))
     step.expect((fact.author, fact.about, fact.user), (step.author, (step.user,), step.user))
     step.expect((fact.confidence, fact.source), (said.get("confidence"), said.get("source")))
@@ -104,7 +104,7 @@ def confirm_fact(step: Step) -> None:
 
 @rule
 def update_or_delete_fact(step: Step) -> None:
-    fact_id = step.one_of(*(_plain_facts(step) or [_add(step, "has a dog.")]))
+    fact_id = step.one_of(*(_plain_facts(step) or [add_fact(step, "has a dog.")]))
     if step.one_of(True, False):
         text = _tagged(step, step.one_of(*changes_of(step.user)).after)
         step.expect(step.write(facts_of(step).update(fact_id, text=text))["action"], "update")
@@ -153,7 +153,7 @@ def change_instruction(step: Step) -> None:
         version = step.write(instructions.write("triage", text))["version"]
         texts.append(text)
         if is_first:
-            fact_id = _add(step, "wants short answers.", instruction=("triage", version))
+            fact_id = add_fact(step, "wants short answers.", instruction=("triage", version))
     step.expect([one.text for one in step.read(instructions.versions("triage"))], texts)
     step.expect(
         step.read(instructions.current("triage")), step.read(instructions.require("triage"))

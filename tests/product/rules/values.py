@@ -296,6 +296,7 @@ def set_policy(step: Step) -> None:
         "history_days": step.one_of(None, 30),
         "half_life_days": step.one_of(None, 90),
         "events_count": step.one_of(None, 10_000),
+        "facts_per_user": step.one_of(True, True, False),
     }
     step.write(step.space.set_policy(Policy(**fields)), role="admin")
     step.model.policies[step.labels], step.product.has_new_policy = fields, True

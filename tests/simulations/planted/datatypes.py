@@ -11,7 +11,7 @@ from crdtmem.api.streams import stream as streams
 from crdtmem.api.streams import views
 from crdtmem.coordination import reclaiming
 from crdtmem.coordination.stranded import Account
-from crdtmem.crdt import join, merge_states, snapshot
+from crdtmem.crdt import chunks, differences, join, merge_states
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import flag, log, remove_wins, yjs_updates
 from crdtmem.crdt.datatypes import set as sets
@@ -202,7 +202,7 @@ def reads_return_the_latest_arrival(patches: Patches) -> None:
     def unsorted(entries: list[Entry]) -> Slot:
         return entries[0] if len(entries) == 1 else Siblings(entries)
 
-    patches.everywhere((join, merge_states, snapshot), "as_slot", unsorted)
+    patches.everywhere((join, merge_states, chunks, differences), "as_slot", unsorted)
     patches.replace(SpaceReader, "resolve", lambda self, entries: entries[-1][1])
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any
 
 from crdtmem.coordination.tasks import TaskHome
@@ -43,8 +44,9 @@ def collects_before_stability(patches: Patches) -> None:
     """Removals and baselines are collected as soon as this replica has joined them."""
     look_at = garbage_collection._look_at
 
-    def hasty(candidate: Any, fields: Any, state: Any, stable: VersionVector, *more: Any) -> Any:
-        return look_at(candidate, fields, state, state.vector, *more)
+    def hasty(key: str, fields: Any, table: Any, stable: VersionVector, *more: Any) -> Any:
+        joined: Any = SimpleNamespace(covers=lambda dot: True)
+        return look_at(key, fields, table, joined, *more)
 
     patches.replace(garbage_collection, "_look_at", hasty)
 

@@ -51,15 +51,15 @@ def recovers_without_the_checkpoint(patches: Patches) -> None:
     """Recovery leaves out the checkpoint's last chunk."""
     held: list[Any] = []
 
-    def late(state: Any, chunk: bytes) -> int:
+    def late(state: Any, chunk: bytes, *more: Any) -> tuple[int, int]:
         # Each chunk is loaded when the next one arrives, so the last one never is.
-        count = 0
+        sizes = 0, 0
         if held and held[0] is state:
-            count = load_chunk(state, held[1])
+            sizes = load(state, held[1], b"", more[-1])
         held[:] = [state, chunk]
-        return count
+        return sizes
 
-    load_chunk = patches.replace(recovery, "load_chunk", late)
+    load = patches.replace(recovery, "load_summarized", late)
 
 
 def checkpoint_beside_a_flight(patches: Patches) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from crdtmem.crdt import merge_states, snapshot
+from crdtmem.crdt import chunks, merge_states
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
 from crdtmem.crdt.version_vector import VersionVector
@@ -244,7 +244,7 @@ def snapshot_lacks_the_writers_region(patches: Patches) -> None:
     def nowhere(replica: int, order: int, physical_us: int, author: str, _: str, *rest: Any) -> Any:
         return stamp(replica, order, physical_us, author, "", *rest)
 
-    stamp = patches.replace(snapshot, "Stamp", nowhere)
+    stamp = patches.replace(chunks, "Stamp", nowhere)
 
 
 def difference_ignores_what_came_since(patches: Patches) -> None:

@@ -22,6 +22,7 @@ from crdtmem.api.wire.verbs import (
     PATH,
     REPLICA,
     REPLICA_OR_NIL,
+    SPACE,
     SPACE_OR_ALL,
     SPENT,
     TEXT,
@@ -94,6 +95,7 @@ _TYPES: Final[Mapping[Form, Any]] = {
     PATH: Annotated[str, Field(min_length=1)],
     REPLICA: ReplicaText,
     REPLICA_OR_NIL: ReplicaText | None,
+    SPACE: Labels,
     SPACE_OR_ALL: Labels | None,
     SPENT: Annotated[int, Field(ge=0, lt=1 << 63)] | None,
     TEXT: str,
@@ -123,7 +125,8 @@ def _body_model_for(verb: Verb) -> type[Body]:
         part.name: (_TYPES[part.form], Field(part.default, description=part.about or None))
         for part in verb.parts
     }
-    return create_model(verb.name.capitalize(), __base__=Body, __doc__=verb.about, **fields)
+    name = verb.name.title().replace("_", "")
+    return create_model(name, __base__=Body, __doc__=verb.about, **fields)
 
 
 def _value(form: Form, value: Any) -> Any:

@@ -1,0 +1,132 @@
+"""Searches a home together with its users' spaces, one space at a time.
+
+Scores depend on statistics of all texts that are searched, so there are two passes: the first adds
+up the statistics, the second collects the best documents in a ``Shortlist``. The answer is that of
+one space with all the facts. A question costs time for every fact, but memory only for one space:
+an index that is opened for it is only *visited*, and displaces no other (see ``open_indexes``).
+
+The passes are no snapshot. A fact that is written meanwhile may or may not count. The home is read
+first, and the users' spaces are listed after it, so a fact that moves meanwhile is not missed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Protocol
+
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.version_vector import Context
+from crdtmem.recall.fact_documents import documents
+from crdtmem.recall.index_state import FollowedIndex
+from crdtmem.recall.indexer import RecallIndexer
+from crdtmem.recall.query_terms import focused
+
+# Imported with the first question.
+if TYPE_CHECKING:
+    from crdtmem.api.facts.search_query import RecallQuery
+    from crdtmem.recall.scoring import Weights
+    from crdtmem.recall.shortlist import Shortlist
+
+
+class Spaces(Protocol):
+    """The documents of a home and of its users' spaces."""
+
+    async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
+        """Add the documents of a space to the statistics."""
+
+    async def offer(self, space: SpaceName, shortlist: Shortlist) -> None:
+        """Offer the documents of a space."""
+
+
+async def shortlisted(
+    indexer: RecallIndexer,
+    home: SpaceName,
+    spaces: Spaces,
+    query: RecallQuery,
+    count: int,
+    weights: Weights,
+) -> tuple[Shortlist, bool]:
+    """Return the documents that may be among ``count`` hits, and whether the model answered."""
+    embedder = await indexer.model()
+    from crdtmem.recall.index_worker import question_vector
+    from crdtmem.recall.shortlist import Shortlist
+
+    shortlist = Shortlist(query.question, count, weights, embedder.dimensions)
+    for space in _in_order(indexer, home, query.scopes):
+        await spaces.count(space, shortlist)
+    if not shortlist.statistics.texts:
+        return shortlist, True
+    asked = focused(query.question, shortlist.names)
+    shortlist.vector, was_reachable = await indexer.on_thread(question_vector, embedder, asked)
+    for space in _in_order(indexer, home, query.scopes):
+        await spaces.offer(space, shortlist)
+    return shortlist, was_reachable
+
+
+def _in_order(
+    indexer: RecallIndexer, home: SpaceName, scopes: Mapping[str, str] | None
+) -> Iterator[SpaceName]:
+    yield home
+    yield from indexer.runtime.engine.replica.facts.users.spaces_for(home, scopes)[1:]
+
+
+class PresentSpaces:
+    """The present facts, as the indexes of their spaces hold them.
+
+    ``matching`` returns the ids in a space that the question's ``where`` admits.
+    """
+
+    def __init__(
+        self,
+        indexer: RecallIndexer,
+        query: RecallQuery,
+        matching: Callable[[SpaceName], Awaitable[list[str]]],
+    ) -> None:
+        self._indexer = indexer
+        self._query = query
+        self._matching = matching
+        self.context: Context | None = indexer.runtime.engine.replica.context
+        """The context at the beginning, unless an index did not cover it."""
+        self.behind = 0
+        """The number of facts that the indexes lacked."""
+        self.lacks_vectors = False
+        """Whether texts were waiting for a model that is away."""
+
+    async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
+        """See ``Spaces``."""
+        indexer = self._indexer
+        if not indexer.has_facts(space):
+            return
+        if indexer.is_open(space) or indexer.is_large(space):
+            async with indexer.holding(space, is_visit=True):
+                await indexer.ready(space, whole=self._query.at_least is not None)
+                async with indexer.locked_index(space) as index:
+                    await indexer.work_on(index, shortlist.count_index, index.keeper.index)
+        else:
+            facts = indexer.facts_in(space).items()
+            found = [each for key, place in facts for each in documents(key, place)]
+            await indexer.on_thread(shortlist.count_documents, found)
+
+    async def offer(self, space: SpaceName, shortlist: Shortlist) -> None:
+        """See ``Spaces``."""
+        from crdtmem.recall.index_worker import filter_of
+
+        indexer, query = self._indexer, self._query
+        if not indexer.has_facts(space):
+            return
+        keys = await self._matching(space) if query.where else None
+        if keys == []:
+            return
+        async with indexer.holding(space, is_visit=True):
+            await indexer.ready(space, whole=query.at_least is not None)
+            async with indexer.locked_index(space) as index:
+                self._note(index)
+                where = filter_of(query.scopes, None if keys is None else index.dots_of(keys))
+                await indexer.work_on(index, shortlist.offer, index.keeper.index, where)
+
+    def _note(self, index: FollowedIndex) -> None:
+        self.behind += len(index.stale)
+        self.lacks_vectors |= index.keeper.is_away
+        begun, held = self.context, index.context
+        if begun is None or held is None or not held.vector.dominates(begun.vector):
+            self.context = None

@@ -1,0 +1,80 @@
+"""Splits texts into terms, exactly as the lexical index in SQLite does.
+
+An FTS5 table in memory serves as the tokenizer, so there is no second implementation of Porter's
+stemmer that could differ. The process has one such table, because a connection takes more memory
+than the index of a hundred facts. Terms are bytes: the stemmer may cut a character in two.
+
+Invariant: the table is empty between two calls.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from functools import lru_cache
+from threading import Lock
+from typing import Final
+
+from crdtmem.ownership import in_children
+from crdtmem.store.error_translation import translated
+from crdtmem.store.sqlite.connection import SqliteConnection
+
+TOKENIZER: Final = "porter unicode61"
+
+_CACHED_WORDS: Final = 8_192
+_SCHEMA: Final = f"""
+CREATE VIRTUAL TABLE texts USING fts5(text, content='', columnsize=0, tokenize='{TOKENIZER}');
+CREATE VIRTUAL TABLE terms USING fts5vocab(texts, 'instance');
+"""
+
+
+class _Tokenizer:
+    """The table that splits texts; it is made at the first use. Any thread may call it."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._database: sqlite3.Connection | None = None
+        in_children(self)
+
+    def after_fork(self) -> None:
+        """Begin anew in a child, since a thread of the parent may have been using the table."""
+        self._lock, self._database = Lock(), None
+
+    def terms(self, texts: Sequence[str]) -> list[list[bytes]]:
+        found: list[list[bytes]] = [[] for _ in texts]
+        with self._lock, translated("splitting texts into terms", ":memory:"):
+            database = self._database = self._database or _connect()
+            database.execute("BEGIN")
+            try:
+                database.executemany(
+                    "INSERT INTO texts(rowid, text) VALUES(?, ?)", enumerate(texts)
+                )
+                asked = "SELECT doc, CAST(term AS BLOB) FROM terms ORDER BY offset"
+                for number, term in database.execute(asked).fetchall():
+                    found[number].append(term)
+            finally:
+                database.rollback()
+        return found
+
+
+def _connect() -> sqlite3.Connection:
+    database = sqlite3.connect(
+        ":memory:", isolation_level=None, check_same_thread=False, factory=SqliteConnection
+    )
+    database.execute("PRAGMA temp_store=MEMORY")
+    database.executescript(_SCHEMA)
+    return database
+
+
+_SHARED: Final = _Tokenizer()
+
+
+def terms_of(texts: Sequence[str]) -> list[list[bytes]]:
+    """Return the terms of each text, in their order. Raises ``StoreError``."""
+    return _SHARED.terms(texts) if texts else []
+
+
+@lru_cache(_CACHED_WORDS)
+def terms_of_word(word: str) -> tuple[bytes, ...]:
+    """Return the terms of a question's word: nearly always one. Raises ``StoreError``."""
+    return tuple(_SHARED.terms([word])[0])

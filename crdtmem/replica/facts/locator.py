@@ -1,0 +1,154 @@
+"""Finds the users' spaces that may hold a fact, given only its id.
+
+An id is a hash that does not show the user, and most users' spaces are packed. So the locator keeps
+five bytes for each fact: 16 bits of a CRC-32 of the id, in the bucket that the other 16 bits name,
+and the number of the space. It never misses a space. Among ten million facts it names a wrong one
+for one id in 400, so the caller checks the table.
+
+After a start there are millions of ids to add. ``queue`` and ``add_queued`` sort them with numpy,
+which is much quicker than ``add``, and need eight bytes for each until then.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import repeat
+from typing import Any, Final
+from zlib import crc32
+
+from crdtmem.crdt.batch import SpaceName
+
+_ENTRY_BYTES: Final = 5
+_MARK_BYTES: Final = 2
+_MARK_BITS: Final = 8 * _MARK_BYTES
+_MARK: Final = (1 << _MARK_BITS) - 1
+_NUMBER_BITS: Final = 32
+_SHARD_BITS: Final = 8
+_SORTED_AT_ONCE: Final = 30_000
+"""So many ids are sorted in about two milliseconds."""
+
+
+@lru_cache(maxsize=1_024)
+def _seed(home: SpaceName) -> int:
+    return crc32(_encoded("\0".join(home)))
+
+
+def _encoded(text: str) -> bytes:
+    # A caller may ask for any text, although only valid Unicode is stored.
+    return text.encode("utf-8", "surrogatepass")
+
+
+def _checksums(home: SpaceName, keys: Iterable[str]) -> Iterator[int]:
+    return map(crc32, map(str.encode, keys), repeat(_seed(home)))
+
+
+def _entry(checksum: int, number: int) -> bytes:
+    return (checksum & _MARK | number << _MARK_BITS).to_bytes(_ENTRY_BYTES, "little")
+
+
+def _offsets(bucket: bytes | bytearray, start: bytes) -> Iterator[int]:
+    """Yield the offsets of the entries that begin with some bytes."""
+    at = bucket.find(start)
+    while at >= 0:
+        if not at % _ENTRY_BYTES:
+            yield at
+        at = bucket.find(start, at + 1)
+
+
+def _runs(values: Any) -> Iterator[tuple[int, int, int]]:
+    """Yield each value of a sorted array, with the start and the end of its run."""
+    firsts = [0, *((values[1:] != values[:-1]).nonzero()[0] + 1).tolist()] if len(values) else []
+    return zip(values[firsts].tolist(), firsts, [*firsts[1:], len(values)], strict=False)
+
+
+class Locator:
+    """The ids of facts, each with the number of a space that holds it.
+
+    Ids of one space that have the same checksum have an entry each, so removing one keeps the
+    other.
+    """
+
+    def __init__(self) -> None:
+        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
+        # Queued ids: first as checksums by space, then as checksum and number, by their top bits.
+        self._queued: list[tuple[int, array[int]]] = []
+        self._queued_count = 0
+        self._shards: defaultdict[int, bytearray] = defaultdict(bytearray)
+
+    @property
+    def has_queued(self) -> bool:
+        """Whether there are queued ids, which ``find`` does not know yet."""
+        return bool(self._queued or self._shards)
+
+    def queue(self, home: SpaceName, keys: Sequence[str], number: int) -> None:
+        """Queue all ids of a space. One that is removed while it is queued keeps its entry."""
+        self._queued.append((number, array("I", _checksums(home, keys))))
+        self._queued_count += len(keys)
+        if self._queued_count >= _SORTED_AT_ONCE:
+            self._divide_queued()
+
+    def _divide_queued(self) -> None:
+        """Move the queued checksums to their shards."""
+        import numpy as np
+
+        numbers, columns = zip(*self._queued, strict=True)
+        self._queued, self._queued_count = [], 0
+        pairs = np.frombuffer(b"".join(columns), np.uint32).astype(np.uint64) << _NUMBER_BITS
+        pairs |= np.repeat(np.array(numbers, np.uint64), [*map(len, columns)])
+        pairs.sort()
+        for shard, first, end in _runs(pairs >> 64 - _SHARD_BITS):
+            self._shards[shard] += pairs[first:end].tobytes()
+
+    def add_queued(self) -> list[tuple[int, int]]:
+        """Add a shard of the queued ids; return the pairs of spaces that may share an id."""
+        import numpy as np
+
+        if self._queued:
+            self._divide_queued()
+            return []
+        pairs = np.sort(np.frombuffer(self._shards.popitem()[1], np.uint64))
+        checksums, numbers = pairs >> _NUMBER_BITS, pairs & (1 << _NUMBER_BITS) - 1
+        wide = (checksums & _MARK | numbers << _MARK_BITS).astype("<u8")
+        entries = wide.view(np.uint8).reshape(-1, 8)[:, :_ENTRY_BYTES].tobytes()
+        for bucket, first, end in _runs(checksums >> _MARK_BITS):
+            self._buckets[bucket] += entries[first * _ENTRY_BYTES : end * _ENTRY_BYTES]
+        equal = np.flatnonzero(checksums[1:] == checksums[:-1])
+        return list(zip(numbers[equal].tolist(), numbers[equal + 1].tolist(), strict=True))
+
+    def add(self, home: SpaceName, keys: Sequence[str], number: int) -> list[str]:
+        """Add ids that are new in a space; return those that another space may hold too."""
+        buckets, tail, known = self._buckets, _entry(0, number)[_MARK_BYTES:], []
+        for key, checksum in zip(keys, _checksums(home, keys), strict=True):
+            bucket = buckets[checksum >> _MARK_BITS]
+            mark = (checksum & _MARK).to_bytes(_MARK_BYTES, "little")
+            if bucket.find(mark) >= 0:
+                known.append(key)
+            bucket += mark + tail
+        return known
+
+    def complete(self, home: SpaceName, keys: Sequence[str], number: int) -> list[str]:
+        """Add those of a space's ids that are missing; return those that another may hold too."""
+        for checksum, count in Counter(_checksums(home, keys)).items():
+            bucket, entry = self._buckets[checksum >> _MARK_BITS], _entry(checksum, number)
+            bucket += entry * (count - len(list(_offsets(bucket, entry))))
+        return [key for key in keys if len(self.find(home, key)) > 1]
+
+    def remove(self, home: SpaceName, key: str, number: int) -> None:
+        """Remove an id that has left a space."""
+        checksum = crc32(key.encode(), _seed(home))
+        bucket = self._buckets[checksum >> _MARK_BITS]
+        at = next(_offsets(bucket, _entry(checksum, number)), None)
+        if at is not None:
+            del bucket[at : at + _ENTRY_BYTES]
+
+    def find(self, home: SpaceName, key: str) -> list[int]:
+        """Return the numbers of the spaces that may hold an id."""
+        checksum = crc32(_encoded(key), _seed(home))
+        bucket = self._buckets.get(checksum >> _MARK_BITS, b"")
+        return [
+            int.from_bytes(bucket[at + _MARK_BYTES : at + _ENTRY_BYTES], "little")
+            for at in _offsets(bucket, (checksum & _MARK).to_bytes(_MARK_BYTES, "little"))
+        ]

@@ -1,0 +1,384 @@
+"""Finds the facts of a home in its users' spaces: see ``crdt.user_spaces``.
+
+A fact is the union, field by field, of its entries in the home and in users' spaces. It lies in two
+tables while it is moved, and after a region that had not heard of the policy wrote it too. Entries
+in two tables are siblings, just as concurrent writes to one table are. Nothing here reads the
+policy, so no fact is hidden when the policy changes.
+
+A claim lies in the home or in the space of its own user. So a query that names a user reads just
+these two tables; any other lookup asks the ``Locator``. That is filled from the keys of the tables,
+without unpacking them, by ``catch_up``: after a start, and after a snapshot was installed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from sortedcontainers import SortedSet
+
+from crdtmem.crdt.batch import Batch, Segment, SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.entries import Slot, as_siblings, as_slot
+from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
+from crdtmem.replica.facts.locator import Locator
+
+Place = dict[Any, Slot]
+"""The fields of a fact."""
+
+Finder = Callable[[str], Place | None]
+"""Returns the fields of the fact with an id. Valid until the next write; do not change them."""
+
+_NOTHING: Final[dict[str, Place]] = {}
+_FEW_SPACES: Final = 100
+"""The ids of more spaces are added to the locator in bulk."""
+
+_KEYS_PER_SLICE: Final = 2_000
+_KEYS_PER_TABLE: Final = 50
+"""Opening a packed table takes as long as adding so many keys to the locator."""
+
+
+def united(places: Iterable[Place | None]) -> Place | None:
+    """Return the union of a fact's fields in several tables; ``None`` if none has any."""
+    held = [place for place in places if place]
+    if len(held) < 2:
+        return held[0] if held else None
+    fields = dict(held[0])
+    for place in held[1:]:
+        for field, slot in place.items():
+            fields[field] = as_slot([*as_siblings(fields.get(field)), *as_siblings(slot)])
+    return fields
+
+
+def keys_in(table: Table) -> list[str]:
+    """Return the keys of a table without unpacking it."""
+    if table.packed is None:
+        return list(table.view().slots)
+    return list(dict.fromkeys([key for part in table.packed.columns() for key in part.keys]))
+
+
+def lasting_facts(table: Table) -> list[str] | None:
+    """Return the ids of a packed table if each is certainly a live fact; decodes no value."""
+    packed = table.packed
+    if packed is None or packed.expires_us is not None or packed.collectible:
+        return None
+    parts = list(packed.columns())
+    if any(MOVING in (part.fields or ()) for part in parts):
+        return None
+    return list(dict.fromkeys([key for part in parts for key in part.keys]))
+
+
+class UserSpaces:
+    """The users' spaces of one replica, by their homes."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        # The number of the state's spaces that were examined: it only ever adds spaces.
+        self._examined = 0
+        self._homes: dict[SpaceName, list[SpaceName]] = {}
+        self._spaces: list[SpaceName] = []
+        self._numbers: dict[SpaceName, int] = {}
+        # The names that callers see, in order; made by the first listing.
+        self._shown: Any = None
+        self._locator = Locator()
+        # By home: the spaces whose ids the locator may lack, and whether it has some of them.
+        self._behind: dict[SpaceName, dict[SpaceName, bool]] = {}
+        # Whether each key of the batches that are being published was held before.
+        self._was_held: dict[tuple[SpaceName, str], bool] = {}
+        # By home: the ids that lie in several tables, or did so.
+        self._shared: dict[SpaceName, dict[str, None]] = {}
+        self._staged: dict[tuple[SpaceName, str], list[SpaceName]] = {}
+
+    # ------------------------------------------------------------------ spaces
+
+    def of(self, home: SpaceName) -> Sequence[SpaceName]:
+        """Return the users' spaces of a home, also empty ones. The list only grows, at its end."""
+        if self._examined != len(self._state.in_space):
+            self._discover()
+        return self._homes.get(home, ())
+
+    def include(self, space: SpaceName) -> bool:
+        """Return whether a space is a user's, or a home. All others take the shortest paths."""
+        if self._examined != len(self._state.in_space):
+            self._discover()
+        return space in self._homes or space in self._numbers
+
+    def homes(self) -> list[SpaceName]:
+        """Return the spaces that have users' spaces."""
+        self._discover()
+        return list(self._homes)
+
+    def _discover(self) -> None:
+        in_space = self._state.in_space
+        new = list(islice(reversed(in_space), len(in_space) - self._examined))
+        self._examined = len(in_space)
+        if self._shown is not None:
+            self._shown.update(map(home_of, new))
+        for space in filter(is_user_space, reversed(new)):
+            home = space[:-1]
+            self._numbers[space] = len(self._spaces)
+            self._spaces.append(space)
+            self._homes.setdefault(home, []).append(space)
+            self._behind.setdefault(home, {})[space] = False
+
+    def spaces_for(self, home: SpaceName, scopes: Mapping[str, str] | None) -> list[SpaceName]:
+        """Return the spaces in which facts of these scopes may lie, the home first."""
+        spaces = self.of(home)
+        if not spaces or scopes is None or "user" not in scopes:
+            return [home, *spaces]
+        own = user_space(home, scopes["user"])
+        return [home, own] if own in self._numbers else [home]
+
+    def hold_facts(self, home: SpaceName) -> bool:
+        """Return whether any user's space of a home holds anything."""
+        tables = (self._state.find(space, FACT) for space in self.of(home))
+        return any(table is not None and table.size for table in tables)
+
+    def shown(
+        self, after: SpaceName = (), *, hidden: Collection[SpaceName] = ()
+    ) -> Iterator[SpaceName]:
+        """Yield the spaces after ``after`` that hold anything, in order, as callers see them.
+
+        A home stands for its users' spaces. Valid until the next write.
+        """
+        self._discover()
+        in_space = self._state.in_space
+        if self._shown is None:
+            self._shown = SortedSet(map(home_of, in_space))
+        for name in self._shown.irange(after, inclusive=(False, True)):
+            tables = in_space.get(name, {}).values()
+            if name not in hidden and (any(one.size for one in tables) or self.hold_facts(name)):
+                yield name
+
+    # ------------------------------------------------------------------ the locator
+
+    def is_ready(self, home: SpaceName) -> bool:
+        """Return whether the locator has all ids of a home."""
+        return not self.of(home) or not (home in self._behind or self._locator.has_queued)
+
+    def tries_catching_up(self, home: SpaceName) -> bool:
+        """Do one slice of ``catch_up``, and return whether that was enough."""
+        next(self.catch_up(home), None)
+        return self.is_ready(home)
+
+    def catch_up(self, home: SpaceName) -> Generator[None, None, None]:
+        """Add the missing ids of a home to the locator, a slice at a time."""
+        work = 0
+        while not self.is_ready(home):
+            if work >= _KEYS_PER_SLICE:
+                work = 0
+                yield
+            elif home in self._behind:
+                work += self._locate_next(home)
+            else:
+                work += self._add_queued()
+
+    def _locate_next(self, home: SpaceName) -> int:
+        """Give the locator the ids of one space; return the work that it took, in keys."""
+        behind, locator = self._behind[home], self._locator
+        space, has_some = behind.popitem()
+        if not behind:
+            del self._behind[home]
+        keys, number = self._keys(space), self._numbers[space]
+        elsewhere: list[str] = []
+        if len(behind) >= _FEW_SPACES and not has_some:
+            locator.queue(home, keys, number)
+        else:
+            known = (locator.complete if has_some else locator.add)(home, keys, number)
+            # Queued ids may be the same, too: that is checked once they are added.
+            elsewhere = keys if locator.has_queued else known
+        self._note_shared(home, {*elsewhere, *self._slots(home).keys() & keys})
+        return _KEYS_PER_TABLE + len(keys)
+
+    def _add_queued(self) -> int:
+        """Let the locator add a part of its queued ids; return the work that it took, in keys."""
+        for pair in self._locator.add_queued():
+            one, other = map(self._spaces.__getitem__, pair)
+            if one != other and one[:-1] == other[:-1]:
+                self._note_shared(one[:-1], {*self._keys(one)}.intersection(self._keys(other)))
+        if not self._locator.has_queued:
+            for home, keys in self._shared.items():
+                self._note_shared(home, keys)
+        return _KEYS_PER_SLICE
+
+    def _keys(self, space: SpaceName) -> list[str]:
+        table = self._state.find(space, FACT)
+        return [] if table is None else keys_in(table)
+
+    def warm_up(self) -> Iterator[None]:
+        """Complete the locator for all homes, a slice at a time, before a read has to wait."""
+        for home in self.homes():
+            yield from self.catch_up(home)
+
+    def before_publishing(self, segment: Segment) -> None:
+        """Note which keys of a segment its space holds, so that ``note`` finds the changes."""
+        self._staged.clear()
+        space = segment.space
+        if space in self._numbers and not self._is_behind(space):
+            held = self._slots(space)
+            self._was_held.update({(space, key): key in held for key in _keys_of(segment)})
+
+    def note(self, segment: Segment) -> None:
+        """Update the locator after a segment of facts was published."""
+        space = segment.space
+        if space not in self._numbers:
+            # A user's space that is not discovered yet is read as a whole by ``catch_up``.
+            if space in self._homes:
+                self._note_shared(space, self._located(space, _keys_of(segment)))
+            return
+        home, held = space[:-1], self._slots(space)
+        for key in _keys_of(segment):
+            was_held = self._was_held.pop((space, key), None)
+            if was_held and key not in held:
+                self._locator.remove(home, key, self._numbers[space])
+            elif was_held is False and key in held:
+                self._locator.add(home, (key,), self._numbers[space])
+                self._note_shared(home, (key,))
+            if key in self._shared.get(home, ()):
+                self._drop_unless_shared(home, key)
+
+    def note_installed(self, state: State, batches: Iterable[Batch]) -> None:
+        """Note the spaces to which an installation may have added facts."""
+        self._discover()
+        written = [segment.space for batch in batches for segment in batch.segments]
+        for space in dict.fromkeys([*state.in_space, *written]):
+            if space in self._numbers:
+                self._behind.setdefault(space[:-1], {}).setdefault(space, True)
+            elif space in self._homes:
+                self._note_shared(space, self._located(space, self._keys(space)))
+
+    def _located(self, home: SpaceName, keys: Iterable[str]) -> list[str]:
+        """Return the ids that a user's space may hold, or held while they were shared."""
+        shared, locator = self._shared.get(home, ()), self._locator
+        return [
+            key for key in keys if key in shared or locator.has_queued or locator.find(home, key)
+        ]
+
+    def _note_shared(self, home: SpaceName, keys: Iterable[str]) -> None:
+        for key in sorted(keys):
+            self._shared.setdefault(home, {})[key] = None
+            self._drop_unless_shared(home, key)
+
+    def _drop_unless_shared(self, home: SpaceName, key: str) -> None:
+        """Drop an id from the shared ones if one table holds it, once the locator can tell."""
+        if self._locator.has_queued:
+            return
+        spaces = self.candidates(home, key)
+        if key in self._slots(home):
+            spaces.append(home)
+        if len(spaces) < 2 or sum([self._holds(space, key) for space in spaces]) < 2:
+            del self._shared[home][key]
+
+    def _holds(self, space: SpaceName, key: str) -> bool:
+        """Return whether the table of a space has a key, without unpacking it."""
+        table = self._state.table(space, FACT)
+        return key in (table.view().slots if table.packed is None else keys_in(table))
+
+    def shared(self, home: SpaceName) -> Collection[str]:
+        """Return the ids that may lie in several tables; all of them only if ``is_ready``."""
+        return self._shared.get(home, ())
+
+    def note_staged(self, space: SpaceName, key: str) -> None:
+        """Note that the flight writes an id in a user's space, for its later operations."""
+        staged = self._staged.setdefault((space[:-1], key), [])
+        if space not in staged:
+            staged.append(space)
+
+    def _is_behind(self, space: SpaceName) -> bool:
+        return space in self._behind.get(space[:-1], ())
+
+    def candidates(self, home: SpaceName, key: str) -> list[SpaceName]:
+        """Return the users' spaces that may hold an id; all of them only if ``is_ready``."""
+        spaces = map(self._spaces.__getitem__, self._locator.find(home, key))
+        return sorted({space for space in spaces if space[:-1] == home})
+
+    def may_hold(self, home: SpaceName, key: str) -> bool:
+        """Return whether any user's space may hold an id; ``False`` is certain."""
+        return not self.tries_catching_up(home) or bool(self.candidates(home, key))
+
+    def staged(self, home: SpaceName, key: str) -> Sequence[SpaceName]:
+        """Return the users' spaces in which the flight writes an id."""
+        return self._staged.get((home, key), ())
+
+    # ------------------------------------------------------------------ facts
+
+    def _slots(self, space: SpaceName) -> dict[str, Place]:
+        table = self._state.find(space, FACT)
+        return _NOTHING if table is None else table.slots
+
+    def holders(self, home: SpaceName, key: str) -> list[SpaceName]:
+        """Return the spaces that hold entries of a fact, the home first; unpacks their tables.
+
+        It completes the locator at once if ``catch_up`` has not done so.
+        """
+        for _ in self.catch_up(home):
+            pass
+        spaces = [home, *self.candidates(home, key)] if self.of(home) else [home]
+        return [space for space in spaces if key in self._slots(space)]
+
+    def place(self, space: SpaceName, key: str) -> Place | None:
+        """Return the fields of a fact, from the tables of all its ``holders``."""
+        if not self.of(space):
+            return self.finder(space)(key)
+        return united([self._slots(holder)[key] for holder in self.holders(space, key)])
+
+    def is_first_holder(self, space: SpaceName, key: str) -> bool:
+        """Return whether no earlier user's space holds an id that a user's space holds."""
+        earlier = [other for other in self.candidates(space[:-1], key) if other < space]
+        return not any(key in self._slots(other) for other in earlier)
+
+    def is_claimed_elsewhere(self, space: SpaceName, key: str) -> bool:
+        """Return whether another table than that of a space may have a claim of a fact."""
+        home = home_of(space)
+        if not self.tries_catching_up(home):
+            return True
+        if key not in self.shared(home):
+            return False
+        others = [one for one in (home, *self.candidates(home, key)) if one != space]
+        tables = [table for one in others if (table := self._state.find(one, FACT)) is not None]
+        return any(CLAIM in table.view().slots.get(key, ()) for table in tables)
+
+    def finder_of_writes(self, space: SpaceName) -> Finder:
+        """Return a ``finder`` for the ids that are written in a space; it never waits."""
+        if not self.include(space):
+            return self._slots(space).get
+        if space in self._homes:
+            return self.finder(space)
+        at_home, own = self._slots(space[:-1]), self._slots(space)
+        return lambda key: united((at_home.get(key), own.get(key)))
+
+    def finder(
+        self, space: SpaceName, scopes: Mapping[str, str] | None = None, within: Table | None = None
+    ) -> Finder:
+        """Return the function that looks up the facts of a space, or those of some scopes.
+
+        Without a user among the scopes, call ``catch_up`` first. The facts of a user's space are
+        united with their entries in the home. ``within`` is a view of one of the tables, which is
+        then not unpacked.
+        """
+        home = home_of(space)
+
+        def slots(holder: SpaceName) -> dict[str, Place]:
+            is_given = within is not None and holder == within.space
+            return within.slots if within is not None and is_given else self._slots(holder)
+
+        if not self.of(home):
+            return slots(space).get
+        at_home = slots(home)
+        if space != home:
+            own = slots(space)
+            return lambda key: united((at_home.get(key), own[key])) if key in own else None
+        if scopes is not None and "user" in scopes:
+            own = slots(user_space(home, scopes["user"]))
+            return lambda key: united((at_home.get(key), own.get(key)))
+        return lambda key: united(
+            [at_home.get(key), *[slots(one).get(key) for one in self.candidates(home, key)]]
+        )
+
+
+def _keys_of(segment: Segment) -> Iterable[str]:
+    return (segment.keys,) if type(segment.keys) is str else dict.fromkeys(segment.keys)

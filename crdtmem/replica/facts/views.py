@@ -1,0 +1,142 @@
+"""Shows single facts to a query: only the claims of its scopes, and without copying values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType, metadata_of, shown_claim, tags_of
+from crdtmem.crdt.entries import Entry, Slot, as_slot
+from crdtmem.crdt.moves import first_position, without_pending
+from crdtmem.crdt.spelling import is_within
+from crdtmem.replica.facts.rows import INDEXED
+from crdtmem.replica.facts.users import Finder
+from crdtmem.replica.read_results import SpaceReader
+
+Lookup = Callable[[str], Any]
+"""Returns the value of a record under a name, ``None`` if it has none."""
+
+Position = tuple[int, int]
+"""Where a fact stands among all, newest first: order and dot of the claim that is shown.
+
+As a cursor, the high bits of the dot's sequence may name the moment of the first page.
+"""
+
+_FACT: Final = FactType()
+CLAIMED: Final = frozenset(
+    {"text", "object", "valid_at_us", "invalid_at_us", "source", "instruction", "created_at_us"}
+) | frozenset(INDEXED)
+STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
+    "author": lambda entry: entry[2].author,
+    "region": lambda entry: entry[2].region,
+    "trust": lambda entry: entry[2].trust,
+    "recorded_at_us": lambda entry: entry[2].physical_us,
+    "expires_at_us": lambda entry: entry[2].expires_at_us,
+    "confidence": lambda entry: entry[2].metadata.get("c"),
+    "about": lambda entry: entry[2].metadata.get("s"),
+    "evidence": lambda entry: entry[2].metadata.get("v"),
+}
+
+
+def nested_value(look: Lookup, name: str) -> Any:
+    """Return the value under a name, or under names of nested maps joined by dots."""
+    held = look(name)
+    parts = name.split(".")
+    for count in range(len(parts) - 1, 0, -1):
+        if held is not None:
+            break
+        outer = look(".".join(parts[:count]))
+        if type(outer) is dict:
+            held = nested_value(outer.get, ".".join(parts[count:]))
+    return held
+
+
+def position_of(claims: tuple[Entry, ...], reader: SpaceReader) -> Position:
+    """Return the position of a fact with these claims."""
+    return first_position(shown_claim(claims, reader)[1])
+
+
+class FactView:
+    """A view of one fact for filters, which copies no values."""
+
+    __slots__ = ("_claim", "_entries", "_entry", "_id", "_place", "_reader")
+
+    def __init__(
+        self, identity: str, place: Any, entries: tuple[Entry, ...], reader: SpaceReader
+    ) -> None:
+        self._id = identity
+        self._place = place
+        self._entries = entries
+        self._reader = reader
+        self._claim, self._entry = shown_claim(entries, reader)
+
+    def keep(self) -> None:
+        """Keep the present entries of the fact for later lookups."""
+        self._place = dict(self._place)
+
+    @property
+    def position(self) -> Position:
+        """The position of the fact."""
+        return first_position(self._entry)
+
+    @property
+    def claims(self) -> tuple[Entry, ...]:
+        """The live claims in the scopes."""
+        return self._entries
+
+    def look(self, name: str) -> Any:
+        """Return the fact's value under a name."""
+        if name in CLAIMED:
+            return self._claim.get(name)
+        stamped = STAMPED.get(name)
+        if stamped is not None:
+            return stamped(self._entry)
+        if name == "id":
+            return self._id
+        if name == "tags":
+            return tags_of(self._place, self._reader)
+        if name == "contested":
+            return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
+        place, reader = self._place, self._reader
+        return nested_value(
+            lambda label: metadata_of(place, label, reader), name[len("metadata.") :]
+        )
+
+    def _shown(self) -> dict[Any, Any]:
+        """Return the fact's fields with just these claims."""
+        return {**self._place, CLAIM: as_slot(list(self._entries))}
+
+    def value(self) -> dict[str, Any]:
+        """Return the fact as readers see it, with these claims."""
+        value = _FACT.value(self._shown(), self._reader)
+        assert value is not None, "a fact in view is claimed"
+        return value
+
+
+class FactViews:
+    """The facts of a space as a query with some scopes sees them. Valid until the next write."""
+
+    __slots__ = ("_find", "_reader", "_scopes")
+
+    def __init__(self, find: Finder, scopes: Mapping[str, str] | None, reader: SpaceReader) -> None:
+        self._find = find
+        self._scopes = scopes
+        self._reader = reader
+
+    def of(self, key: str) -> FactView | None:
+        """Return a view of a fact's claims in the scopes, ``None`` if it has none there."""
+        place = without_pending(self._find(key))
+        entries = self._claimed(None if place is None else place.get(CLAIM))
+        return FactView(key, place, entries, self._reader) if entries else None
+
+    def _claimed(self, slot: Slot | None) -> tuple[Entry, ...]:
+        """Return the live claims in the scopes."""
+        entries, scopes = self._reader.live(slot), self._scopes
+        if scopes is None:
+            return entries
+        return tuple([entry for entry in entries if is_within(scopes, entry[1])])
+
+    def listed_at(self, view: FactView, former: Slot | None) -> Position:
+        """Return the position of a fact in a listing that began when it had ``former`` claims."""
+        claims = () if former is None else self._claimed(former)
+        return position_of(claims, self._reader) if claims else view.position

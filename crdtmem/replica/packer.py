@@ -1,0 +1,200 @@
+"""Packs the tables that were used longest ago, while the unpacked ones exceed their allowance.
+
+Tables are packed between calls and slices, a slice of them at a time. One step may unpack many
+tables, though: a batch that writes to 10,000 spaces, or a program that reads without ever leaving
+the event loop. So once the excess passes ``overshoot_bytes``, unpacking a table packs others at
+once. Caches hear of those at the next ``pack``, since they may be in the midst of an update.
+
+Packing never changes an answer. A table whose slots other code refers to is passed over, and a
+flight stages its changes apart from the tables, so a table that is packed too early is only
+unpacked again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from itertools import chain, islice
+from sys import getsizeof
+from typing import Any, Final
+from weakref import WeakMethod
+
+from crdtmem.crdt.entries import Slot, as_siblings
+from crdtmem.crdt.pack_tables import is_worth_packing, may_be_packed, pack_table
+from crdtmem.crdt.packing import ENTRY_BYTES, TABLE_BYTES
+from crdtmem.crdt.table import State, Table
+
+SLICE_BYTES: Final = 512 << 10
+"""The weight of the tables that one slice packs, in some milliseconds."""
+
+OVERSHOOT_BYTES: Final = 32 << 20
+
+_WATCHED_PART: Final = 4
+"""A quarter of the allowance is watched: a table has that many misses' time to show a use."""
+
+_OVERDUE_PART: Final = 16
+_VISIT_BYTES: Final = 16 << 10
+"""Weighing a table, or passing it over, takes about as long as packing so much."""
+
+_SAMPLED_SLOTS: Final = 32
+_SAMPLED_MEMBERS: Final = 16
+_KEY_BYTES: Final = 250
+"""The memory of a key's dictionary of fields."""
+
+
+class Packer:
+    """Keeps the unpacked tables of a state within its allowance."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._packing = state.packing
+        self.overshoot_bytes = OVERSHOOT_BYTES
+        self.on_due: Callable[[], None] | None = None
+        """Called when the allowance is exceeded, so that ``pack`` is called soon."""
+        self.is_stuck = False
+        """Whether the last slice left an excess, and found no table that it could pack."""
+        self._unannounced: dict[Table, None] = {}
+        self._is_packing = False
+        relieve = WeakMethod(self._relieve)
+        state.packing.on_excess = lambda: None if (method := relieve()) is None else method()
+
+    def take_over_from(self, before: Packer) -> None:
+        """Continue the work of a replaced engine's packer."""
+        self.overshoot_bytes, self.on_due = before.overshoot_bytes, before.on_due
+        self._packing.follow(before._packing)
+        self._packing.hits += before._packing.hits
+        self._packing.misses += before._packing.misses
+
+    @property
+    def has_work(self) -> bool:
+        """Whether ``pack`` may have something to do."""
+        return self._packing.excess_bytes > 0 or bool(self._unannounced)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the excess is too large to wait for a pause between commits."""
+        packing = self._packing
+        return _OVERDUE_PART * packing.excess_bytes > (packing.allowance_bytes or 0)
+
+    def catch_up(self) -> None:
+        """Pack tables until the excess is no longer overdue; the rest is left to ``on_due``."""
+        if not self.has_work:
+            return
+        self._announce()
+        while self.is_overdue and self.pack():
+            continue
+        if self.on_due is not None:
+            self.on_due()
+
+    def pack(self) -> bool:
+        """Pack a slice of the excess; return whether another call would do more."""
+        self._announce()
+        return self._pack_slice(announce=True)
+
+    def _announce(self) -> None:
+        """Tell the caches of the tables that were packed within other steps."""
+        while self._unannounced:
+            table, _ = self._unannounced.popitem()
+            for drop in self._packing.on_pack if table.packed is not None else ():
+                drop(table)
+
+    def _relieve(self) -> None:
+        """Arrange for packing, after a table was unpacked beyond the allowance."""
+        if self._is_packing:
+            return
+        while self._packing.excess_bytes > self.overshoot_bytes:
+            if not self._pack_slice(announce=False):
+                break
+        if self.on_due is not None:
+            self.on_due()
+
+    def _pack_slice(self, *, announce: bool) -> bool:
+        packing, left_bytes, is_advanced = self._packing, SLICE_BYTES, False
+        # The table that was used last stays, even if it alone exceeds the allowance.
+        spared = 1 if packing.allowance_bytes else 0
+        passed_over = 0
+        self._is_packing = True
+        try:
+            while packing.excess_bytes > 0 and left_bytes > 0:
+                left_bytes -= _VISIT_BYTES
+                if packing.doubted:
+                    self._weigh(next(reversed(packing.doubted)))
+                    is_advanced = True
+                    continue
+                if len(packing.used) + len(packing.watched) <= passed_over + spared:
+                    is_advanced = False
+                    break
+                table = self._next_in_line()
+                weight_bytes = packing.bytes_of(table)
+                if pack_table(table, announce=announce):
+                    left_bytes, is_advanced = left_bytes - weight_bytes, True
+                    if not announce:
+                        self._unannounced[table] = None
+                elif table.size:
+                    packing.wake(table, None)
+                    passed_over += 1
+                else:
+                    packing.exempt(table, 0)
+        finally:
+            self._is_packing = False
+        self.is_stuck = packing.excess_bytes > 0 and not is_advanced
+        return is_advanced and packing.excess_bytes > 0
+
+    def _next_in_line(self) -> Table:
+        """Return the table that was used longest ago, and watch those that follow it."""
+        packing = self._packing
+        share_bytes = (packing.allowance_bytes or 0) // _WATCHED_PART
+        while packing.used and (not packing.watched or packing.watched_bytes < share_bytes):
+            packing.watch_oldest().watch()
+        return next(iter(packing.watched))
+
+    def _weigh(self, table: Table) -> None:
+        """Count a table by its weight, or exempt it."""
+        packing = self._packing
+        weight_bytes = TABLE_BYTES + 1
+        if may_be_packed(table.space, table.datatype):
+            weight_bytes = weight_of(table)
+        if is_worth_packing(self._state, weight_bytes):
+            packing.note_weight(table, weight_bytes)
+        elif weight_bytes > TABLE_BYTES:
+            packing.exempt(table, min(TABLE_BYTES, packing.allowance_bytes or 0))
+        else:
+            packing.exempt(table, 0)
+
+
+def weight_of(table: Table) -> int:
+    """Return the approximate memory of an unpacked table; values are weighed by a sample."""
+    held = table.view().slots
+    if ENTRY_BYTES * len(held) > TABLE_BYTES or not held:
+        return ENTRY_BYTES * len(held)
+    slots: Iterable[Slot] = held.values()
+    count, keys_bytes = len(held), 0
+    if table.nested:
+        count, keys_bytes = sum(map(len, held.values())), _KEY_BYTES * len(held)
+        if ENTRY_BYTES * count > TABLE_BYTES:
+            return ENTRY_BYTES * count
+        slots = chain.from_iterable(map(dict.values, held.values()))
+    sample = _sample(slots, count, _SAMPLED_SLOTS)
+    sampled_bytes = sum(
+        [
+            ENTRY_BYTES + _value_bytes(value) + (_value_bytes(named) if named else 0)
+            for slot in sample
+            for _, value, stamp in as_siblings(slot)
+            for named in (stamp.metadata,)
+        ]
+    )
+    return keys_bytes + sampled_bytes * count // max(1, len(sample))
+
+
+def _sample(items: Iterable[Any], count: int, most: int) -> list[Any]:
+    """Return evenly spaced items. The step is odd, since the fields of keys often come in pairs."""
+    return list(islice(items, 0, None, count // most | 1))
+
+
+def _value_bytes(value: Any) -> int:
+    """Return the approximate memory of a value; the names of dictionaries are shared."""
+    kind = type(value)
+    if (kind is not dict and kind is not tuple) or not value:
+        return getsizeof(value)
+    members: Collection[Any] = value.values() if kind is dict else value
+    sample = _sample(members, len(members), _SAMPLED_MEMBERS)
+    return getsizeof(value) + sum(map(_value_bytes, sample)) * len(members) // len(sample)

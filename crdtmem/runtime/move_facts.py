@@ -1,0 +1,149 @@
+"""Carries out the move of a home's facts to their users' spaces: see ``replica.fact_move``.
+
+One step is in the queue at a time, so the writes of clients are served between two steps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from crdtmem.api.backend import Backend
+from crdtmem.api.moved_facts import MovedFacts
+from crdtmem.api.policies import find_policy
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_key
+from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.user_spaces import has_room, is_user_space
+from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.membership.members import replica_text
+from crdtmem.replica.fact_move import FactMove, Step, Survey
+from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
+from crdtmem.runtime.admission import AdmissionControl
+from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.turns import Turns
+
+Report = Callable[[int, int | None, Sequence[str]], Awaitable[None]]
+"""Takes the arguments of ``MoveProgress``."""
+
+_POLL_S: Final = 0.02
+_POLLS_PER_REPORT: Final = 50
+"""Members are named as delaying the move after about a second."""
+
+
+class MoveRun:
+    """One call of ``move_facts``. ``admission`` is that of a node, which watches its memory."""
+
+    def __init__(
+        self, runtime: Runtime, turns: Turns, admission: AdmissionControl | None, home: SpaceName
+    ) -> None:
+        if home in HIDDEN_SPACES or is_user_space(home) or not has_room(home):
+            raise InvalidValue(
+                f"{space_text(home)} cannot have a space for each user below it",
+                hint="name the space that programs write facts to; it may have up to 7 labels",
+            )
+        self._runtime, self._turns, self._admission, self._home = runtime, turns, admission, home
+        self._move = FactMove(lambda: runtime.engine.replica, home, runtime.now_us)
+
+    async def count(self) -> MovedFacts:
+        """Return what a move would do, by the facts that this replica holds."""
+        survey = await self._turns.run(self._move.survey())
+        return MovedFacts(survey.movable, len(survey.ids), survey.without_user, survey.movable)
+
+    async def run(self, backend: Backend, report: Report) -> MovedFacts:
+        """Turn the policy on through ``backend``, and move the facts."""
+        await self._turn_policy_on(backend)
+        move, answer = self._move, None
+        steps = move.steps()
+        while True:
+            step = await self._turns.run(_next_step(steps, answer))
+            if isinstance(step, Survey):
+                return MovedFacts(move.moved, len(move.users), step.without_user, step.movable)
+            if isinstance(step, VersionVector):
+                answer = None
+                await self._await_stability(step, report)
+            else:
+                answer = await self._commit(step)
+            await report(move.moved, move.total, ())
+
+    async def _turn_policy_on(self, backend: Backend) -> None:
+        while True:
+            policy, reading = await find_policy(backend, self._home)
+            if policy.facts_per_user:
+                return
+            value = replace(policy, facts_per_user=True).as_value()
+            # Conditional, because the new policy contains the settings that were read.
+            options = Options(observed=reading.observed.dots, conditional=True)
+            transaction, key = Transaction(), policy_key(self._home)
+            transaction.add(Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,), options))
+            try:
+                await backend.commit(transaction, WriteOptions())
+            except ConditionFailed as error:
+                # With these details another call has changed the policy: it is read again.
+                if "observed" not in error.details:
+                    raise
+
+    async def _await_stability(self, vector: VersionVector, report: Report) -> None:
+        """Wait until all members have joined a vector, and their earlier writes have arrived.
+
+        Also waits until this replica has carried out all erasures, whose facts cannot be moved.
+        """
+        runtime, polls = self._runtime, 0
+        while True:
+            runtime.check_open()
+            engine = runtime.engine
+            epoch, joined = engine.epoch, engine.state.vector
+            # Deltas beyond the cut of an evicted replica are given up, and never become stable.
+            wanted = vector.meet(joined)
+            if epoch.stable_vector(joined).dominates(wanted) and not engine.eraser.has_work:
+                return
+            runtime.apply(engine.sync.acknowledger.request_expedited_all(runtime.now_us()))
+            polls += 1
+            if not polls % _POLLS_PER_REPORT:
+                late = [m for m in epoch.members if not epoch.counted(m, joined).dominates(wanted)]
+                names = sorted([epoch.name_of(member) or replica_text(member) for member in late])
+                await report(self._move.moved, self._move.total, names)
+            await asyncio.sleep(_POLL_S)
+
+    async def _commit(self, transactions: list[Transaction]) -> list[Committed | None]:
+        """Commit transactions in their order; ``None`` stands for one that met an erasure."""
+        runtime, tickets = self._runtime, list[asyncio.Future[Committed]]()
+        runtime.check_open()
+        if not runtime.engine.replica.policy(self._home).facts_per_user:
+            raise ConditionFailed(
+                f"facts_per_user was turned off in {space_text(self._home)} during the move",
+                hint="all facts can be read as before; to continue, start the move again",
+            )
+        if self._admission is not None:
+            self._admission.require_memory()
+        for transaction in transactions:
+            tickets.append(runtime.ticket())
+            runtime.queued(runtime.engine.submit(tickets[-1], transaction, runtime.now_us()))
+        outcomes = await asyncio.gather(*tickets, return_exceptions=True)
+        for outcome in outcomes:
+            if isinstance(outcome, BaseException) and not _is_about_erasure(outcome):
+                raise outcome
+        return [outcome if isinstance(outcome, Committed) else None for outcome in outcomes]
+
+
+def _is_about_erasure(error: BaseException) -> bool:
+    return isinstance(error, ConditionFailed) and "erased" in error.details
+
+
+def _next_step(
+    steps: Generator[Step, Any, Survey], answer: Any
+) -> Generator[None, None, list[Transaction] | VersionVector | Survey]:
+    """Send the answer to the last step; return the next one that is no pause, or the result."""
+    try:
+        step = steps.send(answer)
+        while step is None:
+            yield
+            step = next(steps)
+    except StopIteration as done:
+        survey: Survey = done.value
+        return survey
+    return step
