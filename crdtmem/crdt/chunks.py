@@ -15,12 +15,13 @@ place, ``nil`` where all hold one. The replica of a dot is that of its stamp.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from itertools import chain
 from operator import or_
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import unpack, unpack_without
+from crdtmem.crdt.codec import unpack, unpack_element, unpack_without
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
@@ -42,6 +43,7 @@ WRONG_SHAPE: Final = (TypeError, ValueError, KeyError, IndexError, OverflowError
 _INT_ONLY: Final = frozenset({int})
 _STR_ONLY: Final = frozenset({str})
 _CHUNK_LENGTH: Final = 11
+_KEYS_AT: Final = 5
 _VALUES_AT: Final = 9
 
 
@@ -96,6 +98,11 @@ def columns_of(data: bytes) -> Columns:
     Raises ``MalformedFrame`` or one of ``WRONG_SHAPE``.
     """
     return Columns(*unpack_without(data, _VALUES_AT))
+
+
+def keys_of(chunks: Iterable[bytes]) -> list[str]:
+    """Return the keys in the valid chunks of a table, each once; parses nothing else."""
+    return list(dict.fromkeys(chain(*[unpack_element(data, _KEYS_AT) for data in chunks])))
 
 
 class Content(NamedTuple):

@@ -126,18 +126,35 @@ def unpack(data: bytes | memoryview) -> Any:
 
 def unpack_without(data: bytes, skipped: int) -> list[Any]:
     """Decode an array like ``unpack``, but leave out one element, without building it."""
-    size = max(len(data), 1)
-    reader = msgpack.Unpacker(
-        use_list=False, ext_hook=_refuse_extension, timestamp=1, max_buffer_size=size
-    )
     try:
-        reader.feed(data)
+        reader = _reader(data)
         count = reader.read_array_header()
         before = [reader.unpack() for _ in range(skipped)]
         reader.skip()
         return before + [reader.unpack() for _ in range(skipped + 1, count)]
     except UNDECODABLE as error:
         raise _undecodable(error) from error
+
+
+def unpack_element(data: bytes, index: int) -> Any:
+    """Decode one element of an array like ``unpack``, without building the others."""
+    try:
+        reader = _reader(data)
+        reader.read_array_header()
+        for _ in range(index):
+            reader.skip()
+        return reader.unpack()
+    except UNDECODABLE as error:
+        raise _undecodable(error) from error
+
+
+def _reader(data: bytes) -> msgpack.Unpacker:
+    size = max(len(data), 1)
+    reader = msgpack.Unpacker(
+        use_list=False, ext_hook=_refuse_extension, timestamp=1, max_buffer_size=size
+    )
+    reader.feed(data)
+    return reader
 
 
 def unpack_thawed(data: bytes) -> Any:

@@ -70,11 +70,13 @@ def loads_packed(state: State, space: SpaceName, datatype: int, weight_bytes: in
     """Return whether a new table of this weight is to stay packed when it is loaded.
 
     The first tables are unpacked, up to half of the allowance, so a small memory packs nothing.
+    Once a table is packed, the memory is not small, and decoding others would only delay a start.
     """
     packing = state.packing
+    is_short = 2 * (packing.unpacked_bytes + weight_bytes) > (packing.allowance_bytes or 0)
     return (
         is_worth_packing(state, weight_bytes)
-        and 2 * (packing.unpacked_bytes + weight_bytes) > (packing.allowance_bytes or 0)
+        and (is_short or packing.packed_tables > 0)
         and may_be_packed(space, datatype)
     )
 

@@ -12,7 +12,8 @@ Layout (MessagePack)::
 
     summary = [layout, [[space, datatype, number of chunks, values of ``Packed.summary``], …]]
 
-Its tables are those of the chunks that were written with it, in their order.
+Its tables are those of the chunks that were written with it, in their order. The row of a user's
+facts ends with a fifth item, the checksums of their ids, from which a start fills the ``Locator``.
 """
 
 from __future__ import annotations
@@ -20,15 +21,20 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.pack_tables import is_worth_packing, load_packed, may_be_packed, place_packed
 from crdtmem.crdt.packed import Packed, restored
 from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.snapshot import encode_table
 from crdtmem.crdt.table import State
+from crdtmem.crdt.user_spaces import is_user_space
+from crdtmem.replica.facts.locator import checksums_of
+from crdtmem.replica.replica import Replica
 from crdtmem.store.base import Checkpoint, CheckpointWriter
 
 _LAYOUT: Final = zlib.crc32(pack((1, *Packed._fields)))
@@ -57,8 +63,13 @@ class Part(NamedTuple):
 
     def write(self, writer: CheckpointWriter) -> None:
         """Add the part to a checkpoint, on the store's thread. Raises ``StoreError``s."""
-        copied = [chunk for _, _, packed in self.packed for chunk in packed.chunks()]
-        rows = [(*place, len(packed.blobs), packed.summary()) for *place, packed in self.packed]
+        copied, rows = list[bytes](), []
+        for space, datatype, packed in self.packed:
+            chunks = list(packed.chunks())
+            is_located = datatype == FACT and is_user_space(space)
+            ids = [checksums_of(space[:-1], keys_of(chunks))] if is_located else []
+            rows.append((space, datatype, len(chunks), packed.summary(), *ids))
+            copied += chunks
         writer.write(*copied, *self.chunks, summary=pack((_LAYOUT, rows)) if rows else b"")
 
 
@@ -115,12 +126,13 @@ def copy_some(rest: Iterator[tuple[bytes, bytes]], writer: CheckpointWriter) -> 
 
 
 def load_summarized(
-    state: State, chunk: bytes, summary: bytes, rest: Iterator[tuple[bytes, bytes]]
+    replica: Replica, chunk: bytes, summary: bytes, rest: Iterator[tuple[bytes, bytes]]
 ) -> tuple[int, int]:
     """Load a chunk of ``with_summaries``, and from ``rest`` the others that its summary covers.
 
     Returns their bytes, and how many of these were not parsed. Raises ``MalformedFrame``.
     """
+    state = replica.state
     layout, rows = unpack(summary) if summary else (None, ())
     if layout != _LAYOUT or state.packing.allowance_bytes is None:
         load_packed(state, chunk, check=False)
@@ -128,16 +140,19 @@ def load_summarized(
     covered = [chunk, *[data for data, _ in islice(rest, sum([row[2] for row in rows]) - 1)]]
     following = iter(covered)
     unread_bytes = 0
-    for space, datatype, count, values in rows:
-        unread_bytes += _load_table(state, space, datatype, list(islice(following, count)), values)
+    for space, datatype, count, values, *ids in rows:
+        chunks = list(islice(following, count))
+        packed = restored(values, map(state.packing.shelf.put, chunks))
+        unread_bytes += _load_table(state, space, datatype, chunks, packed)
+        if ids:
+            replica.facts.users.note_stored(space, packed.digest, *ids)
     return sum(map(len, covered)), unread_bytes
 
 
 def _load_table(
-    state: State, space: SpaceName, datatype: int, chunks: list[bytes], values: Any
+    state: State, space: SpaceName, datatype: int, chunks: list[bytes], packed: Packed
 ) -> int:
     """Load a table that was packed; return its bytes if it stays so without being parsed."""
-    packed = restored(values, map(state.packing.shelf.put, chunks))
     if (
         is_worth_packing(state, estimated_bytes(packed.entries, packed.encoded_bytes))
         and datatype in state.shapes

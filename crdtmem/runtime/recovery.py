@@ -273,7 +273,7 @@ def _load_checkpoint(engine: Engine, checkpoint: Checkpoint, *, summaries: bool)
     for part, summary in parts:
         carried = decode_carried(part)
         if carried is None:
-            loaded = load_summarized(engine.state, part, summary if summaries else b"", parts)
+            loaded = load_summarized(engine.replica, part, summary if summaries else b"", parts)
             engine.loaded_bytes += loaded[0]
             engine.summarized_bytes += loaded[1]
             continue

@@ -365,7 +365,7 @@ def test_locator_in_bulk_finds_every_id_and_the_spaces_that_share_one(
     locator, shared = Locator(), list[tuple[int, int]]()
     held = {number: [f"{number}-{at}" for at in range(500)] for number in (0, 1, 300, 70_000)}
     for number, keys in {**held, 5: [], 6: ["300-7"]}.items():
-        locator.queue(APP, keys, number)
+        locator.queue(fact_locator.checksums_of(APP, keys), number)
     while locator.has_queued:
         shared += locator.add_queued()
     assert shared == [(6, 300)]

@@ -11,7 +11,7 @@ which is much quicker than ``add``, and need eight bytes for each until then.
 
 from __future__ import annotations
 
-from array import array
+import struct
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
@@ -22,6 +22,7 @@ from zlib import crc32
 from crdtmem.crdt.batch import SpaceName
 
 _ENTRY_BYTES: Final = 5
+_CHECKSUM_BYTES: Final = 4
 _MARK_BYTES: Final = 2
 _MARK_BITS: Final = 8 * _MARK_BYTES
 _MARK: Final = (1 << _MARK_BITS) - 1
@@ -43,6 +44,11 @@ def _encoded(text: str) -> bytes:
 
 def _checksums(home: SpaceName, keys: Iterable[str]) -> Iterator[int]:
     return map(crc32, map(str.encode, keys), repeat(_seed(home)))
+
+
+def checksums_of(home: SpaceName, keys: Sequence[str]) -> bytes:
+    """Return the checksums of some ids as ``Locator.queue`` takes them, and checkpoints do."""
+    return struct.pack(f"<{len(keys)}I", *_checksums(home, keys))
 
 
 def _entry(checksum: int, number: int) -> bytes:
@@ -74,7 +80,7 @@ class Locator:
     def __init__(self) -> None:
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
         # Queued ids: first as checksums by space, then as checksum and number, by their top bits.
-        self._queued: list[tuple[int, array[int]]] = []
+        self._queued: list[tuple[int, bytes]] = []
         self._queued_count = 0
         self._shards: defaultdict[int, bytearray] = defaultdict(bytearray)
 
@@ -83,10 +89,10 @@ class Locator:
         """Whether there are queued ids, which ``find`` does not know yet."""
         return bool(self._queued or self._shards)
 
-    def queue(self, home: SpaceName, keys: Sequence[str], number: int) -> None:
+    def queue(self, checksums: bytes, number: int) -> None:
         """Queue all ids of a space. One that is removed while it is queued keeps its entry."""
-        self._queued.append((number, array("I", _checksums(home, keys))))
-        self._queued_count += len(keys)
+        self._queued.append((number, checksums))
+        self._queued_count += len(checksums) // _CHECKSUM_BYTES
         if self._queued_count >= _SORTED_AT_ONCE:
             self._divide_queued()
 
@@ -96,8 +102,9 @@ class Locator:
 
         numbers, columns = zip(*self._queued, strict=True)
         self._queued, self._queued_count = [], 0
-        pairs = np.frombuffer(b"".join(columns), np.uint32).astype(np.uint64) << _NUMBER_BITS
-        pairs |= np.repeat(np.array(numbers, np.uint64), [*map(len, columns)])
+        pairs = np.frombuffer(b"".join(columns), "<u4").astype(np.uint64) << _NUMBER_BITS
+        counts = [len(column) // _CHECKSUM_BYTES for column in columns]
+        pairs |= np.repeat(np.array(numbers, np.uint64), counts)
         pairs.sort()
         for shard, first, end in _runs(pairs >> 64 - _SHARD_BITS):
             self._shards[shard] += pairs[first:end].tobytes()

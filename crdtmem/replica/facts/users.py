@@ -6,8 +6,9 @@ in two tables are siblings, just as concurrent writes to one table are. Nothing 
 policy, so no fact is hidden when the policy changes.
 
 A claim lies in the home or in the space of its own user. So a query that names a user reads just
-these two tables; any other lookup asks the ``Locator``. That is filled from the keys of the tables,
-without unpacking them, by ``catch_up``: after a start, and after a snapshot was installed.
+these two tables; any other lookup asks the ``Locator``. That is filled by ``catch_up``, after a
+start and after a snapshot was installed: from the checksums that the checkpoint has of a table's
+ids, or else from its keys, without unpacking it.
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from typing import Any, Final
 from sortedcontainers import SortedSet
 
 from crdtmem.crdt.batch import Batch, Segment, SpaceName
+from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
 from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
-from crdtmem.replica.facts.locator import Locator
+from crdtmem.replica.facts.locator import Locator, checksums_of
 
 Place = dict[Any, Slot]
 """The fields of a fact."""
@@ -58,7 +60,7 @@ def keys_in(table: Table) -> list[str]:
     """Return the keys of a table without unpacking it."""
     if table.packed is None:
         return list(table.view().slots)
-    return list(dict.fromkeys([key for part in table.packed.columns() for key in part.keys]))
+    return keys_of(table.packed.chunks())
 
 
 def lasting_facts(table: Table) -> list[str] | None:
@@ -87,6 +89,10 @@ class UserSpaces:
         self._locator = Locator()
         # By home: the spaces whose ids the locator may lack, and whether it has some of them.
         self._behind: dict[SpaceName, dict[SpaceName, bool]] = {}
+        # From the checkpoint: the digest that a table had, and the checksums of its ids then.
+        self._stored: dict[SpaceName, tuple[tuple[int, int], bytes]] = {}
+        # By home: its own ids that are not compared with queued ones yet; ``None`` stands for all.
+        self._uncompared: dict[SpaceName, list[str] | None] = {}
         # Whether each key of the batches that are being published was held before.
         self._was_held: dict[tuple[SpaceName, str], bool] = {}
         # By home: the ids that lie in several tables, or did so.
@@ -158,7 +164,13 @@ class UserSpaces:
 
     def is_ready(self, home: SpaceName) -> bool:
         """Return whether the locator has all ids of a home."""
-        return not self.of(home) or not (home in self._behind or self._locator.has_queued)
+        return not self.of(home) or not (
+            home in self._behind or self._locator.has_queued or home in self._uncompared
+        )
+
+    def note_stored(self, space: SpaceName, digest: tuple[int, int], checksums: bytes) -> None:
+        """Take the ``checksums_of`` a table's ids, which count while the table has this digest."""
+        self._stored[space] = digest, checksums
 
     def tries_catching_up(self, home: SpaceName) -> bool:
         """Do one slice of ``catch_up``, and return whether that was enough."""
@@ -174,8 +186,10 @@ class UserSpaces:
                 yield
             elif home in self._behind:
                 work += self._locate_next(home)
-            else:
+            elif self._locator.has_queued:
                 work += self._add_queued()
+            else:
+                work += self._compare_home(home)
 
     def _locate_next(self, home: SpaceName) -> int:
         """Give the locator the ids of one space; return the work that it took, in keys."""
@@ -183,16 +197,35 @@ class UserSpaces:
         space, has_some = behind.popitem()
         if not behind:
             del self._behind[home]
-        keys, number = self._keys(space), self._numbers[space]
-        elsewhere: list[str] = []
-        if len(behind) >= _FEW_SPACES and not has_some:
-            locator.queue(home, keys, number)
+        number, stored = self._numbers[space], self._take_stored(space)
+        is_bulk = len(behind) >= _FEW_SPACES and not has_some
+        keys = [] if is_bulk and stored else self._keys(space)
+        if is_bulk:
+            locator.queue(stored or checksums_of(home, keys), number)
+            self._uncompared[home] = None
         else:
             known = (locator.complete if has_some else locator.add)(home, keys, number)
             # Queued ids may be the same, too: that is checked once they are added.
             elsewhere = keys if locator.has_queued else known
-        self._note_shared(home, {*elsewhere, *self._slots(home).keys() & keys})
+            self._note_shared(home, {*elsewhere, *self._slots(home).keys() & keys})
         return _KEYS_PER_TABLE + len(keys)
+
+    def _take_stored(self, space: SpaceName) -> bytes:
+        """Return the checkpoint's checksums of a space; nothing if its table may have changed."""
+        digest, checksums = self._stored.pop(space, (None, b""))
+        table = self._state.find(space, FACT)
+        packed = None if table is None else table.packed
+        return checksums if packed is not None and packed.digest == digest else b""
+
+    def _compare_home(self, home: SpaceName) -> int:
+        """Look up a part of the home's own ids in the locator; return the work, in keys."""
+        keys = self._uncompared.pop(home) or self._keys(home)
+        part = keys[-_KEYS_PER_TABLE:]
+        del keys[-_KEYS_PER_TABLE:]
+        if keys:
+            self._uncompared[home] = keys
+        self._note_shared(home, self._located(home, part))
+        return len(part)
 
     def _add_queued(self) -> int:
         """Let the locator add a part of its queued ids; return the work that it took, in keys."""

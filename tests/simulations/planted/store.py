@@ -51,12 +51,12 @@ def recovers_without_the_checkpoint(patches: Patches) -> None:
     """Recovery leaves out the checkpoint's last chunk."""
     held: list[Any] = []
 
-    def late(state: Any, chunk: bytes, *more: Any) -> tuple[int, int]:
+    def late(replica: Any, chunk: bytes, *more: Any) -> tuple[int, int]:
         # Each chunk is loaded when the next one arrives, so the last one never is.
         sizes = 0, 0
-        if held and held[0] is state:
-            sizes = load(state, held[1], b"", more[-1])
-        held[:] = [state, chunk]
+        if held and held[0] is replica:
+            sizes = load(replica, held[1], b"", more[-1])
+        held[:] = [replica, chunk]
         return sizes
 
     load = patches.replace(recovery, "load_summarized", late)
