@@ -486,10 +486,8 @@ class Memory(MemoryBase):
             elif step.space == ERASURES_SPACE:
                 raise InvalidValue("erasures are recorded by `erase` only", hint="call it")
             elif step.datatype != FACT and type(step.space) is tuple and _is_of_user(step.space):
-                raise InvalidValue(
-                    "this name is reserved for the facts of a user",
-                    hint="choose another last label",
-                )
+                # Sealing admits this empty label, since the replica's own writes of facts have it.
+                check_space(step.space, self.limits)
             elif (
                 step.datatype == StreamType.code and type(step) is Operation and step.name == "set"
             ):

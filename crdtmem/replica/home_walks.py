@@ -28,7 +28,7 @@ def tables_of(
     """Yield the tables with a home's items from the space ``first`` on, and ``None`` at a pause."""
     tables, users = replica.state.tables, replica.facts.users
     has_users = datatype == FACT and bool(users.of(home))
-    is_resumed = has_users and is_user_space(first) and first[:-1] == home
+    is_resumed = has_users and is_user_space(first) and home_of(first) == home
     names = [first if is_resumed else home]
     after = first if is_resumed else (*home, USER_LABEL)
     while names:
@@ -48,7 +48,7 @@ def tables_of(
 
 
 def _has_user_label(space: SpaceName, home: SpaceName) -> bool:
-    return space[: len(home)] == home and space[len(home)].startswith(USER_LABEL)
+    return space[: len(home)] == home and space[len(home)] == USER_LABEL
 
 
 def fact_parts(

@@ -48,7 +48,7 @@ from crdtmem.crdt.subjects import (
     subjects_of,
     with_persons,
 )
-from crdtmem.crdt.user_spaces import FACTS_PER_USER, MOST_LABELS, is_user_space
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -91,6 +91,7 @@ _NEEDING_PREPARATION: Final = frozenset(
 _GROUP_OPERATIONS: Final = ("share", "commit_from")
 """Operations of a stream that a consumer group may add to a transaction about a person."""
 
+_MOST_LABELS: Final = 8
 _PLAIN: Final = SCALARS - {float}
 _STR_ONLY: Final = frozenset({str})
 _INT_ONLY: Final = frozenset({int})
@@ -118,9 +119,9 @@ def check_space(labels: Iterable[str], limits: Limits) -> SpaceName:
 
 
 def _check_labels(name: tuple[str, ...], limit_bytes: int) -> SpaceName:
-    if not 1 <= len(name) <= MOST_LABELS:
+    if not 1 <= len(name) <= _MOST_LABELS:
         raise InvalidValue(
-            f"a space has 1 to {MOST_LABELS} labels, not {len(name)}",
+            f"a space has 1 to {_MOST_LABELS} labels, not {len(name)}",
             hint="nest deeper structure in keys or maps",
         )
     return tuple([check_label(label, "label of a space", limit_bytes) for label in name])
@@ -706,7 +707,7 @@ def _require_space(space: object, limits: Limits) -> None:
             f"the space {space!r:.80} is no tuple of labels", hint="use the name of a Space"
         )
     if _STR_ONLY.issuperset(map(type, space)):
-        _require_labels(space, limits.key_bytes)
+        _require_labels(home_of(space), limits.key_bytes)
     else:
         check_space(space, limits)
 

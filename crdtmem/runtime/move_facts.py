@@ -17,7 +17,6 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.user_spaces import has_room, is_user_space
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.membership.members import replica_text
@@ -41,10 +40,10 @@ class MoveRun:
     def __init__(
         self, runtime: Runtime, turns: Turns, admission: AdmissionControl | None, home: SpaceName
     ) -> None:
-        if home in HIDDEN_SPACES or is_user_space(home) or not has_room(home):
+        if home in HIDDEN_SPACES:
             raise InvalidValue(
                 f"{space_text(home)} cannot have a space for each user below it",
-                hint="name the space that programs write facts to; it may have up to 7 labels",
+                hint="name the space that programs write facts to",
             )
         self._runtime, self._turns, self._admission, self._home = runtime, turns, admission, home
         self._move = FactMove(lambda: runtime.engine.replica, home, runtime.now_us)

@@ -332,7 +332,7 @@ def test_move_works_in_windows_and_ignores_quotas(monkeypatch: pytest.MonkeyPatc
 
 def test_move_refuses_a_space_that_cannot_be_a_home() -> None:
     async def scene(memory: Memory) -> None:
-        for space in (("crdtmem",), user_space(APP, "alice"), tuple("abcdefgh"), ()):
+        for space in (("crdtmem",), user_space(APP, "alice"), ()):
             with pytest.raises(InvalidValue):
                 await memory.move_facts(space)
 

@@ -24,6 +24,7 @@ from crdtmem.replica.facts import locator as fact_locator
 from crdtmem.replica.facts import users as fact_users
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.facts.locator import Locator
+from crdtmem.replica.transaction import Transaction, WriteOptions
 from tests.facts.kernel_memory import KernelMemory, finish
 from tests.facts.regions import Regions, in_regions
 from tests.kernel_node import SPACE, operation, snapshot_of
@@ -64,16 +65,16 @@ def many_users(users: int, facts: int) -> KernelMemory:
 @pytest.mark.parametrize("user", ["alice", "a/b,c%", "zoe\u0301", "x" * 100_000, "\0", "tasks"])
 def test_name_of_a_users_space_is_short_and_does_not_show_the_user(user: str) -> None:
     space = user_space(APP, user)
-    assert (is_user_space(space), home_of(space), len(space[-1])) == (True, APP, 22)
+    assert (is_user_space(space), home_of(space), len(space[-1])) == (True, APP, 16)
     assert user not in space[-1]
     assert user_space(APP, "zo\u00e9") == user_space(APP, "zoe\u0301") != user_space(APP, "zoe")
 
 
 def test_label_of_a_user_never_changes() -> None:
-    assert user_space(APP, "alice") == ("app", "~user-4deaec0cce54da89")
+    assert user_space(APP, "alice") == ("app", "", "4deaec0cce54da89")
 
 
-@pytest.mark.parametrize("space", [("app", "~user-alice"), ("app", "~user-" + "g" * 16), APP, ()])
+@pytest.mark.parametrize("space", [("app", "~user-" + "0" * 16), ("a", "b", "0" * 16), APP, ()])
 def test_space_of_a_program_is_no_users_space(space: tuple[str, ...]) -> None:
     assert (is_user_space(space), home_of(space)) == (False, space)
 
@@ -125,13 +126,12 @@ def test_policy_off_again_hides_nothing_and_puts_only_new_facts_into_the_home() 
     with_memory(fresh_url(), body)
 
 
-def test_setting_is_inherited_unless_a_name_has_no_room_for_a_user() -> None:
+def test_setting_is_inherited_also_by_a_space_with_the_most_labels() -> None:
     async def body(memory: Memory) -> None:
         await memory.space(*APP).set_policy(PER_USER)
-        below, deepest = (*APP, "eu"), (*APP, *"abcdefg")
-        for space, holder in ((below, user_space(below, "alice")), (deepest, deepest)):
+        for space in ((*APP, "eu"), (*APP, *"abcdefg")):
             added = await memory.space(*space).facts.of(user="alice").add("Alice likes tea.")
-            assert ids_in(memory, holder) == [added.id]
+            assert ids_in(memory, user_space(space, "alice")) == [added.id]
         assert await memory.space(*APP).facts.count(everybody=True) == 0
 
     with_memory(fresh_url(), body)
@@ -143,7 +143,7 @@ def test_quota_of_the_home_counts_for_each_user_also_without_below() -> None:
         await app.set_policy(Policy(facts_per_user=True, quota_keys=1, below=False))
         await app.facts.of(user="alice").add("Alice likes tea.")
         await app.facts.of(user="bob").add("Bob likes rain.")
-        with pytest.raises(QuotaExceeded, match=r"the space app/~user-\w+ holds 1 keys"):
+        with pytest.raises(QuotaExceeded, match=r"the space app//\w+ holds 1 keys"):
             await app.facts.of(user="alice").add("Alice likes chess.")
 
     with_memory(fresh_url(), body)
@@ -151,11 +151,17 @@ def test_quota_of_the_home_counts_for_each_user_also_without_below() -> None:
 
 def test_users_space_refuses_other_datatypes_and_claims_of_other_users() -> None:
     async def body(memory: Memory) -> None:
-        own = memory.space(*user_space(APP, "alice"))
-        with pytest.raises(InvalidValue, match="reserved"):
-            await own.put("city", "Rome")
-        with pytest.raises(InvalidValue, match="another user"):
-            await own.facts.of(user="bob").add("Bob likes rain.")
+        own, claim = user_space(APP, "alice"), {"text": "Bob likes rain.", "user": "bob"}
+        with pytest.raises(InvalidValue, match="non-empty"):
+            memory.space(*own)
+        for step, refusal in (
+            (operation("register", "city", "set", "Rome", space=own), "non-empty"),
+            (operation("fact", "rain", "write", {"claim": claim}, space=own), "another user"),
+        ):
+            transaction = Transaction()
+            transaction.add(step)
+            with pytest.raises(InvalidValue, match=refusal):
+                await memory.commit(transaction, WriteOptions())
         assert await memory.spaces() == []
 
     with_memory(fresh_url(), body)
@@ -247,8 +253,9 @@ def test_collector_keeps_labels_in_the_home_while_a_users_space_has_the_claim() 
     async def body(memory: Memory) -> None:
         replica, own = memory.engine.replica, user_space(APP, "alice")
         added = await memory.space(*APP).facts.of(user="alice").add("Tea.", tags=["taste"])
-        parts: Any = memory.space(*own).handle("fact", added.id)
-        await parts.write({"claim": {"text": "Green tea.", "user": "alice"}})
+        apart, claim = Transaction(), {"text": "Green tea.", "user": "alice"}
+        apart.add(operation("fact", added.id, "write", {"claim": claim}, space=own))
+        await memory.commit(apart, WriteOptions())
 
         def collections(**more: Any) -> list[Any]:
             collector = Collector()

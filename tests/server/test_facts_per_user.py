@@ -45,7 +45,7 @@ def test_http_and_client_reach_a_users_fact_through_the_home(tmp_path: Path) -> 
         async with await connect(control, key=foreign["key"]) as client:
             assert await client.spaces() == []
             with pytest.raises(Forbidden):
-                await client.space(*user_space(("app",), "alice")).facts.get(made)
+                await client.space("app").facts.get(made)
 
     run(tmp_path, scene)
 

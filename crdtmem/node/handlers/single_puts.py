@@ -17,7 +17,6 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.publication import event_parts
-from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.errors import CrdtmemError
 from crdtmem.memory import RESERVED_IDS
 from crdtmem.replica.staging.single import Put
@@ -120,5 +119,5 @@ class PutDecoder:
         ``access.lasting_writes``.
         """
         space = check_space(decode_space(labels), self._limits)
-        is_special = space[0] == SYSTEM_SPACE[0] or space[-1] == SPACE_LABEL or is_user_space(space)
+        is_special = space[0] == SYSTEM_SPACE[0] or space[-1] == SPACE_LABEL
         return "".join(space).isascii() and not is_special

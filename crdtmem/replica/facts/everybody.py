@@ -22,6 +22,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.facts.views import FactView, FactViews, Lookup, Position
 from crdtmem.replica.read_results import SpaceReader
@@ -52,7 +53,7 @@ def views_in(
     for part in sliced(list(content.slots), _FACTS_PER_SLICE):
         if table.packed is None:
             content = table.view()
-        views = FactViews(users.finder(space[:-1], scopes, content), scopes, reader_of())
+        views = FactViews(users.finder(home_of(space), scopes, content), scopes, reader_of())
         yield [(key, view) for key in part if (view := views.of(key)) is not None]
 
 

@@ -125,7 +125,7 @@ class UserSpaces:
         if self._shown is not None:
             self._shown.update(map(home_of, new))
         for space in filter(is_user_space, reversed(new)):
-            home = space[:-1]
+            home = home_of(space)
             self._numbers[space] = len(self._spaces)
             self._spaces.append(space)
             self._homes.setdefault(home, []).append(space)
@@ -231,8 +231,8 @@ class UserSpaces:
         """Let the locator add a part of its queued ids; return the work that it took, in keys."""
         for pair in self._locator.add_queued():
             one, other = map(self._spaces.__getitem__, pair)
-            if one != other and one[:-1] == other[:-1]:
-                self._note_shared(one[:-1], {*self._keys(one)}.intersection(self._keys(other)))
+            if one != other and home_of(one) == home_of(other):
+                self._note_shared(home_of(one), {*self._keys(one)}.intersection(self._keys(other)))
         if not self._locator.has_queued:
             for home, keys in self._shared.items():
                 self._note_shared(home, keys)
@@ -263,7 +263,7 @@ class UserSpaces:
             if space in self._homes:
                 self._note_shared(space, self._located(space, _keys_of(segment)))
             return
-        home, held = space[:-1], self._slots(space)
+        home, held = home_of(space), self._slots(space)
         for key in _keys_of(segment):
             was_held = self._was_held.pop((space, key), None)
             if was_held and key not in held:
@@ -280,7 +280,7 @@ class UserSpaces:
         written = [segment.space for batch in batches for segment in batch.segments]
         for space in dict.fromkeys([*state.in_space, *written]):
             if space in self._numbers:
-                self._behind.setdefault(space[:-1], {}).setdefault(space, True)
+                self._behind.setdefault(home_of(space), {}).setdefault(space, True)
             elif space in self._homes:
                 self._note_shared(space, self._located(space, self._keys(space)))
 
@@ -317,17 +317,17 @@ class UserSpaces:
 
     def note_staged(self, space: SpaceName, key: str) -> None:
         """Note that the flight writes an id in a user's space, for its later operations."""
-        staged = self._staged.setdefault((space[:-1], key), [])
+        staged = self._staged.setdefault((home_of(space), key), [])
         if space not in staged:
             staged.append(space)
 
     def _is_behind(self, space: SpaceName) -> bool:
-        return space in self._behind.get(space[:-1], ())
+        return space in self._behind.get(home_of(space), ())
 
     def candidates(self, home: SpaceName, key: str) -> list[SpaceName]:
         """Return the users' spaces that may hold an id; all of them only if ``is_ready``."""
         spaces = map(self._spaces.__getitem__, self._locator.find(home, key))
-        return sorted({space for space in spaces if space[:-1] == home})
+        return sorted({space for space in spaces if home_of(space) == home})
 
     def may_hold(self, home: SpaceName, key: str) -> bool:
         """Return whether any user's space may hold an id; ``False`` is certain."""
@@ -361,7 +361,7 @@ class UserSpaces:
 
     def is_first_holder(self, space: SpaceName, key: str) -> bool:
         """Return whether no earlier user's space holds an id that a user's space holds."""
-        earlier = [other for other in self.candidates(space[:-1], key) if other < space]
+        earlier = [other for other in self.candidates(home_of(space), key) if other < space]
         return not any(key in self._slots(other) for other in earlier)
 
     def is_claimed_elsewhere(self, space: SpaceName, key: str) -> bool:
@@ -381,7 +381,7 @@ class UserSpaces:
             return self._slots(space).get
         if space in self._homes:
             return self.finder(space)
-        at_home, own = self._slots(space[:-1]), self._slots(space)
+        at_home, own = self._slots(home_of(space)), self._slots(space)
         return lambda key: united((at_home.get(key), own.get(key)))
 
     def finder(

@@ -26,7 +26,7 @@ from crdtmem.crdt.moves import BESIDE_WRITE, MOVING, as_if_unmoved, first_dot, h
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import has_room, home_of, user_space
+from crdtmem.crdt.user_spaces import home_of, user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.users import Place, UserSpaces, united
 from crdtmem.replica.staging.stage import TransactionStage
@@ -93,9 +93,9 @@ def _claim_of(step: Operation) -> dict[Any, Any] | None:
 
 
 def _space_of(claim: dict[Any, Any] | None, home: SpaceName) -> list[SpaceName]:
-    """Return the space of a claim's user, in a list that is empty if there can be none."""
+    """Return the space of a claim's user, in a list that is empty without a user."""
     user = None if claim is None else claim.get("user")
-    return [user_space(home, user)] if type(user) is str and has_room(home) else []
+    return [user_space(home, user)] if type(user) is str else []
 
 
 def _tables(overlay: Overlay, spaces: Sequence[SpaceName]) -> list[Table]:

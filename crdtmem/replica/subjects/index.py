@@ -40,7 +40,7 @@ from crdtmem.crdt.table_walks import (
     passes,
     place_slices,
 )
-from crdtmem.crdt.user_spaces import is_user_space, user_space
+from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
 
 _LEAST_SWEPT: Final = 1_024
 """Fewer marks are not swept."""
@@ -307,7 +307,7 @@ def labels_apart(
     """Yield the fields of a claimed fact that lie without a claim in its home or user's space."""
     users = [entry[1].get("user") for entry in as_siblings(fields.get(CLAIM))]
     if is_user_space(space):
-        others = [space[:-1]] if users else []
+        others = [home_of(space)] if users else []
     else:
         others = [user_space(space, user) for user in users if type(user) is str]
     for other in dict.fromkeys(others):
