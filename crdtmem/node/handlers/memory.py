@@ -22,9 +22,10 @@ when the client has room.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
+from time import monotonic
 from typing import Any, Final
 
 from crdtmem.api.backend import NO_ERASURES
@@ -62,6 +63,7 @@ from crdtmem.node.access.lasting_writes import cancel_when_key_ends
 from crdtmem.node.access.workers import check_task_writes
 from crdtmem.node.containers import MOST_CONTAINERS, check_msgpack
 from crdtmem.node.handlers.request import (
+    KEEP_ALIVE_S,
     LATER,
     Handler,
     Quick,
@@ -719,7 +721,7 @@ class _MemoryVerbs:
 
     def erase(
         self,
-        _: VerbRequest,
+        request: VerbRequest,
         subject: str,
         reason: str,
         requested_by: str,
@@ -730,6 +732,7 @@ class _MemoryVerbs:
         from crdtmem.api.wire.queries import decode_mention
 
         named = [*map(decode_mention, places)]
+        request.is_walk = True
         return self._memory.erase(
             subject, reason=reason, requested_by=requested_by, places=named, derived=derived,
             replace=replace,
@@ -849,26 +852,32 @@ class _MemoryVerbs:
         replica, grant = self._memory.engine.replica, request.grant
         among = None if grant is None else grant.sees
         if about or history:
-            held = self._memory.export_about(about, history=history, space=space, among=among)
-            return await self._export_parts(request, held)
+            count, sender = 0, _RecordSender(request)
+            async for some in self._memory.export_about(
+                about, history=history, space=space, among=among
+            ):
+                count += await sender.send(some or [None])
+            return count
         name = None if space is None else replica.names.space(space)
-        records = export_records(replica, name, now_us(), among)
+        return await _RecordSender(request).send(export_records(replica, name, now_us(), among))
+
+
+class _RecordSender:
+    """Sends the records of an export in parts, and an empty part while it finds none for long."""
+
+    def __init__(self, request: VerbRequest) -> None:
+        self._request = request
+        self._sent_s = monotonic()
+
+    async def send(self, records: Iterable[dict[str, Any] | None]) -> int:
+        """Send records, among which ``None`` is a pause; return their number."""
         count = 0
         for part in in_parts(records, _RECORDS_PER_EVENT):
-            if part:
-                await request.emit(part)
+            if part or monotonic() - self._sent_s >= KEEP_ALIVE_S:
+                await self._request.emit(part)
+                self._sent_s = monotonic()
             await asyncio.sleep(0)
             count += len(part)
-        return count
-
-    async def _export_parts(
-        self, request: VerbRequest, parts: AsyncIterator[list[dict[str, Any]]]
-    ) -> int:
-        count = 0
-        async for records in parts:
-            for part in in_parts(records, _RECORDS_PER_EVENT):
-                await request.emit(part)
-                count += len(part)
         return count
 
 

@@ -21,8 +21,11 @@ from typing import Any, Final, Protocol, TypeVar
 from crdtmem.api.wire.verbs import VERBS, Verb
 from crdtmem.node.access.grant import Grant
 
-KEEP_ALIVE_S: Final = 1.0
-"""How often a client that waits for a long answer gets an empty part."""
+KEEP_ALIVE_S: Final = 0.5
+"""How often a client that waits for a walk gets an empty event.
+
+Each event extends a call by the client's patience, which is only a second if it knows many nodes.
+"""
 
 T = TypeVar("T")
 
@@ -34,6 +37,10 @@ class VerbRequest(Protocol):
     form of answers, such as HTTP, may take the answer as it is. ``pack`` does the same for a long
     answer of ``run``: it returns the encoding, and other requests are served in between.
 
+    ``is_walk`` is set before ``run`` for work that grows with the whole memory and has one answer.
+    The client then gets empty events meanwhile, if its protocol has any. For an answer in parts,
+    use ``kept_alive``.
+
     ``grant`` holds the client's rights, ``None`` for the node's owner. The spaces that a request
     names were checked before its handler is called (``access.rules``); a handler that lists
     several spaces leaves out those that the grant does not cover.
@@ -41,6 +48,7 @@ class VerbRequest(Protocol):
 
     encode: Callable[[Any], Any] | None
     pack: Callable[[Any], Awaitable[bytearray]] | None
+    is_walk: bool
 
     @property
     def grant(self) -> Grant | None:

@@ -32,7 +32,7 @@ class _SelectVerbs:
         self._memory = memory
 
     def select(self, request: VerbRequest, body: Any) -> None:
-        request.encode, request.pack = _encoded, self._pack
+        request.encode, request.pack, request.is_walk = _encoded, self._pack, True
         request.run(self._select(_query(body), request.grant))
 
     async def _select(self, query: Query, grant: Grant | None) -> tuple[Page, Context]:
@@ -45,6 +45,7 @@ class _SelectVerbs:
         return await self._memory.turns.run(pack_page(*answer))
 
     def count(self, request: VerbRequest, body: Any) -> None:
+        request.is_walk = True
         request.run(self._count(_query(body), request.grant))
 
     async def _count(self, query: Query, grant: Grant | None) -> tuple[int, Any]:

@@ -31,7 +31,8 @@ class VerbCall:
     """
 
     __slots__ = (
-        "_error", "_result", "_waiter", "_work", "encode", "grant", "on_part", "on_release", "pack",
+        "_error", "_result", "_waiter", "_work", "encode", "grant", "is_walk", "on_part",
+        "on_release", "pack",
     )  # fmt: skip
 
     def __init__(
@@ -47,6 +48,7 @@ class VerbCall:
         self._work: Coroutine[Any, Any, Any] | None = None
         self.encode: Callable[[Any], Any] | None = None
         self.pack: Callable[[Any], Awaitable[bytearray]] | None = None
+        self.is_walk = False
         self.on_part = on_part
         self.on_release = on_release
 

@@ -53,7 +53,7 @@ from crdtmem.errors import (
 from crdtmem.node.access.gate import Credential, Gate
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.containers import LONG_PAYLOAD, messages_in_slices
-from crdtmem.node.handlers.request import LATER, Handler, Quick
+from crdtmem.node.handlers.request import KEEP_ALIVE_S, LATER, Handler, Quick
 from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds
 
 UNREAD_BYTES: Final = 1024 * 1024
@@ -119,7 +119,9 @@ class Load:
 class ControlRequest:
     """One request, which its handler answers once, like a future."""
 
-    __slots__ = ("_answered", "_connection", "_load", "_waits_for_peers", "encode", "id", "pack")
+    __slots__ = (
+        "_answered", "_connection", "_load", "_waits_for_peers", "encode", "id", "is_walk", "pack",
+    )  # fmt: skip
 
     def __init__(self, connection: ControlConnection, number: int, load: Load) -> None:
         self._connection = connection
@@ -130,6 +132,7 @@ class ControlRequest:
         self.id = number
         self.encode: Callable[[Any], Any] | None = None
         self.pack: Callable[[Any], Awaitable[bytearray]] | None = None
+        self.is_walk = False
 
     @property
     def grant(self) -> Grant | None:
@@ -262,23 +265,22 @@ def encode_failure(number: int, error: BaseException) -> bytes:
 async def carry_out(request: ControlRequest, work: Coroutine[Any, Any, Any]) -> None:
     """Answer a request with the result or error of a coroutine."""
     try:
-        if request.pack is None:
+        if request.pack is None and not request.is_walk:
             request.set_result(await work)
         else:
-            await _answer_long(request, work, request.pack)
+            await _answer_long(request, work)
     except Exception as error:  # noqa: BLE001 - whatever a request provokes ends with it
         request.set_exception(error)
 
 
-async def _answer_long(
-    request: ControlRequest,
-    work: Coroutine[Any, Any, Any],
-    pack: Callable[[Any], Awaitable[bytearray]],
-) -> None:
-    """Answer with a large result, encoded by ``pack``; send keep-alive events meanwhile."""
-    keep_alives = _KeepAlives(request)
+async def _answer_long(request: ControlRequest, work: Coroutine[Any, Any, Any]) -> None:
+    """Answer with a slow or a large result; send keep-alive events meanwhile."""
+    keep_alives = _KeepAlives(request, KEEP_ALIVE_S if request.is_walk else BEAT_S)
     try:
-        body = await pack(await work)
+        if request.pack is None:
+            request.set_result(await work)
+            return
+        body = await request.pack(await work)
         # Encoding ends in one turn of the loop, and sending takes another.
         await asyncio.sleep(0)
         request.set_packed(body)
@@ -289,15 +291,16 @@ async def _answer_long(
 class _KeepAlives:
     """Sends a client an empty event at intervals, until its answer is complete."""
 
-    __slots__ = ("_next", "_request")
+    __slots__ = ("_interval_s", "_next", "_request")
 
-    def __init__(self, request: ControlRequest) -> None:
+    def __init__(self, request: ControlRequest, interval_s: float) -> None:
         self._request = request
-        self._next = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
+        self._interval_s = interval_s
+        self._next = asyncio.get_running_loop().call_later(interval_s, self._beat)
 
     def _beat(self) -> None:
         self._request.send_keep_alive()
-        self._next = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
+        self._next = asyncio.get_running_loop().call_later(self._interval_s, self._beat)
 
     def end(self) -> None:
         """Stop sending."""
@@ -305,7 +308,7 @@ class _KeepAlives:
 
 
 BEAT_S: Final = 2.0
-"""The interval of the empty events before a slow answer."""
+"""The interval of the empty events before the answer to a large read."""
 
 IN_FLIGHT_REQUESTS: Final = 1_024
 """The limit of unanswered requests per connection."""
