@@ -59,6 +59,8 @@ _STABLE_S: Final = 10.0
 _FLUSH_S: Final = 2.0
 _MOST_CONNECTIONS: Final = 2_000
 _RECORD_BYTES: Final = 1 << 20
+_TURN_BYTES: Final = 128 << 10
+"""After a read of this size, other work gets a turn. Otherwise uvloop reads up to 8 MB in a row."""
 
 Adopter = Callable[[asyncio.Transport, bytes], None]
 
@@ -145,6 +147,13 @@ class PeerConnection(asyncio.Protocol):
                 self._silence_timer = None
             if self.open:
                 self._owner.received(self, frames[0] if len(frames) == 1 else b"".join(frames))
+        if len(data) >= _TURN_BYTES and not self._transport.is_closing():
+            self._transport.pause_reading()
+            asyncio.get_running_loop().call_soon(self._resume_reading)
+
+    def _resume_reading(self) -> None:
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def pause_writing(self) -> None:
         """Drop a peer that does not read, although it granted credit."""
