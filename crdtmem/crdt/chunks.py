@@ -15,10 +15,11 @@ place, ``nil`` where all hold one. The replica of a dot is that of its stamp.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from itertools import chain
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate, chain, pairwise, zip_longest
 from operator import or_
-from typing import Any, Final, NamedTuple
+from types import NoneType
+from typing import Any, Final, NamedTuple, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import unpack, unpack_element, unpack_without
@@ -26,7 +27,6 @@ from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
-    Entry,
     Field,
     Slot,
     Stamp,
@@ -45,6 +45,11 @@ _STR_ONLY: Final = frozenset({str})
 _CHUNK_LENGTH: Final = 11
 _KEYS_AT: Final = 5
 _VALUES_AT: Final = 9
+_LONG_ROW: Final = 5
+SHORT_ROW: Final = 3
+"""The length of a stamp without expiry and metadata."""
+
+T = TypeVar("T")
 
 
 class Shape:
@@ -128,90 +133,113 @@ class Content(NamedTuple):
             names[name] = slot
 
 
+def checked_columns(shapes: Mapping[int, Shape], data: bytes) -> Columns:
+    """Check a chunk like ``decode_chunk``, but build no entries; raises ``MalformedFrame``."""
+    return _parsed(shapes, data)[0]
+
+
 def decode_chunk(shapes: Mapping[int, Shape], data: bytes) -> Content:
     """Decode and check a chunk of one of these datatypes; raises ``MalformedFrame``."""
+    columns, values = _parsed(shapes, data)
+    _, space, datatype, origins, rows, keys, fields, counts, sequences, column = columns
+    stamps = _stamps(origins, rows)
+    if isinstance(column, int):
+        column = (column,) * len(sequences)
+    floors = [stamp.replica << SEQUENCE_BITS for stamp in stamps]
+    dots = map(or_, map(floors.__getitem__, column), sequences)
+    entries = list(zip(dots, values, map(stamps.__getitem__, column), strict=True))
+    slots: list[Any] = entries if counts is None else list(map(as_slot, _groups(entries, counts)))
+    names = None if fields is None else list(_fields_in(fields))
+    return Content(space, datatype, keys, names, slots, stamps, len(entries))
+
+
+def _parsed(shapes: Mapping[int, Shape], data: bytes) -> tuple[Columns, tuple[Any, ...]]:
+    """Return the checked columns of a chunk, and its values."""
     body = unpack(data)
     try:
-        return _decode(shapes, body)
+        check(type(body) is tuple and len(body) == _CHUNK_LENGTH, "the chunk")
+        columns, values = Columns(*body[:_VALUES_AT], *body[_VALUES_AT + 1 :]), body[_VALUES_AT]
+        _check_stamps(columns.origins, columns.rows)
+        _check_entries(columns, values)
+        _check_places(shapes, columns)
     except WRONG_SHAPE as error:
         raise MalformedFrame(
             f"a snapshot chunk with the wrong shape: {error}",
             hint="a newer version may have written it: upgrade this node",
         ) from error
+    return columns, values
 
 
-def _decode(shapes: Mapping[int, Shape], body: Any) -> Content:
-    check(type(body) is tuple and len(body) == _CHUNK_LENGTH, "the chunk")
-    version, space, datatype, origins, rows, keys, fields, counts, sequences, values, column = body
-    check(version == SNAPSHOT_VERSION, "the version")
-    check(type(space) is tuple and set(map(type, space)) == _STR_ONLY, "the space")
-    check(type(datatype) is int and datatype in shapes, "the datatype")
-    check(type(keys) is tuple and set(map(type, keys)) == _STR_ONLY and "" not in keys, "a key")
-    stamps = _stamps(origins, rows)
-    for part in (sequences, values):
-        check(type(part) is tuple and len(part) == len(sequences) > 0, "a column")
-    check(set(map(type, sequences)) == _INT_ONLY and min(sequences) > 0, "a sequence")
-    check(max(sequences) <= SEQUENCE_MASK, "a sequence")
-    if type(column) is int:
-        column = (column,) * len(sequences)
-    check(type(column) is tuple and len(column) == len(sequences), "the stamps")
-    check(set(map(type, column)) == _INT_ONLY and min(column) >= 0, "the stamps")
-    floors = [stamp.replica << SEQUENCE_BITS for stamp in stamps]
-    dots = map(or_, map(floors.__getitem__, column), sequences)
-    entries = list(zip(dots, values, map(stamps.__getitem__, column), strict=True))
-    slots: list[Any] = entries if counts is None else _group(entries, counts)
-    check(len(slots) == len(keys), "the places")
-    names: list[Field] | None = None
-    if shapes[datatype].nested:
-        check(type(fields) is tuple and len(fields) == len(keys), "the fields")
-        names = [field_in(name) for name in fields]
-    else:
-        check(fields is None, "the fields")
-    return Content(space, datatype, keys, names, slots, stamps, len(entries))
+def _types(items: Iterable[Any]) -> set[type]:
+    return set(map(type, items))
 
 
-def _stamps(origins: Any, rows: Any) -> list[Stamp]:
+def _check_stamps(origins: Any, rows: Any) -> None:
+    check(type(origins) is tuple, "an origin")
     for replica, region, author, trust in origins:
         check(type(replica) is int and 0 < replica <= SEQUENCE_MASK, "an origin")
         check(type(region) is str and type(author) is str and type(trust) is int, "an origin")
+    check(type(rows) is tuple and _types(rows) == {tuple}, "the stamps")
+    check(set(map(len, rows)) <= {SHORT_ROW, _LONG_ROW}, "a stamp")
+    numbers, orders, steps, *rest = zip_longest(*rows)
+    check(_types(numbers + orders + steps) == _INT_ONLY, "a stamp")
+    check(0 <= min(numbers) <= max(numbers) < len(origins), "a stamp")
+    expiries, metadata = rest or ((), ())
+    check(_types(expiries) <= {int, NoneType} and _types(metadata) <= {dict, NoneType}, "a stamp")
+    check(_types(chain.from_iterable(filter(None, metadata))) <= _STR_ONLY, "a stamp")
+
+
+def _check_entries(columns: Columns, values: Any) -> None:
+    sequences, column = columns.sequences, columns.column
+    for part in (sequences, values):
+        check(type(part) is tuple and len(part) == len(sequences) > 0, "a column")
+    check(_types(sequences) == _INT_ONLY and min(sequences) > 0, "a sequence")
+    check(max(sequences) <= SEQUENCE_MASK, "a sequence")
+    numbers: Any = (column,) * len(sequences) if type(column) is int else column
+    check(type(numbers) is tuple and len(numbers) == len(sequences), "the stamps")
+    check(_types(numbers) == _INT_ONLY, "the stamps")
+    check(0 <= min(numbers) <= max(numbers) < len(columns.rows), "the stamps")
+
+
+def _check_places(shapes: Mapping[int, Shape], columns: Columns) -> None:
+    version, space, datatype, _, _, keys, fields, counts, sequences, _ = columns
+    check(version == SNAPSHOT_VERSION, "the version")
+    check(type(space) is tuple and _types(space) == _STR_ONLY, "the space")
+    check(type(datatype) is int and datatype in shapes, "the datatype")
+    check(type(keys) is tuple and _types(keys) == _STR_ONLY and "" not in keys, "a key")
+    if counts is not None:
+        check(type(counts) is tuple and _types(counts) == _INT_ONLY, "the counts")
+        check(min(counts) > 0 and sum(counts) == len(sequences), "the counts")
+        groups = _groups(columns.dots(), counts)
+        check(all(len(set(dots)) == len(dots) for dots in groups), "a dot that comes twice")
+    check(len(sequences if counts is None else counts) == len(keys), "the places")
+    check((fields is not None) == shapes[datatype].nested, "the fields")
+    if fields is not None:
+        check(type(fields) is tuple and len(fields) == len(keys), "the fields")
+        _fields_in(fields)
+
+
+def _stamps(origins: Any, rows: Any) -> list[Stamp]:
     stamps: list[Stamp] = []
     for row in rows:
-        origin, order, physical_step, *rest = row
-        check(type(origin) is type(order) is type(physical_step) is int, "a stamp")
-        check(origin >= 0 and len(rest) in (0, 2), "a stamp")
-        expires_at_us, metadata = rest or (None, None)
-        check(expires_at_us is None or type(expires_at_us) is int, "a stamp")
-        check(metadata is None or type(metadata) is dict, "a stamp")
-        check(set(map(type, metadata or ())) <= _STR_ONLY, "a stamp")
-        replica, region, author, trust = origins[origin]
-        stamps.append(
-            Stamp(
-                replica,
-                order,
-                order + physical_step,
-                author,
-                region,
-                trust,
-                expires_at_us,
-                metadata or NO_METADATA,
-            )
+        origin, order, step, expires_at_us, metadata = (
+            row if len(row) == _LONG_ROW else (*row, None, None)
         )
-    check(bool(stamps), "the stamps")
+        replica, region, author, trust = origins[origin]
+        named = metadata or NO_METADATA
+        stamps.append(
+            Stamp(replica, order, order + step, author, region, trust, expires_at_us, named)
+        )
     return stamps
 
 
-def _group(entries: list[Entry], counts: Any) -> list[Slot]:
-    """Return the slots of consecutive entries; ``counts`` holds the number of entries per slot."""
-    check(type(counts) is tuple and set(map(type, counts)) == _INT_ONLY, "the counts")
-    check(min(counts) > 0 and sum(counts) == len(entries), "the counts")
-    slots: list[Slot] = []
-    start = 0
-    for count in counts:
-        part = entries[start : start + count]
-        start += count
-        check(len({entry[0] for entry in part}) == count, "a dot that comes twice")
-        slots.append(as_slot(part))
-    return slots
+def _groups(items: list[T], counts: Iterable[int]) -> Iterator[list[T]]:
+    """Return runs of consecutive items; ``counts`` holds their lengths."""
+    return (items[start:end] for start, end in pairwise(accumulate(counts, initial=0)))
+
+
+def _fields_in(fields: tuple[Any, ...]) -> Iterable[Field]:
+    return fields if _types(fields) <= {str, bytes} else list(map(field_in, fields))
 
 
 def field_in(name: Any) -> Field:

@@ -11,6 +11,7 @@ The mixer is the finaliser of SplitMix64 by Steele, Lea and Flood.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from itertools import chain, repeat
 from operator import sub
 from typing import Final
@@ -23,7 +24,7 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 
 _Array = npt.NDArray[np.uint64]
 
-_LANE_SEEDS: Final = (0x243F6A8885A308D3, 0x13198A2E03707344)
+_LANE_SEEDS: Final = np.array(((0x243F6A8885A308D3,), (0x13198A2E03707344,)), np.uint64)
 _GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
 _MIX_1: Final = np.uint64(0xBF58476D1CE4E5B9)
 _MIX_2: Final = np.uint64(0x94D049BB133111EB)
@@ -46,14 +47,18 @@ def _mix(numbers: _Array) -> _Array:
     return numbers
 
 
-def dot_lanes(replicas: _Array, sequences: _Array) -> tuple[_Array, _Array]:
-    """Return both 64-bit hash lanes of each dot, given as two arrays of one shape.
+def dot_lanes(replicas: _Array, sequences: _Array) -> _Array:
+    """Return both 64-bit hash lanes as rows, for dots that are given as two arrays of one length.
 
     ``replicas`` may have length one if all dots belong to one replica.
     """
-    scattered = sequences * _GOLDEN
-    first, second = (_mix(scattered + _mix(replicas ^ np.uint64(seed))) for seed in _LANE_SEEDS)
-    return first, second
+    seeds = _seeds_of(int(replicas[0])) if len(replicas) == 1 else _mix(replicas ^ _LANE_SEEDS)
+    return _mix(sequences * _GOLDEN + seeds)
+
+
+@lru_cache(maxsize=256)
+def _seeds_of(replica: int) -> _Array:
+    return _mix(np.uint64(replica) ^ _LANE_SEEDS)
 
 
 def hash_dots(dots: Iterable[int]) -> tuple[int, int]:
@@ -81,8 +86,8 @@ def _sums(replicas: _Array, sequences: _Array) -> tuple[int, int]:
     for at in range(0, len(sequences), _SLICE):
         part = slice(at, at + _SLICE)
         lanes = dot_lanes(replicas if len(replicas) == 1 else replicas[part], sequences[part])
-        first += int(lanes[0].sum(dtype=np.uint64))
-        second += int(lanes[1].sum(dtype=np.uint64))
+        one, other = lanes.sum(axis=1).tolist()
+        first, second = first + one, second + other
     return first & _MASK, second & _MASK
 
 

@@ -13,7 +13,15 @@ from operator import itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
-from crdtmem.crdt.chunks import SNAPSHOT_VERSION, WRONG_SHAPE, Columns, columns_of, decode_chunk
+from crdtmem.crdt.chunks import (
+    SHORT_ROW,
+    SNAPSHOT_VERSION,
+    WRONG_SHAPE,
+    Columns,
+    checked_columns,
+    columns_of,
+    decode_chunk,
+)
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
@@ -47,7 +55,6 @@ _ALWAYS_READ: Final = frozenset({STREAM, BoundedCounterType.code})
 _BUDGET_END: Final = pack(BoundedCounterType.code)
 """The end of the field of a bounded counter in a map."""
 
-_SHORT_ROW: Final = 3
 _order_of: Final = itemgetter(1)
 
 
@@ -142,13 +149,11 @@ def load_packed(state: State, data: bytes, *, check: bool = True) -> int:
     Without ``check``, which is for chunks that this replica wrote, values are not decoded.
     """
     try:
-        columns = columns_of(data)
+        columns = checked_columns(state.shapes, data) if check else columns_of(data)
         entries = len(columns.sequences)
         weight_bytes = estimated_bytes(entries, len(data))
         shared_keys = _shared_keys(state, columns, weight_bytes, check=check)
         if shared_keys is not None:
-            if check:
-                decode_chunk(state.shapes, data)
             part = _summed(columns, data, state.packing.shelf)
     except (MalformedFrame, AttributeError, *WRONG_SHAPE):
         # This names the fault, or loads a chunk that is odd but valid.
@@ -211,7 +216,7 @@ def _summed(columns: Columns, data: bytes, shelf: Shelf | None) -> Packed:
     # Imported on first use, since numpy is slow to import.
     from crdtmem.crdt.dot_hashes import hash_dots
 
-    long_rows = [row for row in columns.rows if len(row) > _SHORT_ROW]
+    long_rows = [row for row in columns.rows if len(row) > SHORT_ROW]
     metadata = [row[4] for row in long_rows if row[4]]
     orders, dots, keys = list(map(_order_of, columns.rows)), columns.dots(), len(set(columns.keys))
     return Packed(
