@@ -7,6 +7,10 @@ installed it. While it is checked or installed, no other transfer begins.
 That state shares the shelf and the allowance of the replica's own. So most chunks of a large one
 are checked and then kept packed, and a table that a batch unpacks is packed again.
 
+A difference has to keep the batches that are written meanwhile, so it is given up beyond
+``capture_bytes`` of them. Under steady load the next one would end the same way. The receiver then
+requests a whole snapshot, which joins batches as they come.
+
 While memory is short, a transfer that adds more keys than it removes is given up. The next one
 waits longer each time, until the node has caught up.
 
@@ -43,7 +47,7 @@ from crdtmem.sync.messages import (
     SnapshotRequest,
 )
 from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
-from crdtmem.sync.snapshot_send import keys_held
+from crdtmem.sync.snapshot_send import TOO_FAST, keys_held
 
 # numpy takes longer to import than a node takes to start, so only a comparison imports it.
 if TYPE_CHECKING:
@@ -101,6 +105,8 @@ class SnapshotReceiver:
         # Whether the last transfer ran out of memory although there was enough at its start.
         # Retrying at once would end the same way.
         self.lacked_memory = False
+        # Whether writes have outrun a difference since the node last caught up.
+        self._is_outrun = False
         self.next_us: int | None = None
 
     @property
@@ -121,7 +127,7 @@ class SnapshotReceiver:
     def caught_up(self) -> None:
         """Reset the wait between transfers: the node lacks nothing, or has installed a transfer."""
         self._memory_wait_us = _MEMORY_WAIT_US
-        self.lacked_memory = False
+        self.lacked_memory = self._is_outrun = False
 
     def memory_returned(self, now_us: int) -> None:
         """Note that memory is available again, so that the next transfer may begin at once.
@@ -145,7 +151,9 @@ class SnapshotReceiver:
             self._wait_until_us = now_us + self._memory_wait_us
         state = self._host.state
         transfer = next(self._numbers)
-        entries, base, staged = keys_held(state), state.vector.copy(), state.beside()
+        # A peer sends its whole state to a replica that names no entries. That takes memory.
+        entries = 0 if self._is_outrun and not self.is_memory_short else keys_held(state)
+        base, staged = state.vector.copy(), state.beside()
         incoming = _IncomingTransfer(session, transfer, base, now_us, staged, Packer(staged))
         incoming.began_short_of_memory = self.is_memory_short
         self._incoming, self.next_us = incoming, now_us + self._config.transfer_us
@@ -214,8 +222,10 @@ class SnapshotReceiver:
                     continue
                 incoming.difference.batches.append(batch)
                 incoming.kept_bytes += len(data)
-                if incoming.kept_bytes > 4 * self._config.capture_bytes:
-                    raise MalformedFrame("more batches beside a difference than may be")
+                if incoming.kept_bytes > self._config.capture_bytes:
+                    refusal = SnapshotRefuse(incoming.transfer, TOO_FAST)
+                    self.refused(session, refusal, now_us)
+                    return [session.send(refusal), *session.granted()]
         return session.granted()
 
     def compare(self, session: PeerSession, message: ComparisonAnswer, now_us: int) -> list[Effect]:
@@ -293,9 +303,10 @@ class SnapshotReceiver:
         installation = incoming.difference or Installation(Kind.WHOLE, header, staged)
         return self._host.install(installation, now_us)
 
-    def refused(self, session: PeerSession, transfer: int, now_us: int) -> None:
-        """Abandon a transfer that the peer refused; a later one may go to another peer."""
-        if self._expected(session, transfer) is not None:
+    def refused(self, session: PeerSession, message: SnapshotRefuse, now_us: int) -> None:
+        """Abandon a transfer that was refused; a later one may go to another peer."""
+        if self._expected(session, message.transfer) is not None:
+            self._is_outrun |= message.reason == TOO_FAST
             session.failures += 1
             self.abandon(now_us)
 

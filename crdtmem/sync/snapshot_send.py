@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 _PIECE_BYTES: Final = 64 * 1_024
 _TURN_STRETCHES: Final = 8
 _RANGES_AT_ONCE: Final = 512
+TOO_FAST: Final = "the state changes too fast"
+"""The reason for ending a transfer that lags too far; all versions send these words."""
 
 
 def keys_held(state: State) -> int:
@@ -231,7 +233,7 @@ class SnapshotSender:
         capture.restarts += 1
         if capture.kind is not Kind.WHOLE or capture.restarts > 3:
             del self._captures[session]
-            return [session.send(SnapshotRefuse(capture.transfer, "the state changes too fast"))]
+            return [session.send(SnapshotRefuse(capture.transfer, TOO_FAST))]
         return [self._begin(capture), *self.pump(session, now_us)]
 
     def pump(self, session: PeerSession, now_us: int) -> list[Effect]:

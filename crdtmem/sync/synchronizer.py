@@ -413,7 +413,7 @@ class Sync:
         self, session: PeerSession, message: SnapshotRefuse, now_us: int
     ) -> list[Effect]:
         self.outbound.refused(session, message.transfer)
-        self.inbound.refused(session, message.transfer, now_us)
+        self.inbound.refused(session, message, now_us)
         self.repair.refused(session, message.transfer)
         return []
 

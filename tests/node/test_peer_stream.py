@@ -140,6 +140,26 @@ def test_two_nodes_of_one_cluster_exchange_bytes_in_both_directions(ring: Keyrin
     run(play)
 
 
+def test_connection_gives_other_work_a_turn_after_each_large_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(streams, "_TURN_BYTES", 1_000)
+
+    async def play() -> None:
+        here, there = Owner(), Owner()
+        async with listening(here) as port:
+            stream = await dial(there, port)
+            await eventually(lambda: here.announced and there.announced, "proof on both sides")
+            (accepted,) = here.announced
+            assert stream._seal is not None
+            accepted.data_received(stream._seal.seal(b"a" * 1_000))
+            assert not accepted._transport.is_reading()
+            stream.send(b"b")
+            await eventually(lambda: here.bytes[accepted] == b"a" * 1_000 + b"b", "the next read")
+
+    run(play)
+
+
 @pytest.mark.parametrize(
     ("mine", "theirs"),
     [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any, cast
 
 import pytest
 
@@ -158,6 +159,34 @@ def test_snapshot_completes_after_writes_faster_than_stream() -> None:
         a.put(**{f"big{number}": "z" * 8_000})
         cluster.pass_s(0.005)
     cluster.settle()
+
+
+@pytest.mark.parametrize("slow", ["comparison", "entries"])
+def test_peer_catches_up_under_steady_writes_that_outrun_each_difference(slow: str) -> None:
+    cluster, config = Cluster(7), replace(SLOW_DIFFERENCE, capture_bytes=40_000, chunk_entries=4)
+    a, b = (cluster.node(replica, config=config, limits=TIGHT) for replica in (1, 2))
+    cluster.connect(a, b)
+    fill(a, "key", 100)
+    cluster.settle()
+    cluster.cut_all()
+    for number in range(300):
+        a.put(**{f"missed{number}": "m" * 2_000})
+    cluster.pass_s(1)
+    a.cut_log()
+    missed, sender = a.state.vector.copy(), cast("Any", a.sync.outbound)
+    if slow == "comparison":
+        # The sender never gets to the end of sorting its dots.
+        sender._compare = lambda *_: []
+    cluster.latency_us = (40_000, 50_000)
+    cluster.connect(b, a)
+    for number in range(300):
+        a.put(steady=f"{number:2000}")
+        cluster.pass_s(0.1)
+    assert b.state.vector.dominates(missed), "it has caught up while the writes went on"
+    assert [part.kind for part in b.installed] == [Kind.WHOLE]
+    assert not a.disconnects + b.disconnects
+    cluster.settle()
+    assert dump(b.recovered()) == dump(a.state)
 
 
 def test_range_received_by_snapshot_is_forwarded_by_snapshot() -> None:
