@@ -77,10 +77,12 @@ def loads_packed(state: State, space: SpaceName, datatype: int, weight_bytes: in
     """Return whether a new table of this weight is to stay packed when it is loaded.
 
     The first tables are unpacked, up to half of the allowance, so a small memory packs nothing.
-    Once a table is packed, the memory is not small, and decoding others would only delay a start.
+    Once a table is packed, or more are expected, the memory is not small, and decoding tables would
+    only delay a start or a join.
     """
     packing = state.packing
-    is_short = 2 * (packing.unpacked_bytes + weight_bytes) > (packing.allowance_bytes or 0)
+    needed_bytes = max(packing.expected_bytes, packing.unpacked_bytes + weight_bytes)
+    is_short = 2 * needed_bytes > (packing.allowance_bytes or 0)
     return (
         is_worth_packing(state, weight_bytes)
         and (is_short or packing.packed_tables > 0)

@@ -58,6 +58,8 @@ class Packing(Generic[T]):
         self.shelf = Shelf()
         self.chunk_entries: int | None = None
         """The most entries in a chunk of a packed table, if not those of a checkpoint's chunk."""
+        self.expected_bytes = 0
+        """The least memory that the tables would take unpacked which are about to be loaded."""
         self.on_pack: list[Callable[[T], None]] = []
         """Called for each table that is packed, so that caches drop what they derived from it."""
         self.on_excess: Callable[[], None] = _nothing

@@ -196,5 +196,6 @@ def _value_bytes(value: Any) -> int:
     if (kind is not dict and kind is not tuple) or not value:
         return getsizeof(value)
     members: Collection[Any] = value.values() if kind is dict else value
-    sample = _sample(members, len(members), _SAMPLED_MEMBERS)
-    return getsizeof(value) + sum(map(_value_bytes, sample)) * len(members) // len(sample)
+    count = len(members)
+    sample = members if count < _SAMPLED_MEMBERS else _sample(members, count, _SAMPLED_MEMBERS)
+    return getsizeof(value) + sum(map(_value_bytes, sample)) * count // len(sample)

@@ -180,6 +180,7 @@ class SnapshotReceiver:
         if incoming is not None:
             incoming.moved_us = now_us
             incoming.staged = self._host.state.beside()
+            incoming.staged.packing.expected_bytes = estimated_bytes(message.entries, 0)
             incoming.packer = Packer(incoming.staged)
             incoming.pieces.clear()
             incoming.size = incoming.spare_keys = 0

@@ -234,6 +234,15 @@ def test_newcomer_and_sponsor_unpack_no_table_of_a_snapshot() -> None:
     assert dump(again) == dump(new.state) == dump(old.state)
 
 
+def test_newcomer_decodes_no_table_of_a_snapshot_that_exceeds_its_allowance() -> None:
+    cluster, old, new = packing_pair()
+    old.cut_log()
+    new.state.packing.allowance_bytes = 100_000
+    cluster.connect(new, old)
+    cluster.settle()
+    assert new.state.packing.packed_tables == USERS
+
+
 def test_newcomer_with_a_memory_of_its_own_decodes_only_shared_tables() -> None:
     cluster, old, new = packing_pair()
     old.cut_log()
