@@ -483,7 +483,8 @@ class _StartedNode:
         raise Unreachable(
             f"the node is not in step after {timeout_ms / 1_000:.0f} s: {reason}",
             hint=f"UDP has to pass to {', '.join(self._settings.join)}, and answers back to port "
-            f"{listen}; `crdtmem doctor` says more, and `{self._command}` tries again",
+            f"{listen}; `crdtmem doctor` says more, and `{self._command}` tries again; "
+            "a large memory needs a longer --timeout-ms",
         )
 
     def wait(self) -> int:

@@ -679,6 +679,11 @@ class MeshMember:
                 "the settings of this node name no member",
                 f"name a running member with --join HOST:PORT, and copy its key ring; {_FOUNDING}",
             )
+        if self._runtime.engine.sync.inbound.active:
+            return (
+                "it is receiving a snapshot of the memory, which holds its admission",
+                "wait: a million facts take about half a minute",
+            )
         alive = [one.record.profile for one in self.views() if one.state is State.ALIVE]
         if {profile.gossip_address for profile in alive}.issuperset(seeds):
             return (
