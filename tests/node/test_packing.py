@@ -22,7 +22,7 @@ CEILING = 224 * MIB
 """A node takes about 100 MiB without data."""
 
 
-def test_node_packs_under_pressure_before_it_refuses_writes(
+def test_node_packs_under_pressure_before_it_refuses_writes_or_pauses_replication(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(memory_pressure.ReusableMemory, "estimate", lambda *_: 0)
@@ -46,14 +46,16 @@ def test_node_packs_under_pressure_before_it_refuses_writes(
             assert (packing.allowance_bytes, packing.packed_tables) == (LIMIT // 4, 0)
             measure(0.68)
             assert node.admission.memory_bytes > 0.9 * LIMIT
-            assert not node.admission.full
+            receiver = node.memory.engine.sync.receiver
+            assert (node.admission.full, receiver.is_paused) == (False, False)
             await eventually(lambda: packing.unpacked_bytes <= LIMIT // 16, "packing")
             text = Exposition(node).text("")[0].decode()
             assert f'crdtmem_tables{{form="packed"}} {packing.packed_tables}.0' in text
             measure(0.85)
-            assert node.admission.full
+            assert (node.admission.full, receiver.is_paused) == (True, True)
             measure(0.1)
             assert (node.admission.full, packing.allowance_bytes) == (False, LIMIT // 4)
+            assert not receiver.is_paused
 
     asyncio.run(play())
 
