@@ -257,13 +257,24 @@ def _postgres(plan: Plan) -> Measured:
 def _join(home: Path, empty: Path) -> list[Row]:
     """Let a new node join; it is evicted afterwards, so that a kept store has one member again."""
 
-    async def wait_for_equal_digests(*nodes: _Node) -> None:
-        async with connect(nodes[0].url) as first, connect(nodes[1].url) as second:
-            async for elapsed_s in every(2):
-                ours, theirs = await first.call("status", []), await second.call("status", [])
-                if theirs["member"] and ours["digest"] == theirs["digest"]:
-                    return
+    async def wait_for_equal_digests(sponsor: _Node, newcomer: _Node) -> float:
+        """Return the longest time in which the new node has not answered, in seconds."""
+        longest_s, patience_ms = 0.0, 1_000 * _STOP_S
+        async with (
+            connect(sponsor.url, timeout_ms=patience_ms) as first,
+            connect(newcomer.url, timeout_ms=patience_ms) as second,
+        ):
+            async for elapsed_s in every(0.2):
                 assert elapsed_s < _JOIN_S, "the new node has not caught up"
+                # Unlike a status, this does not wait for the commit of the snapshot.
+                asked_s = time.perf_counter()
+                health = await second.call("health", [])
+                longest_s = max(longest_s, time.perf_counter() - asked_s)
+                if health["ready"]:
+                    ours, theirs = await first.call("status", []), await second.call("status", [])
+                    if ours["digest"] == theirs["digest"]:
+                        break
+        return longest_s
 
     show_progress("crdtmem: a new node joins")
     shutil.rmtree(empty, ignore_errors=True)
@@ -271,15 +282,19 @@ def _join(home: Path, empty: Path) -> list[Row]:
     with _running(home) as sponsor:
         began_s = time.perf_counter()
         with _running(empty, "--region=second", f"--join={sponsor.listen}") as newcomer:
-            asyncio.run(wait_for_equal_digests(sponsor, newcomer))
+            longest_s = asyncio.run(wait_for_equal_digests(sponsor, newcomer))
             rows = [Row("join: until the digests are equal", time.perf_counter() - began_s, "s")]
+            rows.append(Row("join: slowest answer of the new node", longest_s, "s"))
+            # The peak of memory is to include the work that follows a snapshot.
+            with connect_sync(newcomer.url, timeout_ms=1_000 * _STOP_S) as memory:
+                memory.call("checkpoint", ())
             for name, node in (("new node", newcomer), ("sponsor", sponsor)):
                 limit = _LIMITS["memory"]
                 rows.append(
                     Row(f"join: memory of the {name}", node.peak_mib(), "MiB", "limit", limit)
                 )
             _command("leave", f"--node={newcomer.url}")
-        _command("evict", "second/node-1", "--yes", f"--node={sponsor.url}")
+        _command("evict", "second/node-1", "--yes", "--force", f"--node={sponsor.url}")
     shutil.rmtree(empty)
     return rows
 
