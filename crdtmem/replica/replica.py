@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import unpack
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
@@ -613,13 +613,17 @@ class Replica(ReadSide):
         self.facts.users.note_installed(installation.state, installation.batches)
         self.replaced()
 
-    def _note_published(self, batch: Batch) -> None:
-        """Update the caches and indexes after a batch was published."""
+    def _note_published(self, batch: Batch, *, recovering: bool = False) -> None:
+        """Update the caches and indexes after a batch was published.
+
+        While ``recovering``, it leaves out those that ``recovered`` derives from the state.
+        """
         own = batch.header.replica == self.identity.replica
         # Orders rise from one transaction of a batch to the next.
         self.latest_order = max(self.latest_order, batch.transactions[-1][0])
         tables, grow = self.state.tables, self.state.packing.grow
         delta_bytes = estimated_bytes(1, len(batch.data) // (batch.header.count or 1))
+        space, has_facts = None, False
         for segment in batch.segments:
             if (table := tables.get((segment.space, segment.datatype))) is not None:
                 grow(table, delta_bytes * segment.count)
@@ -627,20 +631,23 @@ class Replica(ReadSide):
                 self._policies.note(segment.keys)
             elif segment.space == ERASURES_SPACE:
                 self.erased.note(segment)
-            self._policies.note_space(segment.space)
+            if segment.space != space:
+                space = segment.space
+                self._policies.note_space(space)
             self.key_orders.note(segment)
             self.log_orders.note(segment)
-            if SUBJECTS in segment.stamp.metadata:
-                self.subjects.note(segment)
-            kind = DATATYPES_BY_CODE[segment.datatype]
-            if kind.name == "fact":
-                self.facts.note(segment)
-            note_collectible(self.collectible, segment)
+            has_facts |= segment.datatype == FACT
+            if not recovering:
+                if SUBJECTS in segment.stamp.metadata:
+                    self.subjects.note(segment)
+                note_collectible(self.collectible, segment)
             if segment.stamp.expires_at_us is not None:
                 self.state.expiring = True
                 self.state.prolonged |= PROLONGS in segment.stamp.metadata
                 if own:
                     self.expiry.note(segment, self.state)
+        if has_facts:
+            self.facts.note(batch.segments)
         self.operations.note(batch)
 
     def _answers(self, flight: Flight) -> list[Reply]:
@@ -753,7 +760,7 @@ class Replica(ReadSide):
         self.clock.receive(max(map(_order_of, batch.transactions)))
         if header.replica == self.identity.replica:
             self.clock.recover(*batch.transactions[-1][:2])
-        self._note_published(batch)
+        self._note_published(batch, recovering=True)
         self.packer.catch_up()
 
     def recover_installation(self, installation: Installation) -> None:

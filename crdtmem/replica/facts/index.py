@@ -331,22 +331,21 @@ class FactIndex:
 
     def note_updates(self, segments: Iterable[Segment], vector: Mapping[int, int]) -> None:
         """Record the claims that a batch replaces, before its publication with this vector."""
-        for segment in segments:
-            if segment.datatype == FACT:
-                self.users.before_publishing(segment)
-                self._updates.note(segment, self.users, sum(vector.values()))
+        for run in _fact_runs(segments):
+            self.users.before_publishing(run)
+            self._updates.note(run, self.users, sum(vector.values()))
 
-    def note(self, segment: Segment) -> None:
-        """Mark the facts of a published segment for the next update of the index."""
-        self.users.note(segment)
-        if MOVED in segment.stamp.metadata:
-            self._newest.forget()
-        keys = (segment.keys,) if type(segment.keys) is str else segment.keys
-        held = self._held.get(segment.space)
-        if held is not None:
-            held.stale.update(dict.fromkeys(keys))
-        else:
-            self._filters.note(segment.space, keys)
+    def note(self, segments: Iterable[Segment]) -> None:
+        """Mark the facts of a published batch for the next update of the index."""
+        for run in _fact_runs(segments):
+            self.users.note(run)
+            if MOVED in run.stamp.metadata:
+                self._newest.forget()
+            held = self._held.get(run.space)
+            if held is not None:
+                held.stale.update(dict.fromkeys(run.keys))
+            else:
+                self._filters.note(run.space, run.keys)
 
     def forget(self) -> None:
         """Drop the index, after the state was replaced."""
@@ -720,3 +719,22 @@ def _count_scopes(found: dict[Row, HeldScope], claims: tuple[Entry, ...]) -> Non
             held.first_us = min(held.first_us, claim.get("created_at_us", written_us))
             held.last_us = max(held.last_us, written_us)
             counted.add(row)
+
+
+def _fact_runs(segments: Iterable[Segment]) -> list[Segment]:
+    """Return a segment with only the keys for each run of facts in one space.
+
+    A batch often has a transaction for each fact, and most work on a segment depends on its space
+    alone. The deltas of a move are runs of their own, so that the stamp of a run shows them.
+    """
+    runs: list[Segment] = []
+    last: tuple[SpaceName, bool] | None = None
+    for segment in segments:
+        if segment.datatype != FACT:
+            continue
+        space, keys, stamp = segment.space, segment.keys, segment.stamp
+        if (kind := (space, MOVED in stamp.metadata)) != last:
+            last = kind
+            runs.append(Segment(space, FACT, segment.first, 0, [], None, None, None, stamp))
+        runs[-1].keys += (keys,) if type(keys) is str else keys
+    return runs
