@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.batch import REMOVED, Segment
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.base import field_element
-from crdtmem.crdt.entries import MOVED, Field, Stamp, original_of, unpack_dot
+from crdtmem.crdt.entries import Field, Stamp, is_moved, original_of, unpack_dot
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
@@ -111,7 +111,7 @@ def rows_of_state(state: State, datatype: int) -> Iterator[VersionRow]:
 def _as_if_unmoved(rows: Iterable[VersionRow]) -> Iterator[VersionRow]:
     """Yield rows without those of a move; a copy stands for its original, which may be gone."""
     for row in rows:
-        if MOVED not in row.stamp.metadata:
+        if not is_moved(row.stamp.metadata):
             yield row
         elif original_of(row.stamp.metadata) is not None:
             dot, value, stamp = as_original((row.dot, row.value, row.stamp))

@@ -32,9 +32,26 @@ WRITTEN: Final = "written_us"
 """The metadata of an entry that was written elsewhere before: the writer's time there."""
 
 MOVED: Final = "$moved"
-"""The metadata of each delta that moves a fact to its user's space: see ``crdt.moves``."""
+"""The metadata of each delta that moves a fact to its user's space: see ``crdt.moves``.
+
+Programs may use the name too. A move's value is a map with the key ``MARK``.
+"""
+
+MARK: Final = b"move"
+"""A key of bytes: every version stores and replicates such a map, and refuses it from a caller."""
 
 _ORIGINAL: Final = (int, int, int, int, str)
+
+
+def move_mark(metadata: Metadata) -> Any:
+    """Return what a move has noted in metadata; ``None`` if no move has written it."""
+    held = metadata.get(MOVED)
+    return held.get(MARK) if type(held) is dict else None
+
+
+def is_moved(metadata: Metadata) -> bool:
+    """Return whether metadata is that of a copy, or of another delta that serves a move."""
+    return MOVED in metadata and move_mark(metadata) is not None
 
 
 def original_of(metadata: Metadata) -> tuple[int, int, int, int, str] | None:
@@ -42,7 +59,7 @@ def original_of(metadata: Metadata) -> tuple[int, int, int, int, str] | None:
 
     These are its replica, the distance of the two sequences, its order, its time and its region.
     """
-    original = metadata.get(MOVED)
+    original = move_mark(metadata)
     is_copy = type(original) is tuple and tuple(map(type, original)) == _ORIGINAL
     return original if is_copy else None
 

@@ -26,6 +26,7 @@ from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 from crdtmem.crdt.entries import (
+    MARK,
     MOVED,
     NO_METADATA,
     SEQUENCE_BITS,
@@ -38,27 +39,32 @@ from crdtmem.crdt.entries import (
     as_siblings,
     as_slot,
     ascending,
+    is_moved,
+    move_mark,
     original_of,
 )
 
 MOVING: Final = "moving"
 """The field of a fact that holds the markers of its pending copies."""
 
-OF_MOVE: Final[Metadata] = {MOVED: True}
+OF_MOVE: Final[Metadata] = {MOVED: {MARK: True}}
 """The metadata of a move's transactions, and so of its markers and removals."""
 
-BESIDE_WRITE: Final[Metadata] = {MOVED: False}
+BESIDE_WRITE: Final[Metadata] = {MOVED: {MARK: False}}
 """The metadata of a removal that accompanies a write: of a copy, or of an entry in another table.
 
 The write's own delta names the original's dot, as it would if the fact had never moved.
 """
+
+_OWN: Final = b"own"
+"""The key beside ``MARK`` for the value that a program gave the name ``MOVED`` in the original."""
 
 Fields = TypeVar("Fields", bound=Mapping[Field, Slot] | None)
 
 
 def is_of_move(stamp: Stamp) -> bool:
     """Return whether a move has written a delta, and not the write of a caller."""
-    return bool(stamp.metadata.get(MOVED))
+    return bool(move_mark(stamp.metadata))
 
 
 def copy_metadata(original: Entry, dot: int) -> Metadata:
@@ -73,7 +79,8 @@ def copy_metadata(original: Entry, dot: int) -> Metadata:
     if stamp.expires_at_us is not None:
         metadata["e"] = stamp.expires_at_us
     distance = (dot & SEQUENCE_MASK) - (first & SEQUENCE_MASK)
-    metadata[MOVED] = first >> SEQUENCE_BITS, distance, stamp.order, stamp.physical_us, stamp.region
+    mark = first >> SEQUENCE_BITS, distance, stamp.order, stamp.physical_us, stamp.region
+    metadata[MOVED] = {MARK: mark, _OWN: metadata[MOVED]} if MOVED in metadata else {MARK: mark}
     return ascending(metadata)
 
 
@@ -94,10 +101,14 @@ def first_dot(entry: Entry) -> int:
 def as_original(entry: Entry) -> Entry:
     """Return a copy as the entry that it was made from, and any other entry unchanged."""
     stamp = entry[2]
-    if MOVED not in stamp.metadata:
+    if not is_moved(stamp.metadata):
         return entry
     order, dot = first_position(entry)
-    metadata = {name: item for name, item in stamp.metadata.items() if name != MOVED}
+    metadata, noted = dict(stamp.metadata), stamp.metadata[MOVED]
+    if _OWN in noted:
+        metadata[MOVED] = noted[_OWN]
+    else:
+        del metadata[MOVED]
     kept = stamp.physical_us, stamp.author, stamp.region, stamp.trust, stamp.expires_at_us
     return dot, entry[1], Stamp(dot >> SEQUENCE_BITS, order, *kept, metadata or NO_METADATA)
 
@@ -129,7 +140,7 @@ def without_pending(fields: Fields) -> Fields:
 
 def has_copies(fields: Mapping[Field, Slot]) -> bool:
     """Return whether any field of a fact holds a copy or a marker."""
-    return any(MOVED in one[2].metadata for slot in fields.values() for one in as_siblings(slot))
+    return any(is_moved(one[2].metadata) for slot in fields.values() for one in as_siblings(slot))
 
 
 def as_if_unmoved(fields: Mapping[Field, Slot]) -> dict[Field, Slot]:

@@ -29,11 +29,11 @@ from crdtmem.crdt.datatypes.base import element_field
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet
 from crdtmem.crdt.entries import (
-    MOVED,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Field,
     Metadata,
+    is_moved,
     parse_dot,
     unpack_dot,
 )
@@ -173,7 +173,7 @@ class Rescue:
         Removals of moved entries are left out too: the write beside them names the same entries.
         """
         erased = self._erasures_in(state)
-        kept = [delta for delta in part if MOVED not in delta.segment.stamp.metadata]
+        kept = [delta for delta in part if not is_moved(delta.segment.stamp.metadata)]
         if not erased.erasures:
             return tuple(kept)
         return tuple([delta for delta in kept if not _is_erased(delta, erased, state)])
@@ -240,7 +240,7 @@ def _transactions(batch: Batch) -> Iterable[LostTransaction]:
     """Yield the transactions of one batch, except the steps of a move, which change no fact."""
     starts = [first for _, _, _, first in batch.transactions] + [len(batch.segments)]
     for index, (_, _, metadata, first) in enumerate(batch.transactions):
-        if MOVED in metadata:
+        if is_moved(metadata):
             continue
         segments = batch.segments[first : starts[index + 1]]
         author, trust = metadata.get("a", ""), metadata.get("t", 0)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from crdtmem.crdt.batch import Batch, BatchHeader, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
-from crdtmem.crdt.entries import MOVED, SEQUENCE_MASK, unpack_dot
+from crdtmem.crdt.entries import SEQUENCE_MASK, is_moved, unpack_dot
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.user_spaces import home_of
@@ -196,7 +196,7 @@ def filter_visible_segments(
     for segment in segments:
         if not segment.space or (PROLONGS in segment.stamp.metadata and not prolonged):
             continue
-        if MOVED in segment.stamp.metadata:
+        if is_moved(segment.stamp.metadata):
             continue
         if home_of(segment.space) in names if names else segment.space not in HIDDEN_SPACES:
             yield segment

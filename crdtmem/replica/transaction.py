@@ -35,7 +35,7 @@ from crdtmem.crdt.columns import pack_keys
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTERS
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
-from crdtmem.crdt.entries import MOVED, NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
+from crdtmem.crdt.entries import NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
@@ -99,7 +99,7 @@ OPERATION_ID_BYTES: Final = 64
 TRUST_RANGE: Final = range(-(1 << 31), 1 << 31)
 _TIME_RANGE: Final = range(1 << 62)
 _UNCHECKED: Final = object()
-_RESERVED_METADATA: Final = frozenset({*"aeit", MOVED, PROLONGS, VECTOR})
+_RESERVED_METADATA: Final = frozenset({*"aeit", PROLONGS, VECTOR})
 """Short names of the metadata that a transaction writes itself: author, expiry and so on."""
 
 _NO_FEATURES: Final = frozenset[str]()

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem import ConditionFailed, Policy, connect_sync
+from crdtmem import ConditionFailed, Policy, SyncMemory, connect_sync
+from crdtmem.crdt.moves import OF_MOVE
+from crdtmem.crdt.user_spaces import user_space
 from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode, unpacked
 from tests.compatibility.test_mixed_cluster import folder
@@ -62,3 +64,39 @@ def test_setting_is_refused_at_and_beside_a_released_node(tmp_path: Path) -> Non
                 memory.space("app").put("admitted", True)
                 with pytest.raises(ConditionFailed, match=why):
                     memory.space("app").set_policy(Policy(facts_per_user=True))
+
+
+RELEASED_PROGRAM = """
+from crdtmem import InvalidValue, SyncMemory
+
+with SyncMemory.open("sqlite:///app.db") as memory:
+    own = memory.space(*{own!r})
+    own.facts.of(user="alice").add("Alice likes tea.")
+    own.register("city").set("Rome", metadata={{"$moved": True}})
+    for write in (
+        lambda: memory.space(*{users!r}),
+        lambda: own.register("city").set("Oslo", metadata={of_move!r}),
+    ):
+        try:
+            write()
+        except InvalidValue:
+            print("refused")
+"""
+
+
+def test_released_program_can_write_neither_a_users_space_nor_a_move(tmp_path: Path) -> None:
+    needs("releases")
+    users = user_space(("app",), "alice")
+    own = ("app", "user", users[-1])
+    done = subprocess.run(
+        [sys.executable, "-c", RELEASED_PROGRAM.format(own=own, users=users, of_move=OF_MOVE)],
+        env=unpacked("0.3.0", tmp_path / "program"),
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+    )
+    assert done.stdout.split() == ["refused", "refused"], done.stderr
+    with SyncMemory.open(f"sqlite:///{tmp_path}/app.db") as memory:
+        assert memory.spaces() == [own]
+        assert memory.space("app").facts.count(everybody=True) == 0
+        assert len(memory.space(*own).register("city").history().versions) == 1

@@ -12,10 +12,12 @@ import pytest
 
 from crdtmem import ConditionFailed, InvalidValue, Limits, Memory, MovedFacts, Policy
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.entries import MOVED
+from crdtmem.crdt.moves import MOVING, OF_MOVE
 from crdtmem.crdt.user_spaces import is_user_space, user_space
 from crdtmem.replica import fact_move
 from crdtmem.replica.changes import Part
+from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
 from crdtmem.runtime.checkpoints import Checkpointer
 from tests.away import between
 from tests.depth import quick_first
@@ -326,6 +328,31 @@ def test_move_works_in_windows_and_ignores_quotas(monkeypatch: pytest.MonkeyPatc
         assert list(dict.fromkeys(reports)) == [(0, None), (0, 8), (3, 8), (6, 8), (8, 8)]
         expected = Policy(quota_entries=1, history_days=9, facts_per_user=True)
         assert await memory.space(*APP).policy() == expected
+
+    with_memory(fresh_url(), scene)
+
+
+@pytest.mark.parametrize("own", [True, [1, 0, 2, 3, "mars"], {"move": True}])
+def test_programs_own_metadata_of_the_same_name_is_no_move(own: Any) -> None:
+    async def scene(memory: Memory) -> None:
+        app, metadata = memory.space(*APP), {MOVED: own}
+        feed = await memory.changes(APP)
+        await app.register("city").set("Rome", metadata=metadata)
+        part = await feed.next()
+        assert isinstance(part, Part)
+        assert [change.key for change in part.changes] == ["city"]
+        await feed.close()
+        (version,) = (await app.register("city").history()).versions
+        assert (version.metadata, version.region) == (metadata, memory.region)
+        written, claim = Transaction(), {"claim": {"text": "Tea.", "user": "alice"}}
+        written.add(Operation(APP, FACT, "tea", "write", (claim,), Options(metadata=metadata)))
+        await memory.commit(written, WriteOptions())
+        before = await memory.read(APP, FACT, "tea")
+        assert (await memory.move_facts(APP)).moved == 1
+        assert (await memory.read(APP, FACT, "tea")).entries == before.entries
+        assert [entry.metadata for entry in before.entries] == [metadata]
+        with pytest.raises(InvalidValue, match="key of type bytes"):
+            await app.register("city").set("Oslo", metadata=OF_MOVE)
 
     with_memory(fresh_url(), scene)
 

@@ -29,7 +29,7 @@ from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
-from crdtmem.crdt.entries import MOVED, SEQUENCE_BITS, Entry, Slot
+from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, is_moved
 from crdtmem.crdt.moves import without_pending
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.spelling import composed, held_form, other_forms
@@ -339,7 +339,7 @@ class FactIndex:
         """Mark the facts of a published batch for the next update of the index."""
         for run in _fact_runs(segments):
             self.users.note(run)
-            if MOVED in run.stamp.metadata:
+            if is_moved(run.stamp.metadata):
                 self._newest.forget()
             held = self._held.get(run.space)
             if held is not None:
@@ -733,7 +733,7 @@ def _fact_runs(segments: Iterable[Segment]) -> list[Segment]:
         if segment.datatype != FACT:
             continue
         space, keys, stamp = segment.space, segment.keys, segment.stamp
-        if (kind := (space, MOVED in stamp.metadata)) != last:
+        if (kind := (space, is_moved(stamp.metadata))) != last:
             last = kind
             runs.append(Segment(space, FACT, segment.first, 0, [], None, None, None, stamp))
         runs[-1].keys += (keys,) if type(keys) is str else keys

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.entries import MOVED
+from crdtmem.crdt.entries import is_moved
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.errors import QuotaExceeded
@@ -78,7 +78,7 @@ def begin_quota_check(
 
     Must be called before the transaction is staged.
     """
-    if MOVED in stage.transaction.metadata:
+    if is_moved(stage.transaction.metadata):
         # A move adds nothing, although its entries are held twice for a while.
         return None
     steps = stage.transaction.steps
