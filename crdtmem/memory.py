@@ -859,7 +859,7 @@ class Memory(MemoryBase):
         self.runtime.check_alive()
         replica = self.engine.replica
         name = replica.names.space(space_name(space))
-        return usage_of(replica.state, name, replica.policy(name))
+        return usage_of(replica.held(name), replica.policy(name))
 
     async def mentions(
         self,

@@ -36,7 +36,7 @@ CHECKS: Final = MappingProxyType({
     "node": ("defect", "halted", "mesh", "isolated"),
     "readiness": (),
     "store": ("store",),
-    "disk": ("disk",),
+    "disk": ("disk", "shelf"),
     "memory": ("memory", "replication_paused"),
     "key ring": ("keyring", "secret_file"),
     "certificate": ("certificate",),

@@ -17,7 +17,7 @@ from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time, size_text
 from crdtmem.client.client import Client
 from crdtmem.crdt.counted import counted
-from crdtmem.errors import StoreLocked
+from crdtmem.errors import MalformedFrame, StoreLocked
 
 _QUEUES: Final = {
     "transactions": "transactions to commit",
@@ -36,17 +36,32 @@ _TASK_COUNTS: Final = ("waiting", "delayed", "claimed", "failed")
     is_flag=True,
     help="Only show whether the node is ready, and exit with 0 if it is and with 6 if not.",
 )
+@click.option(
+    "--brief",
+    is_flag=True,
+    help="With --json, leave out the digest of each space, and list only the 100 fullest quotas.",
+)
 @node_options
-def status_command(check: bool, as_json: bool, **where: Any) -> None:
+def status_command(check: bool, brief: bool, as_json: bool, **where: Any) -> None:
     """Show a node's identity, digest, members and their lag, peers, queues, tasks and alarms."""
     if check:
         _check(request(where, "health"), as_json=as_json)
         return
-    status = request(where, "status")
+    status = request(where, "status") if as_json and not brief else ask(brief_status, **where)
     if as_json:
         print_json(status)
         return
     _show(status)
+
+
+async def brief_status(client: Client) -> dict[str, Any]:
+    """Return a node's status without the parts that grow with the number of spaces."""
+    try:
+        status: dict[str, Any] = await client.call("status", (True,))
+    except MalformedFrame:
+        # A node before 0.4.0 has only the whole status.
+        status = await client.call("status", ())
+    return status
 
 
 def _check(health: dict[str, Any], *, as_json: bool) -> None:

@@ -20,6 +20,7 @@ from crdtmem.cli.exit_codes import (
     print_json,
     print_result,
 )
+from crdtmem.cli.status import brief_status
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.times import local_time
 from crdtmem.crdt.counted import counted
@@ -406,7 +407,7 @@ def _verify(*, as_json: bool, **where: Any) -> None:
     name = f"canary-{secrets.token_hex(8)}"
 
     async def prove(client: Client) -> tuple[list[str], list[str], int]:
-        status = await client.call("status", ())
+        status = await brief_status(client)
         url, store = status["store"]["url"], Path(status["store"]["path"])
         if not url.startswith("sqlite:"):
             raise ConditionFailed(

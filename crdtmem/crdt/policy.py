@@ -94,7 +94,7 @@ class Policy:
     a fact that was not written again for ``half_life_days`` loses a quarter of its score, and never
     more than half, unless it has the tag ``pinned``. With ``facts_per_user``, the new facts of each
     user are stored in a space of their own below this one, which takes little memory while the user
-    is away. Calls and answers stay the same, but quotas then count for each user apart.
+    is away. Calls, answers and quotas stay the same.
     """
 
     resolver: str

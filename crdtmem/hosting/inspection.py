@@ -17,7 +17,12 @@ from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.node.health.alarms import StandingAlarm
 from crdtmem.node.health.budgets import budget_findings
-from crdtmem.node.health.machine import disk_findings, measure_disk, writing_findings
+from crdtmem.node.health.machine import (
+    disk_findings,
+    measure_disk,
+    shelf_findings,
+    writing_findings,
+)
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.store import file_of
 from crdtmem.version import __version__
@@ -59,6 +64,7 @@ class Inspection:
         ]
         found = [*disk_findings(disk), *budget_findings(self._memory.engine)]
         found += erasure_findings(runtime)
+        found += shelf_findings(self._memory.engine.state.packing.shelf)
         alarms += [StandingAlarm(finding, at_us).as_value() for finding in found]
         reasons = [] if runtime.broken is None else [f"the store fails: {runtime.broken.message}"]
         return {
@@ -68,7 +74,7 @@ class Inspection:
             "host": {"pid": os.getpid()},
         }
 
-    async def status(self, request: VerbRequest) -> dict[str, Any]:
+    async def status(self, request: VerbRequest, brief: bool) -> dict[str, Any]:
         """Return what ``crdtmem status`` shows."""
         memory = self._memory
         return {
@@ -81,7 +87,7 @@ class Inspection:
             "cluster": "",
             "version": __version__,
             "uptime_s": round((now_us() - self._began_us) / 1e6, 3),
-            **await memory_status(memory),
+            **await memory_status(memory, brief=brief),
             "peers": [],
             "mesh": {"running": False},
             **await self.health(request),

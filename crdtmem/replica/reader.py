@@ -32,7 +32,7 @@ from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.replica.census import Census
+from crdtmem.replica.census import Census, entries_of, keys_of
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.index import FactIndex, FactPage, FactQuery
 from crdtmem.replica.facts.listings import contested_facts, fact_ids
@@ -103,6 +103,11 @@ class ReadSide:
     def policies(self) -> Policies:
         """The policies of all spaces."""
         return self._policies
+
+    def held(self, space: SpaceName) -> tuple[int, int]:
+        """Return how many keys and live entries a space holds, with its users' spaces."""
+        keys, entries = self.census.held_by_users(space) if self.facts.users.of(space) else (0, 0)
+        return keys + keys_of(self.state, space), entries + entries_of(self.state, space)
 
     def read(self, space: SpaceName, datatype: int, key: str, now_us: int) -> Reading:
         """Return the reading of one key."""

@@ -198,6 +198,14 @@ groups:
           summary: "{{ $labels.instance }} takes {{ $value | humanizePercentage }} of its memory limit"
           runbook_url: deploy/runbook.md#memory
 
+      - alert: CrdtmemShelfFails
+        expr: crdtmem_alarm{name="shelf"} == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write packed tables to disk, and keeps them in memory"
+          runbook_url: deploy/runbook.md#memory
+
       - alert: CrdtmemQuotaNearlyUsed
         expr: max by (job, quota) (crdtmem_quota_used_ratio) > 0.9
         for: 15m

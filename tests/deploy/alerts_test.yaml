@@ -66,6 +66,7 @@ tests:
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="mesh", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="replication_paused", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="disk", subject=""}', values: "1x600"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="shelf", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="keyring", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="isolated", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="eviction", subject="given up on both sides"}', values: "1x600"}
@@ -110,6 +111,7 @@ tests:
           - {labels: '{alertname="CrdtmemIsolated", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemReplicationLag", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemClockSkew", severity="warn"}', value: 1}
+          - {labels: '{alertname="CrdtmemShelfFails", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemQuotaNearlyUsed", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemConnectionsRefused", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemCertificateEnds", severity="warn"}', value: 1}

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from crdtmem import ConditionFailed, InvalidValue, Limits, Memory, MovedFacts, Policy
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import MOVED
 from crdtmem.crdt.moves import MOVING, OF_MOVE
@@ -350,7 +351,7 @@ def test_programs_own_metadata_of_the_same_name_is_no_move(own: Any) -> None:
         before = await memory.read(APP, FACT, "tea")
         assert (await memory.move_facts(APP)).moved == 1
         assert (await memory.read(APP, FACT, "tea")).entries == before.entries
-        assert [entry.metadata for entry in before.entries] == [metadata]
+        assert [thaw(stamp.metadata) for *_, stamp in before.entries] == [metadata]
         with pytest.raises(InvalidValue, match="key of type bytes"):
             await app.register("city").set("Oslo", metadata=OF_MOVE)
 

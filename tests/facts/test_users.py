@@ -18,6 +18,7 @@ from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space, user_space
 from crdtmem.membership.garbage_collection import Collector
+from crdtmem.node.handlers.store import memory_status
 from crdtmem.replica.changes import Part
 from crdtmem.replica.facts import index as fact_index
 from crdtmem.replica.facts import locator as fact_locator
@@ -137,16 +138,48 @@ def test_setting_is_inherited_also_by_a_space_with_the_most_labels() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_quota_of_the_home_counts_for_each_user_also_without_below() -> None:
+@pytest.mark.parametrize("quota", ["quota_keys", "quota_entries"])
+def test_quota_usage_and_status_are_those_of_one_table(quota: str) -> None:
+    async def answers(memory: Memory, *, per_user: bool) -> list[Any]:
+        app, said = memory.space("split" if per_user else "whole"), list[Any]()
+        old = await app.facts.add("Ada is from before.", user="ada")
+        await app.set_policy(Policy(facts_per_user=per_user, below=False, **{quota: 4}))  # type: ignore[arg-type]
+
+        async def add(user: str) -> Any:
+            try:
+                return await app.facts.add(f"{user} likes tea.", user=user)
+            except QuotaExceeded as error:
+                assert error.details.pop("space") == list(app.name)
+                said.append(error.details)
+
+        # Some of these are staged together, before any of them is published.
+        first, *_ = await asyncio.gather(*map(add, ["bob", "cid", "dan", "eve", "fay"]))
+        assert len(said) == 2
+        await app.facts.update(first.id, text="bob likes rain.")
+        for gone in (first, old):
+            await app.facts.delete(gone.id)
+            said.append(await memory.usage(app.name))
+        for user in ("gil", "hal", "ida"):
+            await add(user)
+        status = await memory_status(memory)
+        return [*said, status["quotas"][app.name[0]]]
+
     async def body(memory: Memory) -> None:
-        app = memory.space(*APP)
-        await app.set_policy(Policy(facts_per_user=True, quota_keys=1, below=False))
-        await app.facts.of(user="alice").add("Alice likes tea.")
-        await app.facts.of(user="bob").add("Bob likes rain.")
-        with pytest.raises(QuotaExceeded, match=r"the space app//\w+ holds 1 keys"):
-            await app.facts.of(user="alice").add("Alice likes chess.")
+        assert await answers(memory, per_user=True) == await answers(memory, per_user=False)
+        status = await memory_status(memory)
+        assert list(status["digests"]) == ["crdtmem", "split", "whole"]
+        assert (list(status["quotas"]), status["spaces"]) == (["split", "whole"], 3)
+        assert status["keys"] - status["system_keys"] == 8
+        for lane in (slice(16), slice(16, None)):
+            total = sum(int(digest[lane], 16) for digest in status["digests"].values())
+            assert total % 2**64 == int(status["digest"][lane], 16)
 
     with_memory(fresh_url(), body)
+
+
+def test_quota_counts_the_packed_tables_of_users_after_a_restart() -> None:
+    replica = many_users(5, 2).node.replica
+    assert (replica.held(SPACE), replica.state.packing.misses) == ((10, 10), 0)
 
 
 def test_users_space_refuses_other_datatypes_and_claims_of_other_users() -> None:

@@ -10,7 +10,9 @@ import pytest
 from crdtmem.cli.doctor import checks_of
 from crdtmem.errors import InvalidValue
 from crdtmem.node.handlers.cluster import members_of
+from crdtmem.node.handlers.node import node_status
 from crdtmem.node.node import Node
+from crdtmem.runtime import shelf
 from tests.node.inside import cluster, run, settings_of, started
 from tests.waiting import eventually
 
@@ -19,6 +21,24 @@ def problems(node: Node) -> dict[str, str]:
     node.health.check()
     checks = checks_of(node.health.board.as_value())
     return {check.name: f"{check.problem} ({check.remedy})" for check in checks if check.problem}
+
+
+def test_alarm_about_the_shelf_stands_until_its_disk_has_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def play() -> None:
+        async with started(settings_of(tmp_path, "n1")) as node:
+            on_disk = node.memory.engine.state.packing.shelf
+            assert "shelf" not in problems(node)
+            monkeypatch.setattr(shelf, "RESERVE_BYTES", 1 << 60)
+            assert on_disk.put(b"chunk").read() == b"chunk"
+            assert "MiB would stay free" in problems(node)["shelf"]
+            assert "shelf" in [alarm["name"] for alarm in (await node_status(node))["alarms"]]
+            monkeypatch.setattr(shelf, "RESERVE_BYTES", 0)
+            on_disk.put(b"chunk")
+            assert "shelf" not in problems(node)
+
+    run(play)
 
 
 def test_alarm_about_memory_does_not_come_and_go(

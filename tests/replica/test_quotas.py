@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import InvalidValue, LimitExceeded, QuotaExceeded
-from crdtmem.replica.staging.quotas import entries_of, keys_of
+from crdtmem.replica.census import entries_of, keys_of
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.depth import examples
 from tests.kernel_node import SPACE, KernelNode, operation, puts, settle, transaction_of

@@ -109,11 +109,7 @@ def test_start_upkeep_status_and_checkpoint_read_no_packed_table(
     asyncio.run(story())
 
 
-def test_status_lists_the_first_digests_and_counts_what_a_key_covers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(store_handlers, "_DIGESTS_SHOWN", 2)
-
+def test_status_counts_and_lists_what_a_key_covers(tmp_path: Path) -> None:
     async def story() -> None:
         async with await _open(tmp_path / "a.db") as memory:
             for name in ("a/1", "a/2", "a/3", "b"):
@@ -126,10 +122,36 @@ def test_status_lists_the_first_digests_and_counts_what_a_key_covers(
                 keys = status["keys"] - status["system_keys"], bool(status["system_keys"])
                 return status["spaces"], list(status["digests"]), keys, len(status["quotas"])
 
-            assert await shown(Role.ADMIN) == (5, ["a/1", "a/2"], (4, True), 4)
-            assert await shown(Role.READ) == (4, ["a/1", "a/2"], (4, False), 4)
+            assert await shown(Role.ADMIN) == (
+                5,
+                ["a/1", "a/2", "a/3", "b", "crdtmem"],
+                (4, True),
+                4,
+            )
+            assert await shown(Role.READ) == (4, ["a/1", "a/2", "a/3", "b"], (4, False), 4)
             assert await shown(Role.ADMIN, ("a", "3"), ("b",)) == (2, ["a/3", "b"], (2, False), 1)
             assert await shown(Role.ADMIN, ("crdtmem",)) == (0, [], (0, False), 0)
+
+    asyncio.run(story())
+
+
+def test_status_and_verify_list_all_of_many_spaces_unless_brief(tmp_path: Path) -> None:
+    names = sorted(f"app/{number}" for number in range(1_100))
+
+    async def story() -> None:
+        async with await Memory.open(f"sqlite:///{tmp_path}/a.db") as memory:
+            await memory.space("app").set_policy(Policy(quota_keys=5))
+            async with memory.transaction() as transaction:
+                for name in names:
+                    await transaction.space(*name.split("/")).put("k", 1)
+            status, brief = await memory_status(memory), await memory_status(memory, brief=True)
+            assert list(status["digests"]) == [*names, "crdtmem"]
+            assert list(status["quotas"]) == ["app", *names]
+            assert status.keys() - brief.keys() == {"digests"}
+            assert (len(brief["quotas"]), brief["spaces"]) == (100, 1_101)
+            for digest in memory.engine.state.digests.values():
+                digest.add_hashed(0, (1, 1))
+            assert len(await store_handlers._StoreVerbs(memory, lambda: None)._compare()) == 1_101
 
     asyncio.run(story())
 

@@ -440,6 +440,7 @@ def _cases_of_facts() -> list[Case]:
 def _cases_of_nodes(folder: Path) -> list[Case]:
     return [
         Case("status", (), _asks("GET", "/v1/status"), _names),
+        Case("status", (True,), _asks("GET", "/v1/status?brief=true"), _names),
         Case("health", (), _asks("GET", "/v1/health"), _names),
         Case("members", (), _asks("GET", "/v1/members", part="members"), _lists),
         Case("peers", (), _asks("GET", "/v1/peers", part="peers"), _lists),

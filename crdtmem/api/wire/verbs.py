@@ -377,7 +377,9 @@ _DECLARED: Final = (
     Verb("index", Access.INDEX, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
          "`rebuild`"),
-    Verb("status", Access.ADMIN, answer="a map",
+    Verb("status", Access.ADMIN,
+         Arg("brief", FLAG, False, "Leave out the digests of spaces, and all but 100 quotas."),
+         lengths=(0, 1), answer="a map",
          route="GET status", about="Show the state of the node."),
     Verb("health", Access.ANY, answer="a map",
          route="GET health", about="Show readiness and alarms of the node."),

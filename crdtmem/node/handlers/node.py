@@ -32,8 +32,8 @@ class _NodeVerbs:
     def __init__(self, node: NodeParts) -> None:
         self._node = node
 
-    async def status(self, request: VerbRequest) -> dict[str, Any]:
-        return await node_status(self._node, request.grant)
+    async def status(self, request: VerbRequest, brief: bool) -> dict[str, Any]:
+        return await node_status(self._node, request.grant, brief=brief)
 
     def health(self, request: VerbRequest) -> None:
         found = dict(self._node.health.as_value())
@@ -61,7 +61,9 @@ class _NodeVerbs:
 # ------------------------------------------------------------------ status
 
 
-async def node_status(node: NodeParts, grant: Grant | None = None) -> dict[str, Any]:
+async def node_status(
+    node: NodeParts, grant: Grant | None = None, *, brief: bool = False
+) -> dict[str, Any]:
     """Return the state of a node as plain values: what ``crdtmem status --json`` prints.
 
     Entries per space are limited to the spaces that ``grant`` covers.
@@ -73,7 +75,7 @@ async def node_status(node: NodeParts, grant: Grant | None = None) -> dict[str, 
         "cluster": settings.cluster,
         "version": __version__,
         "uptime_s": round((elapsed_us() - node.started_at_us) / 1e6, 3),
-        **await memory_status(node.memory, grant),
+        **await memory_status(node.memory, grant, brief=brief),
         "peers": node.peers.status(),
         "mesh": mesh_status(node),
         **node.health.as_value(),

@@ -10,7 +10,6 @@ import os
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from dataclasses import asdict
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -42,9 +41,7 @@ if TYPE_CHECKING:
     from crdtmem.runtime.asyncio_runtime import Runtime
 
 _EVENTS_SHOWN: Final = 20
-_DIGESTS_SHOWN: Final = 1_000
 _QUOTAS_SHOWN: Final = 100
-_PROBLEMS_SHOWN: Final = 1_000
 _VERIFYING_BYTES: Final = 64 << 20
 """The allowance of the state that is derived from a store without a node."""
 
@@ -124,7 +121,7 @@ class _StoreVerbs:
                 if derived.digest_of(space).value() != current.digest_of(space).value():
                     name = space_text(space)
                     problems.append(f"space {name}: the store leads to other live dots than memory")
-        return problems[:_PROBLEMS_SHOWN]
+        return problems
 
     async def backup(self, request: VerbRequest, path: str) -> dict[str, Any]:
         if not os.path.isabs(path):  # noqa: PTH117 - a question about text, not about a file
@@ -223,11 +220,13 @@ async def _with_progress(request: VerbRequest, start: Callable[[Progress], Await
 # ------------------------------------------------------------------ status
 
 
-async def memory_status(memory: Memory, grant: Grant | None = None) -> dict[str, Any]:
+async def memory_status(
+    memory: Memory, grant: Grant | None = None, *, brief: bool = False
+) -> dict[str, Any]:
     """Return the part of ``crdtmem status --json`` that holds for every store, also without a node.
 
-    Entries per space are limited to the spaces that ``grant`` covers, and in number: there are
-    ``digests`` of the first 1,000 spaces, while ``digest`` covers all.
+    Entries per space are limited to the spaces that ``grant`` covers. A ``brief`` status takes no
+    longer with more spaces: it has no ``digests``, and only the fullest ``quotas``.
     """
     tasks = await counts_by_space(memory) or {}
     conflicts = await memory.turns.run(_count_conflicts(memory.engine.replica, grant))
@@ -239,7 +238,7 @@ async def memory_status(memory: Memory, grant: Grant | None = None) -> dict[str,
         "context": str(replica.context),
         "vector": {f"{origin:016x}": last for origin, last in sorted(state.vector.items())},
         "digest": f"{first:016x}{second:016x}",
-        **_spaces_status(replica, grant),
+        **_spaces_status(replica, grant, brief=brief),
         "conflicts": conflicts,
         "member": epoch.is_member,
         "members": {f"{member:016x}": epoch.region_of(member) for member in sorted(epoch.members)},
@@ -279,31 +278,35 @@ def _count_conflicts(replica: Replica, grant: Grant | None) -> Generator[None, N
     return count
 
 
-def _spaces_status(replica: Replica, grant: Grant | None) -> dict[str, Any]:
-    """Return the numbers of spaces and keys, the first spaces' digests, and the fullest quotas."""
-    census, state = replica.census, replica.state
-    covered = None
+def _spaces_status(replica: Replica, grant: Grant | None, *, brief: bool) -> dict[str, Any]:
+    """Return the numbers of spaces and keys, and the digests and quotas by space.
+
+    It takes one step, so that the digests belong to the context beside them.
+    """
+    census = replica.census
+    names, covered = census.names(), None
     if grant is not None and grant.spaces:
         covered = [space for space in census.below(grant.spaces) if grant.sees(space)]
-    names = census.names() if covered is None else [one for one in covered if one in state.in_space]
+        names = [space for space in covered if space in names]
     hidden = {space for space in HIDDEN_SPACES if not may_see(grant, space)}
-    left_out = [one for one in hidden if covered is None and one in state.in_space]
-    shown = islice((space for space in names if space not in hidden), _DIGESTS_SHOWN)
-    fullest = [space for space in census.fullest(_QUOTAS_SHOWN, covered) if space not in hidden]
-    return {
+    left_out = [space for space in hidden if covered is None and space in names]
+    limited = census.fullest(_QUOTAS_SHOWN if brief else None, covered)
+    status = {
         "spaces": len(names) - len(left_out),
-        "digests": {
-            space_text(space): digest.hex()
-            for space in shown
-            if (digest := state.digests.get(space)) is not None
-        },
         "keys": census.keys(covered) - census.keys(left_out),
         "system_keys": census.keys(HIDDEN_SPACES - hidden),
         "quotas": {
-            space_text(space): usage_of(state, space, replica.policy(space))
-            for space in sorted(fullest)
+            space_text(space): usage_of(replica.held(space), replica.policy(space))
+            for space in sorted(set(limited) - hidden)
         },
     }
+    if not brief:
+        digests = census.digests(space for space in names if space not in hidden)
+        status["digests"] = {
+            space_text(space): f"{first:016x}{second:016x}"
+            for space, (first, second) in digests.items()
+        }
+    return status
 
 
 def _broken(runtime: Runtime) -> dict[str, Any] | None:

@@ -19,6 +19,7 @@ from crdtmem.node.health.machine import (
     certificate_findings,
     disk_findings,
     secret_findings,
+    shelf_findings,
     writing_findings,
 )
 from crdtmem.node.health.subjects import erasure_findings
@@ -59,6 +60,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "budget_stranded": "rights of budgets are stranded with a former member",
     "erasure_pending": "a member or the archive cannot erase the bytes of a person now",
     "disk": "the disk of the store is nearly full",
+    "shelf": "the disk for packed tables is full or fails, so they stay in memory",
     "memory": "the node is near its memory limit, or refuses writes because of it",
     "certificate": "the certificate for clients ends soon, or has ended",
     "replication_paused": "changes of other members wait until the node has memory for them",
@@ -270,6 +272,7 @@ def _clock_findings(node: NodeParts) -> Iterator[Finding]:
 
 def _machine_findings(node: NodeParts) -> Iterator[Finding]:
     yield from disk_findings(node.health.disk)
+    yield from shelf_findings(node.memory.engine.state.packing.shelf)
     yield from secret_findings(node.settings)
     yield from certificate_findings(node.health.certificate, now_us())
     admission: dict[str, Any] = node.admission.status()

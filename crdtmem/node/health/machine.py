@@ -1,4 +1,4 @@
-"""Finds the problems of a store, of its disk, of files with secrets, and of the certificate.
+"""Finds the problems of a store, of its disks, of files with secrets, and of the certificate.
 
 Tools renew a certificate when a third of its lifetime is left, and the node loads the new one by
 itself. So a certificate in the last sixth of its lifetime shows that the renewal fails.
@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.secret_files import ring_path, world_access_error
+from crdtmem.runtime.shelf import DiskShelf
 
 if TYPE_CHECKING:
+    from crdtmem.crdt.packed import Shelf
     from crdtmem.node.settings import Settings
     from crdtmem.runtime.asyncio_runtime import Runtime
 
@@ -61,6 +63,16 @@ def disk_findings(disk: DiskUsage | None) -> Iterator[Finding]:
         f"the disk of the store is {share:.0%} full, {free} are free; writes fail without room",
         "free or add space; a shorter history.retention_days keeps the store smaller",
     )  # fmt: skip
+
+
+def shelf_findings(shelf: Shelf) -> Iterator[Finding]:
+    """Yield a finding while the disk of the shelf takes no more packed tables."""
+    if isinstance(shelf, DiskShelf) and shelf.failure is not None:
+        yield Finding(
+            "shelf", WARNING,
+            f"packed tables stay in memory, since their disk takes no more: {shelf.failure}",
+            "free or add space, or set memory.shelf_folder to another disk and start again",
+        )  # fmt: skip
 
 
 class CertificateLifetime(NamedTuple):

@@ -3,7 +3,7 @@
 Every region holds the whole memory, so one agent that never stops writing could fill all of them.
 Both counts cost nothing to keep: *keys* are the sizes of a space's tables, and its digest counts
 the *entries*. For spaces with a quota, a flight's ledger adds the staged entries that are not
-published yet.
+published yet. A home counts together with its users' spaces, whose sums the ``Census`` keeps.
 
 A quota is checked once, at the origin, when a transaction is staged; joins ignore it. So regions
 that write at the same time may exceed it together. Then further additions are refused until the
@@ -16,13 +16,14 @@ transaction is not counted.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import is_moved
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
-from crdtmem.crdt.table import Overlay, State, Table
+from crdtmem.crdt.table import Overlay, Table
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import QuotaExceeded
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.staging.stage import TransactionStage
@@ -37,23 +38,16 @@ _REMOVALS: Final = frozenset(
 _UNLIMITED: Final = Policy()
 
 
-def keys_of(state: State, space: SpaceName) -> int:
-    """Return how many keys a space holds; a key with two datatypes counts twice."""
-    return sum([table.size for table in state.in_space.get(space, {}).values()])
+Held = Callable[[SpaceName], tuple[int, int]]
+"""Returns how many keys and live entries a space holds, with its users' spaces."""
 
 
-def entries_of(state: State, space: SpaceName) -> int:
-    """Return how many live entries a space holds."""
-    digest = state.digests.get(space)
-    return 0 if digest is None else digest.count
-
-
-def usage_of(state: State, space: SpaceName, policy: Policy) -> dict[str, int | None]:
-    """Return how many keys and live entries a space holds, each with its quota."""
+def usage_of(held: tuple[int, int], policy: Policy) -> dict[str, int | None]:
+    """Return the numbers of keys and of live entries of a space, each with its quota."""
     return {
-        "keys": keys_of(state, space),
+        "keys": held[0],
         "quota_keys": policy.quota_keys,
-        "entries": entries_of(state, space),
+        "entries": held[1],
         "quota_entries": policy.quota_entries,
     }
 
@@ -63,7 +57,7 @@ def only_removes(steps: Iterable[Any], space: SpaceName | None = None) -> bool:
     return all(
         isinstance(step, Operation) and step.name in _REMOVALS
         for step in steps
-        if step.space == space or (space is None and step.space != SYSTEM_SPACE)
+        if home_of(step.space) == space or (space is None and step.space != SYSTEM_SPACE)
     )
 
 
@@ -72,11 +66,12 @@ Ledger = dict[SpaceName, tuple[int, int]]
 
 
 def begin_quota_check(
-    flight: Flight, stage: TransactionStage, quotas: Mapping[SpaceName, Policy]
+    flight: Flight, stage: TransactionStage, quotas: Mapping[SpaceName, Policy], held: Held
 ) -> QuotaCheck | None:
     """Return a ``QuotaCheck`` for a transaction, or ``None`` if it writes to no space with a quota.
 
-    Must be called before the transaction is staged.
+    Must be called before the transaction is staged. ``quotas`` has those of the spaces, or their
+    homes, to which it writes.
     """
     if is_moved(stage.transaction.metadata):
         # A move adds nothing, although its entries are held twice for a while.
@@ -84,31 +79,36 @@ def begin_quota_check(
     steps = stage.transaction.steps
     spaces = {
         # What a transaction removes makes room for the next one, but it is never refused itself.
-        space: _UNLIMITED if only_removes(steps, space) else quotas[space]
-        for space in {step.space for step in steps} & quotas.keys()
+        space: _UNLIMITED if only_removes(steps, space) else policy
+        for space, policy in quotas.items()
     }
     if not spaces:
         return None
     if flight.ledger is None:
         flight.ledger = {}
     stage.journalled = True
-    return QuotaCheck(flight.ledger, stage, spaces)
+    return QuotaCheck(flight.ledger, stage, spaces, held)
 
 
 class QuotaCheck:
     """Counts the keys and entries that one transaction adds, and checks them against quotas."""
 
-    __slots__ = ("_held", "_ledger", "_places", "_spaces", "_staged")
+    __slots__ = ("_held", "_ledger", "_places", "_published", "_spaces", "_staged")
 
     def __init__(
-        self, ledger: Ledger, stage: TransactionStage, spaces: Mapping[SpaceName, Policy]
+        self,
+        ledger: Ledger,
+        stage: TransactionStage,
+        spaces: Mapping[SpaceName, Policy],
+        held: Held,
     ) -> None:
+        self._published = held
         self._ledger = ledger
         self._spaces = spaces
         # The keys that the transaction writes, by table.
         self._places: dict[Table, set[str]] = {}
         for step in stage.transaction.steps:
-            if step.space in spaces:
+            if home_of(step.space) in spaces:
                 table = stage.overlay.state.table(step.space, step.datatype)
                 keys = step.keys if isinstance(step, PutRun) else (step.key,)
                 self._places.setdefault(table, set()).update(keys)
@@ -117,16 +117,15 @@ class QuotaCheck:
 
     def require_room(self, stage: TransactionStage) -> None:
         """Check the staged transaction; raises ``QuotaExceeded``."""
-        state = stage.overlay.state
         after = self._count(stage.overlay)
         for space, policy in self._spaces.items():
             keys, entries = self._ledger.get(space, (0, 0))
             more_keys, more_entries = after[space] - self._held[space], stage.entries_added(space)
             if policy.quota_keys is not None and more_keys > 0:
-                held = keys_of(state, space) + keys
+                held = self._published(space)[0] + keys
                 _check_quota(space, "quota_keys", policy.quota_keys, held, more_keys)
             if policy.quota_entries is not None and more_entries > 0:
-                held = entries_of(state, space) + entries
+                held = self._published(space)[1] + entries
                 _check_quota(space, "quota_entries", policy.quota_entries, held, more_entries)
             self._staged[space] = (keys + more_keys, entries + more_entries)
 
@@ -138,7 +137,7 @@ class QuotaCheck:
         """Return how many of the transaction's keys exist, by space."""
         held = dict.fromkeys(self._spaces, 0)
         for table, keys in self._places.items():
-            held[table.space] += _count_held(overlay, table, keys)
+            held[home_of(table.space)] += _count_held(overlay, table, keys)
         return held
 
 

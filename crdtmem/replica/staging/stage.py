@@ -36,6 +36,7 @@ from crdtmem.crdt.join import join_slot
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import Overlay, Table
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import LimitExceeded
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.facts.users import UserSpaces
@@ -475,15 +476,21 @@ class TransactionStage:
                     check_value_size(key, value, limits)
 
     def entries_added(self, space: SpaceName) -> int:
-        """Return by how many live entries this transaction increases a space."""
+        """Return by how many live entries this transaction increases a space and its users'."""
         overlay = self.overlay
-        added = sum(count for name, _, count in overlay.added[self._added :] if name == space)
+        added = sum(
+            count for name, _, count in overlay.added[self._added :] if home_of(name) == space
+        )
         replaced = sum(
             len(distances)
             for name, _, distances in overlay.replaced[self._replaced :]
-            if name == space
+            if home_of(name) == space
         )
-        removed = len(overlay.removed.get(space, ())) - self._removed.get(space, 0)
+        removed = sum(
+            len(dots) - self._removed.get(name, 0)
+            for name, dots in overlay.removed.items()
+            if home_of(name) == space
+        )
         return added - replaced - removed
 
     def take_back(self) -> None:

@@ -9,6 +9,7 @@ reports progress.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Annotated, Any, Final
 
 from aiohttp import web
@@ -32,7 +33,7 @@ from crdtmem.api.wire.verbs import (
     Verb,
 )
 from crdtmem.node.http.exchange import HttpExchange
-from crdtmem.node.http.models.requests import Body, DotText, Labels, ReplicaText
+from crdtmem.node.http.models.requests import Body, DotText, Labels, QueryModel, ReplicaText
 from crdtmem.node.http.models.responses import (
     Accepted,
     AnswerModel,
@@ -129,6 +130,17 @@ def _body_model_for(verb: Verb) -> type[Body]:
     return create_model(name, __base__=Body, __doc__=verb.about, **fields)
 
 
+def _query_model_for(verb: Verb) -> type[QueryModel] | None:
+    """Build the model of the query of a verb that is asked by GET: its optional arguments."""
+    fields: dict[str, Any] = {
+        part.name: (_TYPES[part.form], Field(part.default, description=part.about))
+        for part in verb.parts
+        if part.default is not ...
+    }
+    name = f"{verb.name.title()}Query"
+    return create_model(name, __base__=QueryModel, **fields) if fields else None
+
+
 def _value(form: Form, value: Any) -> Any:
     """Return the value of a field as the verb takes it."""
     if form in (REPLICA, REPLICA_OR_NIL) and value is not None:
@@ -140,17 +152,20 @@ def _route_for(verb: Verb) -> Route:
     """Build the HTTP route that calls a verb, from the method and path in ``verb.route``."""
     method, path = verb.route.split()
     answer, field = _ANSWERS.get(verb.name, (Open, ""))
+    query = _query_model_for(verb) if method == "GET" else None
 
     async def handle(exchange: HttpExchange) -> web.StreamResponse:
         values: list[Any] = [exchange.space] if "{space}" in path else []
         if method == "POST":
             body = await exchange.body()
             values = [_value(part.form, getattr(body, part.name)) for part in verb.parts]
+        elif query is not None:
+            values += exchange.query().model_dump().values()
         found = await exchange.ask(verb.name, verb.pack(*values))
         return exchange.reply({field: found} if field else found)
 
     if method == "GET":
-        return _inspect(path, verb.name, verb.about, handle, answer)
+        return replace(_inspect(path, verb.name, verb.about, handle, answer), query=query)
     return _admin(path, verb.name, verb.about, handle, _body_model_for(verb), answer)
 
 
