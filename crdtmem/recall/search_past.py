@@ -23,7 +23,7 @@ from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.entries import MOVED, Siblings, parse_dot
+from crdtmem.crdt.entries import Siblings, is_moved, parse_dot
 from crdtmem.crdt.user_spaces import home_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import LimitExceeded
@@ -181,7 +181,7 @@ class _PastSpaces:
         self._has_joined_state |= not batches
         for segment in segments:
             is_ours = segment.datatype == FACT and home_of(segment.space) == self._home
-            if is_ours and MOVED not in segment.stamp.metadata and self._late_count <= _MOST_LATE:
+            if is_ours and not is_moved(segment.stamp.metadata) and self._late_count <= _MOST_LATE:
                 late = self._late.setdefault(segment.space, {})
                 before = len(late)
                 keys = (segment.keys,) if type(segment.keys) is str else segment.keys

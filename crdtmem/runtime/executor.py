@@ -257,6 +257,9 @@ class CheckpointScheduler(Protocol):
     def checkpoint(self) -> Procedure[None]:
         """Write one checkpoint now."""
 
+    def checkpoint_when_free(self) -> Procedure[None]:
+        """Write one checkpoint as soon as a running one has ended."""
+
     def close(self) -> None:
         """Cancel what is scheduled."""
 

@@ -103,7 +103,8 @@ class _Blocks:
         return self._lows[at][part].astype(np.uint64) + np.uint64(self._numbers[at] << _LOW_BITS)
 
     def _hashes(self, at: int) -> Sequences:
-        return dot_lanes(self._replica, self._sequences(at, slice(None)))[0]
+        hashes: Sequences = dot_lanes(self._replica, self._sequences(at, slice(None)))[0]
+        return hashes
 
 
 _NO_BLOCKS: Final = _Blocks(0)

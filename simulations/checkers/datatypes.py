@@ -310,7 +310,7 @@ class Documents(SampledChecker):
         self, place: Place, known: list[Applied], vector: Mapping[int, int]
     ) -> list[bytes]:
         """Return the updates that no delete had seen, in the order of their dots."""
-        deletes = [a for a in known if any(asked.name == "delete" for asked in a.asked)]
+        deletes = [applied for applied in known if _resets(applied, place)]
         written = {
             delta.dot: delta.value
             for delta in self._places.deltas(*place)
@@ -320,7 +320,12 @@ class Documents(SampledChecker):
         for applied in known:
             if not any(delete.saw(applied) for delete in deletes):
                 dots = range(applied.first, applied.first + applied.count)
-                found += [(dot, written[dot]) for dot in dots if dot in written]
+                updates = [(dot, written[dot]) for dot in dots if dot in written]
+                if applied in deletes:
+                    # A delete also removes the updates before it in its own transaction.
+                    names = [asked.name for asked in applied.asked if asked.place == place]
+                    updates = updates[len(updates) - names[::-1].index("delete") :]
+                found += updates
         return [update for _, update in sorted(found)]
 
 

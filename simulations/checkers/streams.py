@@ -116,11 +116,16 @@ class Streams(SampledChecker):
                     raise self.fail(message, machine)
             ranks = {dot: rank for rank, dot in enumerate(held)}
             for applied in self._operations.at(place):
-                if not applied.is_in(vector) or applied.asked[0].name != "publish":
+                names = [asked.name for asked in applied.asked if asked.place == place]
+                if not applied.is_in(vector) or "publish" not in names:
                     continue
+                dots = [*range(applied.first, applied.first + applied.count)]
+                if names != ["publish"] * len(applied.asked):
+                    # The other operations of the transaction have dots too.
+                    dots = [dot for dot in dots if dot in published]
                 dots = [
                     dot
-                    for dot in range(applied.first, applied.first + applied.count)
+                    for dot in dots
                     if not begin.covers(dot) and dot not in optional and dot not in archived
                 ]
                 lacking = [dot for dot in dots if dot not in ranks]

@@ -156,7 +156,7 @@ def _forwarded_property(name: str) -> Any:
 class _RecordedRequest:
     """A request that reports its result to the audit log as it is answered."""
 
-    encode, pack, grant = map(_forwarded_property, ("encode", "pack", "grant"))
+    encode, pack, grant, is_walk = map(_forwarded_property, ("encode", "pack", "grant", "is_walk"))
     done, emit, release_admission, has_left = map(
         _forwarded_property, ("done", "emit", "release_admission", "has_left")
     )

@@ -856,7 +856,7 @@ class _MemoryVerbs:
             async for some in self._memory.export_about(
                 about, history=history, space=space, among=among
             ):
-                count += await sender.send(some or [None])
+                count += await sender.send([*some] or [None])
             return count
         name = None if space is None else replica.names.space(space)
         return await _RecordSender(request).send(export_records(replica, name, now_us(), among))

@@ -221,8 +221,9 @@ def _get_fact(door, parts, fact_id, as_of=None):
 
 
 @COMMANDS.of("facts.get_all", "facts.search")
-def _list_facts(door, parts, *words, where=None, limit=100):
-    page = door.facts(parts, "search" if words else "list", *words, where=where, limit=limit)
+def _list_facts(door, parts, *words, where=None, limit=100, everybody=None):
+    asked = {"where": where, "limit": limit, "everybody": everybody}
+    page = door.facts(parts, "search" if words else "list", *words, **asked)
     return in_json(page["facts"], lambda found: found.facts)
 
 

@@ -120,9 +120,9 @@ def _get(door, parts, fact_id, as_of=None):
 
 
 @ROUTES.of("facts.get_all", "facts.search")
-def _list(door, parts, query=None, *, where=None, limit=100):
-    asked = {"query": query, "where": where, "limit": limit, **parts.scopes}
-    page = door.send(parts, "GET", "facts", **asked)
+def _list(door, parts, query=None, *, where=None, limit=100, everybody=None):
+    asked = {"query": query, "where": where, "limit": limit, "everybody": everybody}
+    page = door.send(parts, "GET", "facts", **asked, **parts.scopes)
     found = page["facts"], page["cursor"] is None
     return in_json(list(found), lambda page: (page.facts, page.after is None))
 

@@ -14,8 +14,10 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
+from pycrdt import Doc, Text
 
 from simulations.faults import FAULTS
 from simulations.operators import cut_log
@@ -182,3 +184,29 @@ class Replicas(Processes):
 
 TestSmall = small(Replicas, examples=10, steps=25)
 TestDeep = deep(Replicas, examples=40, steps=50)
+
+
+@pytest.mark.parametrize(
+    "names",
+    [("update", "other"), ("update", "delete"), ("delete", "update"), ("publish", "other")],
+    ids="+".join,
+)
+def test_checkers_tell_the_operations_of_one_transaction_apart(names: tuple[str, str]) -> None:
+    document: Doc[Any] = Doc(client_id=1)
+    document["text"] = Text("x")
+    rows: dict[str, list[Row]] = {
+        "update": [[SPACES[0], "document", "k", "update", [document.get_update()], {}]],
+        "delete": [[SPACES[0], "document", "k", "delete", [], {}]],
+        "publish": [[SPACES[0], "stream", "k", "publish", [[]], {}]],
+        "other": [
+            [SPACES[0], "counter", "k", "delete", [], {}],
+            [SPACES[0], "counter", "k", "increment", [1], {}],
+        ],
+    }
+    state = Replicas()
+    state.begin(seed=0, size=2, linger_us=0, roomy=False)
+    state.edit(client=2, index=0, position=0, erase=0)
+    state.wait(0.5)
+    state.write(0, 0, [row for name in names for row in rows[name]], "nothing", "local", 0)
+    state.teardown()
+    assert [call.outcome for call in state.cluster.history.calls] == ["ok", "ok"]
