@@ -149,12 +149,12 @@ def test_quota_usage_and_status_are_those_of_one_table(quota: str) -> None:
             try:
                 return await app.facts.add(f"{user} likes tea.", user=user)
             except QuotaExceeded as error:
-                assert error.details.pop("space") == list(app.name)
-                said.append(error.details)
+                names_the_home = error.details["space"] == list(app.name)
+                said.append(error.details | {"space": names_the_home})
 
         # Some of these are staged together, before any of them is published.
         first, *_ = await asyncio.gather(*map(add, ["bob", "cid", "dan", "eve", "fay"]))
-        assert len(said) == 2
+        assert [details["space"] for details in said] == [True, True]
         await app.facts.update(first.id, text="bob likes rain.")
         for gone in (first, old):
             await app.facts.delete(gone.id)

@@ -29,14 +29,14 @@ def test_alarm_about_the_shelf_stands_until_its_disk_has_room(
     async def play() -> None:
         async with started(settings_of(tmp_path, "n1")) as node:
             on_disk = node.memory.engine.state.packing.shelf
-            assert "shelf" not in problems(node)
+            assert "packed tables" not in problems(node).get("disk", "")
             monkeypatch.setattr(shelf, "RESERVE_BYTES", 1 << 60)
             assert on_disk.put(b"chunk").read() == b"chunk"
-            assert "MiB would stay free" in problems(node)["shelf"]
+            assert "MiB would stay free" in problems(node)["disk"]
             assert "shelf" in [alarm["name"] for alarm in (await node_status(node))["alarms"]]
             monkeypatch.setattr(shelf, "RESERVE_BYTES", 0)
             on_disk.put(b"chunk")
-            assert "shelf" not in problems(node)
+            assert "packed tables" not in problems(node).get("disk", "")
 
     run(play)
 
