@@ -289,7 +289,12 @@ def thaw(value: Value) -> Value:
     if kind is tuple:
         return [thaw(item) for item in value]
     if kind is dict:
-        return {name: thaw(item) for name, item in value.items()}
+        # Most items are neither, and are copied without a call.
+        copy = value.copy()
+        for name, item in value.items():
+            if type(item) is tuple or type(item) is dict:
+                copy[name] = thaw(item)
+        return copy
     return value
 
 

@@ -5,8 +5,8 @@ Decoding rebuilds the encoded object, or raises ``MalformedFrame``: see ``api.wi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import fields, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import fields
 from types import NoneType
 from typing import Any, Final
 
@@ -142,11 +142,11 @@ def encode_hit(hit: RecallHit) -> tuple[Any, ...]:
     return hit.id, (*unpack_dot(hit.dot),), hit.score, hit.parts, hit.fact
 
 
-def decode_hit(row: Any) -> RecallHit:
-    """Rebuild a hit; raises ``MalformedFrame``."""
+def decode_hit(row: Any, instead: Mapping[str, str]) -> RecallHit:
+    """Rebuild a hit; ``instead`` has the replaced facts by id. Raises ``MalformedFrame``."""
     fact_id, dot, score, parts, fact = items_of(row, "a hit", str, tuple, int, dict, dict)
-    require(len(dot) == 2 and set(map(type, dot)) == {int}, "a hit")
-    return RecallHit(fact_id, pack_dot(*dot), score, parts, thaw(fact))
+    require(len(dot) == 2 and type(dot[0]) is type(dot[1]) is int, "a hit")
+    return RecallHit(fact_id, pack_dot(*dot), score, parts, thaw(fact), instead.get(fact_id, ""))
 
 
 PlainPage = tuple[Sequence[Any], tuple[Any, ...]]
@@ -167,9 +167,5 @@ def decode_page(hits: Sequence[Any], end: Any) -> RecallPage:
     # The replaced facts are the first map: nodes of 0.3.0 send it before the context of the
     # answer, later ones behind it, and earlier ones not at all.
     instead: dict[str, str] = next((part for part in end[3:] if type(part) is dict), {})
-    return RecallPage(
-        [replace(hit, instead_of=instead.get(hit.id, "")) for hit in map(decode_hit, hits)],
-        decode_context(context),
-        behind,
-        model,
-    )
+    found = [decode_hit(hit, instead) for hit in hits]
+    return RecallPage(found, decode_context(context), behind, model)
