@@ -20,6 +20,7 @@ from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.look_alikes import unified
+from crdtmem.recall.query_terms import words
 
 OWN: Final = 1
 """The text is about its author: at least one word in fifty is *I*, *my* or the like."""
@@ -43,15 +44,18 @@ class _Cues(NamedTuple):
     """The cues of one kind in all languages.
 
     ``phrases`` are listed under their longest word. ``anywhere`` are cues of scripts without
-    spaces, which match any part of a text.
+    spaces, which match any part of a text. ``words`` are the single ones and the phrases' keys.
     """
 
     single: frozenset[str]
     phrases: dict[str, list[str]]
     anywhere: tuple[str, ...]
+    words: frozenset[str]
 
     def count(self, tokens: _Tokenized) -> int:
         """Return how often single words occur, and how many phrases do."""
+        if tokens.text.isascii() and self.words.isdisjoint(tokens.distinct):
+            return 0
         found = 0
         if not self.single.isdisjoint(tokens.distinct):
             found = len([word for word in tokens.words if word in self.single])
@@ -68,7 +72,6 @@ def _languages() -> list[dict[str, Any]]:
     return list(tomllib.loads(text).values())
 
 
-@cache
 def _listed(cues: str) -> frozenset[str]:
     return frozenset({cue.strip() for cue in cues.split(",")} - {""})
 
@@ -81,7 +84,16 @@ def _cues(kind: str) -> _Cues:
     phrases: dict[str, list[str]] = {}
     for cue in sorted(cues - anywhere - single):
         phrases.setdefault(max(cue.split(), key=len), []).append(f" {cue} ")
-    return _Cues(frozenset(single), phrases, tuple(sorted(anywhere)))
+    return _Cues(
+        frozenset(single), phrases, tuple(sorted(anywhere)), frozenset({*single, *phrases})
+    )
+
+
+@cache
+def _matters() -> list[tuple[frozenset[str], list[str]]]:
+    """Return the words of each state that may change, with the cues that report its change."""
+    pairs = [pair for language in _languages() for pair in language["matters"]]
+    return [(_listed(state), sorted(_listed(change))) for state, change in pairs]
 
 
 class Wanted(NamedTuple):
@@ -108,17 +120,17 @@ def wanted(question: str) -> Wanted:
     def asks(kind: str) -> bool:
         return _cues(kind).count(tokens) > 0
 
-    wants_overview = asks("summary") or asks("order")
+    wants_summary = asks("summary")
+    wants_overview = wants_summary or asks("order")
     work = not wants_overview and asks("work")
     is_present = not (wants_overview or work or asks("past"))
     changes = [
         cue
-        for language in _languages()
-        for state, change in language["matters"]
-        if is_present and not _listed(state).isdisjoint(tokens.words)
-        for cue in sorted(_listed(change))
+        for state, cues in (_matters() if is_present else ())
+        if not state.isdisjoint(tokens.distinct)
+        for cue in cues
     ]
-    return Wanted(not asks("summary") and asks("own"), work, is_present, tuple(changes))
+    return Wanted(not wants_summary and asks("own"), work, is_present, tuple(changes))
 
 
 def marks_of(text: str) -> int:
@@ -139,7 +151,8 @@ class _Tokenized:
 
     def __init__(self, text: str) -> None:
         self.text = unified(text).lower().replace("'", "")
-        self.words: list[str] = _WORD.findall(self.text)
+        is_plain = self.text.isascii() and "|" not in self.text
+        self.words: list[str] = words(self.text) if is_plain else _WORD.findall(self.text)
         self.distinct = frozenset(self.words)
 
     @cached_property

@@ -14,7 +14,8 @@ never live.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import reduce
 from itertools import islice
 from typing import Any, Final
 
@@ -36,6 +37,8 @@ Slots = NDArray[np.int64]
 
 _FIRST_CAPACITY: Final = 16
 _RESTORE_BATCH: Final = 10_000
+_SORTED_AT_ONCE: Final = 128
+"""Sorting up to so many scores is quicker than selecting the best of them first."""
 
 
 @hashable_dataclass(slots=True)
@@ -65,18 +68,26 @@ class SearchDocument:
     owners: tuple[tuple[str, str], ...] = ()
     vector: Any = None
 
-    def as_indexed(self, marks: int) -> SearchDocument:
-        """Return the document as an index holds it: with further marks, and without its vector."""
+    def as_indexed(self, marks: int, owners: tuple[tuple[str, str], ...]) -> SearchDocument:
+        """Return the document as an index holds it: with further marks, and without its vector.
+
+        ``owners`` equal the document's own, and are shared with other documents to save memory.
+        """
         return SearchDocument(
             self.key, self.dot, self.text, self.speaker, self.thread, self.position,
             self.recorded_us, self.trust, self.confidence, self.since_us, self.marks | marks,
-            self.owners,
+            owners,
         )  # fmt: skip
 
     @property
     def said_by(self) -> str:
         """The speaker: as given, or the name that the text begins with; may be empty."""
         return self.speaker or speaker_before(self.text)
+
+
+def room_for(needed: int, capacity: int) -> int:
+    """Return the next capacity of arrays: a quarter more, since a node may hold thousands."""
+    return max(needed, capacity + capacity // 4, _FIRST_CAPACITY)
 
 
 def grown(array: NDArray[Any], capacity: int, fill: int = 0) -> NDArray[Any]:
@@ -97,11 +108,16 @@ def ranked(slots: Slots, scores: NDArray[Any], dots: NDArray[np.uint64], count: 
 
     ``scores`` belong to ``slots``; ``dots`` are indexed by slot.
     """
-    found = np.arange(len(scores))
-    if len(scores) > count:
-        found = np.flatnonzero(scores >= np.partition(scores, -count)[-count])
-    tied = dots[slots[found]]
-    return found[np.lexsort((tied[:, 1], tied[:, 0], -scores[found]))[:count]]
+    if len(scores) <= max(count, _SORTED_AT_ONCE):
+        return _in_order(slots, scores, dots)[:count]
+    found: Slots = (scores >= np.partition(scores, -count)[-count]).nonzero()[0]
+    return found[_in_order(slots[found], scores[found], dots)[:count]]
+
+
+def _in_order(slots: Slots, scores: NDArray[Any], dots: NDArray[np.uint64]) -> Slots:
+    tied = dots.take(slots, 0)
+    order: Slots = np.lexsort((tied[:, 1], tied[:, 0], -scores))
+    return order
 
 
 class Catalogue:
@@ -164,6 +180,16 @@ class Catalogue:
         """The names of all speakers."""
         return self._speakers.keys()
 
+    @property
+    def names(self) -> Collection[str]:
+        """The words that name speakers."""
+        return self._by_name.keys()
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether any document may have a neighbour."""
+        return bool(self._threads)
+
     def named(self, question: Iterable[str]) -> dict[str, set[int]]:
         """Return the words that name speakers, each with the numbers of those speakers."""
         return {word: self._by_name[word] for word in question if word in self._by_name}
@@ -219,7 +245,7 @@ class Catalogue:
         """Write documents into free slots, given in ascending order."""
         last = documents[-1][0]
         if last >= self.capacity:
-            self._grow(max(2 * self.capacity, last + 1, _FIRST_CAPACITY))
+            self._grow(room_for(last + 1, self.capacity))
         self._documents.extend([None] * (last + 1 - len(self._documents)))
         speakers = [document.said_by for _, document in documents]
         for (slot, document), speaker in zip(documents, speakers, strict=True):
@@ -227,8 +253,8 @@ class Catalogue:
                 document.key, document.dot, document.thread, speaker, document.position,
             )  # fmt: skip
             self._slots[document.dot] = slot
-            self.owners.note(slot, document.owners, self.capacity)
         at = np.array([slot for slot, _ in documents])
+        self.owners.note(at, [document.owners for _, document in documents], self.capacity)
         self.live[at] = True
         self.dots[at] = dot_rows([document.dot for _, document in documents])
         self.speaker[at] = [self._add_text_of(speaker) for speaker in speakers]
@@ -310,39 +336,37 @@ class Owners:
         self._numbers: dict[tuple[str, str], int] = {}
         self._columns: dict[str, NDArray[np.int32]] = {}
 
-    def note(self, slot: int, owners: Iterable[tuple[str, str]], capacity: int) -> None:
-        """Set the owners of the document in a slot; ``capacity`` is the number of slots."""
-        for column in self._columns.values():
-            if slot < len(column):
-                column[slot] = 0
-        for owner in owners:
-            column = self._columns.get(owner[0], _NO_COLUMN)
-            if slot >= len(column):
-                wider = np.zeros(capacity + 1, np.int32)
-                wider[: len(column)] = column
-                column = self._columns[owner[0]] = wider
-            named = owner[0], composed(owner[1])
-            column[slot] = self._numbers.setdefault(named, len(self._numbers) + 1)
+    def note(
+        self, slots: Slots, owners: Sequence[tuple[tuple[str, str], ...]], capacity: int
+    ) -> None:
+        """Set the owners of the documents in slots; ``capacity`` is the number of all slots."""
+        numbers = {
+            each: {kind: self._number(kind, name) for kind, name in each}
+            for each in dict.fromkeys(owners)
+        }
+        by_slot = [numbers[each] for each in owners]
+        for kind in set(self._columns).union(*numbers.values()):
+            column = self._columns.get(kind, _NO_COLUMN)
+            if len(column) <= capacity:
+                column = self._columns[kind] = grown(column, capacity)
+            column[slots] = [each.get(kind, 0) for each in by_slot]
 
-    def numbers(self, kind: str, slots: Slots) -> NDArray[np.int32]:
-        """Return the numbers of the owners of one kind, for the documents in some slots."""
-        column = self._columns.get(kind, _NO_COLUMN)
-        found, known = np.zeros(len(slots), np.int32), slots < len(column)
-        found[known] = column[slots[known]]
-        return found
+    def _number(self, kind: str, name: str) -> int:
+        return self._numbers.setdefault((kind, composed(name)), len(self._numbers) + 1)
+
+    def columns(self, *kinds: str) -> list[NDArray[np.int32]]:
+        """Return the owners' numbers by slot, for each of these kinds that any document had."""
+        return [self._columns[kind] for kind in kinds if kind in self._columns]
 
     def mask(self, size: int, owners: Mapping[str, str]) -> NDArray[np.bool_]:
-        """Return by slot, for ``size`` slots, whether the document has all of these owners."""
-        mask = np.ones(size, np.bool_)
-        for owner in owners.items():
-            named = owner[0], composed(owner[1])
-            number, column = self._numbers.get(named), self._columns.get(owner[0])
-            if number is None or column is None:
+        """Return by slot whether the document has all of these owners; ``size`` is of ``live``."""
+        masks = []
+        for kind, name in owners.items():
+            number = self._numbers.get((kind, composed(name)))
+            if number is None:
                 return np.zeros(size, np.bool_)
-            known = min(size, len(column))
-            mask[:known] &= column[:known] == number
-            mask[known:] = False
-        return mask
+            masks.append(self._columns[kind] == number)
+        return reduce(np.logical_and, masks) if masks else np.ones(size, np.bool_)
 
 
-_NO_COLUMN = np.zeros(0, np.int32)
+_NO_COLUMN: Final = np.zeros(1, np.int32)

@@ -88,9 +88,11 @@ def _late_imports() -> tuple[type[SearchDocument], int]:
 
 def text_of(claim: Mapping[str, Any]) -> str:
     """Return the text of a claim, followed by its subject, predicate and object in words."""
-    stated = [claim.get(name) for name in ("subject", "predicate", "object")]
-    words = " ".join(str(part) for part in stated if part is not None).replace("_", " ")
     text: str = claim.get("text") or ""
+    stated = claim.get("subject"), claim.get("predicate"), claim.get("object")
+    if stated == (None, None, None):
+        return text
+    words = " ".join([str(part) for part in stated if part is not None]).replace("_", " ")
     return f"{text} {words}" if text and words else text or words
 
 

@@ -39,6 +39,7 @@ from crdtmem.recall.index_folders import (
 )
 from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.scoring import Weights
+from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, SpaceIndex
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
@@ -113,6 +114,12 @@ class IndexKeeper:
     def is_small(self) -> bool:
         """Whether the index is small: it then has no open file."""
         return not isinstance(self.index.texts, LexicalIndex)
+
+    @property
+    def is_quick(self) -> bool:
+        """Whether a search takes only milliseconds, and waits for neither files nor a model."""
+        texts = self.index.texts
+        return isinstance(texts, SmallTexts) and texts.is_tiny and is_quick(self.embedder)
 
     @property
     def has_files(self) -> bool:
@@ -282,7 +289,7 @@ class IndexKeeper:
 
     def _put(self, rows: Mapping[int, Rows], *, is_costly: bool = False) -> None:
         if rows:
-            self.index.add_vectors([*rows], np.stack([*rows.values()]))
+            self.index.add_vectors([*rows], np.array([*rows.values()]))
             self._unsaved += len(rows) if is_costly or not self.is_small else 0
         if self._unsaved > _SAVE_THRESHOLD + len(self.index.vectors) // 4:
             self.save()

@@ -3,7 +3,7 @@
 Publishing only notes which facts changed, so it costs writes almost nothing. The index of a space
 reads them when a question arrives or shortly afterwards, a slice at a time, on a thread of its own.
 A question waits for few changes; with many it is answered from what the index holds, and the answer
-says how far that is behind (see ``search``).
+says how far that is behind (see ``search``). Only a tiny index is searched on the event loop.
 
 An index that is new, damaged or behind is compared with the state and brought up to it. This is not
 needed if the digest of its space is the one that it had at the last shutdown. An index whose files
@@ -111,6 +111,8 @@ class RecallIndexer:
         self._folders = Folders(runtime.store.url)
         self._embedder: str | Embedder | None = DEFAULT_EMBEDDER
         self._thread: ThreadPoolExecutor | None = None
+        # The work that the thread has not finished, also that of cancelled callers.
+        self._unfinished: set[asyncio.Future[Any]] = set()
         self._indexes = OpenIndexes()
         # Spaces whose open index has changes to read, removed texts to scrub, texts to embed.
         self._behind: dict[SpaceName, None] = {}
@@ -237,13 +239,13 @@ class RecallIndexer:
         """Run a function on the indexes' thread and return its result."""
         if self._thread is None:
             self._thread = ThreadPoolExecutor(1, thread_name_prefix="crdtmem-recall")
-        loop = asyncio.get_running_loop()
+        done = asyncio.get_running_loop().run_in_executor(self._thread, partial(work, *arguments))
+        self._unfinished.add(done)
+        done.add_done_callback(self._unfinished.discard)
         self.steps += 1
         try:
             # Shielded: what is recorded as indexed must be indexed even if the caller is cancelled.
-            return await asyncio.shield(
-                loop.run_in_executor(self._thread, partial(work, *arguments))
-            )
+            return await asyncio.shield(done)
         finally:
             self.steps += 1
 
@@ -265,6 +267,16 @@ class RecallIndexer:
         except StoreError as error:
             await self._discard(index, error)
             raise
+
+    async def read(self, index: FollowedIndex, work: Callable[..., T], *arguments: Any) -> T:
+        """Do as ``work_on`` for a search of a locked index, but a quick one on the event loop.
+
+        Changing threads would take a third of its time. The thread must be idle: it may still be
+        changing this index for a caller that was cancelled, or hold the lock of the tokenizer.
+        """
+        if self._unfinished or not index.keeper.is_quick:
+            return await self.work_on(index, work, *arguments)
+        return work(*arguments)
 
     async def _discard(self, index: FollowedIndex, error: StoreError) -> None:
         """Close an index whose files failed; delete them unless the disk was the cause."""
@@ -469,6 +481,8 @@ class RecallIndexer:
                 stamp = b"" if context is None else self._digest(index.space)
                 await self.work_on(index, index.keeper.apply, removed, new, stamp)
                 index.context = context
+                if not index.stale:
+                    index.stale.clear()  # An emptied dict keeps its memory until then.
                 self._indexes.note_size(index)
                 self.runtime.note_long_lived(len(new))
             if progress is not None:

@@ -33,6 +33,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import field
+from functools import lru_cache
 from math import log2
 from pathlib import Path
 from typing import Any, Final
@@ -45,7 +46,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.look_alikes import searchable
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
 from crdtmem.lean_dataclass import lean_dataclass
-from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown
+from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
 from crdtmem.recall.terms import TOKENIZER
@@ -61,6 +62,7 @@ _UNICODE: Final = int(unidata_version.replace(".", ""))
 
 _DOT_BYTES: Final = 16
 _UNITS_PER_BIT: Final = 256  # the unit of a word's weight
+_CACHED_WEIGHTS: Final = 1_024
 _LOG_ERROR: Final = 1e-6  # bound on the error of a logarithm, in units
 _NO_SCORES: Final = np.zeros(0, np.int32)
 _HINT: Final = "remove the file: an index is built again from what the store holds"
@@ -83,6 +85,7 @@ INSERT INTO texts(rowid, text) SELECT slot, searchable(text) FROM documents;
 """
 
 
+@lru_cache(_CACHED_WEIGHTS)
 def word_weight(count: int, holding: int) -> int:
     """Return the weight of a word that ``holding`` of ``count`` texts contain, in 1/256 bits.
 
@@ -127,7 +130,6 @@ class Texts(ABC):
         self._count = 0
         self._words = 0
         self._stamp = b""
-        self._score_buffer = _NO_SCORES
 
     def __len__(self) -> int:
         return self._count
@@ -163,8 +165,14 @@ class Texts(ABC):
         """Remove the documents in slots, all or none; free slots are skipped."""
 
     @abstractmethod
-    def _holders_of(self, asked: Sequence[str]) -> Iterable[Holders]:
-        """Return for each word the slots of the texts that contain it."""
+    def _holders_of(self, asked: Sequence[str]) -> Sequence[Any]:
+        """Return for each word the slots of the texts that contain it, for ``_summed``."""
+
+    @abstractmethod
+    def _summed(
+        self, holders: Sequence[Any], weights: Sequence[int], allowed: NDArray[np.bool_]
+    ) -> tuple[Slots, NDArray[Any]]:
+        """Return the allowed slots that hold any word, and the summed weights of their words."""
 
     def add_to(self, statistics: Statistics, asked: Sequence[str]) -> None:
         """Add these texts to the statistics of several indexes, for the words of a question."""
@@ -182,27 +190,16 @@ class Texts(ABC):
         whether it may be searched. ``statistics`` replace those of this index, and count at least
         one text. Short texts may score more than 1,000,000.
         """
-        found, whole = self._score_buffer, 0
-        # The buffer is all 0 between two calls. After a failure the next call makes a new one.
-        self._score_buffer = _NO_SCORES
-        if len(found) != len(allowed):
-            found = np.zeros(len(allowed), np.int32)
-        texts, words = self._count, self._words
+        holders = self._holders_of(asked)
+        texts, words, counts = self._count, self._words, [len(each) for each in holders]
         if statistics is not None:
             texts, words = statistics.texts, statistics.words
-        for word, holding in zip(asked, self._holders_of(asked), strict=True):
-            holders = len(holding) if statistics is None else statistics.holding[word]
-            weight_of_word = word_weight(texts, holders)
-            whole += weight_of_word
-            if len(holding):
-                found[holding[allowed.take(holding)]] += weight_of_word
-        slots = np.flatnonzero(found != 0)  # many times faster than on the integers
+            counts = [statistics.holding[word] for word in asked]
+        weights = [word_weight(texts, count) for count in counts]
+        slots, sums = self._summed(holders, weights, allowed)
         # 4 / (3 + length / average length) in integers, and at least a half.
         weight = np.minimum(3 * words + self._lengths[slots] * texts, 8 * words)
-        shares = found[slots] * (4 * words * ONE // weight) // max(whole, 1)
-        found[slots] = 0
-        self._score_buffer = found
-        return slots, shares
+        return slots, sums * (4 * words * ONE // weight) // max(sum(weights), 1)
 
     def _add_lengths(self, lengths: list[tuple[int, int]]) -> None:
         if not lengths:
@@ -210,7 +207,7 @@ class Texts(ABC):
         added = np.array(lengths, np.int64)
         needed = int(added[:, 0].max()) + 1
         if needed >= len(self._lengths):
-            self._lengths = grown(self._lengths, max(needed, 2 * len(self._lengths)))
+            self._lengths = grown(self._lengths, room_for(needed, len(self._lengths) - 1))
         self._lengths[added[:, 0]] = added[:, 1]
         self._count += len(added)
         self._words += int(added[:, 1].sum())
@@ -233,6 +230,7 @@ class LexicalIndex(Texts):
         self._path = str(path or ":memory:")
         self._has_removed = False
         self._is_scrubbing = False
+        self._score_buffer = _NO_SCORES
         with self._translating("opening"):
             if path and not path.exists():
                 path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -323,6 +321,22 @@ class LexicalIndex(Texts):
     def _holders_of(self, asked: Sequence[str]) -> list[Holders]:
         with self._translating("searching"):
             return [self._postings.holders(searchable(word)) for word in asked]
+
+    def _summed(
+        self, holders: Sequence[Holders], weights: Sequence[int], allowed: NDArray[np.bool_]
+    ) -> tuple[Slots, NDArray[Any]]:
+        # The buffer is all 0 between two calls. After a failure the next call makes a new one.
+        found, self._score_buffer = self._score_buffer, _NO_SCORES
+        if len(found) != len(allowed):
+            found = np.zeros(len(allowed), np.int32)
+        for holding, weight in zip(holders, weights, strict=True):
+            if len(holding):
+                found[holding[allowed.take(holding)]] += weight
+        slots = np.flatnonzero(found != 0)  # many times faster than on the integers
+        sums = found[slots]
+        found[slots] = 0
+        self._score_buffer = found
+        return slots, sums
 
     def _holders(self, word: str) -> Holders:
         asked = "SELECT group_concat(rowid, ' ') FROM texts WHERE texts MATCH ?"

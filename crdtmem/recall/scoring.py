@@ -74,6 +74,8 @@ DEFAULT_WEIGHTS: Final = Weights()
 
 def chosen(weights: Mapping[str, int], half_life_days: int = 0) -> Weights:
     """Return the default weights with the given ones replaced."""
+    if not (weights or half_life_days):
+        return DEFAULT_WEIGHTS
     named: dict[str, Any] = dict(weights)
     return replace(DEFAULT_WEIGHTS, half_life_days=half_life_days, **named)
 
@@ -82,13 +84,18 @@ def around(catalogue: Catalogue, slots: Slots, steps: int) -> Slots:
     """Return the slots with their neighbours up to ``steps`` away, ascending and distinct."""
     seen = np.zeros(len(catalogue.live), np.bool_)
     seen[slots] = True
-    for neighbour in (catalogue.before, catalogue.after):
+    for neighbour in _links(catalogue):
         at: NDArray[Any] = slots
         for _ in range(steps):
             at = neighbour[at]
             seen[at] = True
     seen[NONE] = False
-    return np.flatnonzero(seen)
+    return seen.nonzero()[0]
+
+
+def _links(catalogue: Catalogue) -> tuple[NDArray[np.int32], ...]:
+    """Return the arrays that lead along the threads; none if there is no thread."""
+    return (catalogue.before, catalogue.after) if catalogue.has_threads else ()
 
 
 def parts(
@@ -109,13 +116,13 @@ def parts(
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0] = lexical[slots] * weights.lexical
     rows[1] = semantic[slots] * weights.semantic
-    for neighbour in (catalogue.before, catalogue.after):
+    for neighbour in _links(catalogue):
         at: NDArray[Any] = slots
         for weight in weights.neighbours:
             at = neighbour[at]
             own = lexical[at] * weights.lexical + semantic[at] * weights.semantic
             rows[2] += own * weight // _THOUSAND
-    said = np.maximum(rows[:3].sum(axis=0), 0)
+    said = np.maximum(rows[0] + rows[1] + rows[2], 0)
     if speakers:
         named = np.isin(catalogue.speaker[slots], list(speakers))
         rows[3] = np.where(named, said * weights.speaker // _THOUSAND, 0)

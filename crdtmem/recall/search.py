@@ -29,9 +29,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
-from crdtmem.crdt.moves import first_dot, without_pending
+from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
 from crdtmem.crdt.version_vector import Context
@@ -40,6 +40,7 @@ from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, 
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search_spaces import PresentSpaces, shortlisted
 from crdtmem.replica.facts.index import FactQuery
+from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.wall_clock import now_us
@@ -86,7 +87,10 @@ class _ExpiryReader(SpaceReader):
 
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         entries = as_siblings(slot)
-        if all(entry[2].expires_at_us is None for entry in entries):
+        for entry in entries:
+            if entry[2].expires_at_us is not None:
+                break
+        else:
             return entries
         entries = super().live(slot)
         validity = self._validity
@@ -286,9 +290,7 @@ class SearchService:
             await indexer.ready(home, whole=query.at_least is not None)
             async with indexer.locked_index(home) as index:
                 scopes = {"user": (query.scopes or {})["user"]}
-                if not (
-                    await indexer.work_on(index, index.keeper.holds_any, scopes) or index.stale
-                ):
+                if not (await indexer.read(index, index.keeper.holds_any, scopes) or index.stale):
                     return own
         return None if indexer.has_facts(own) else home
 
@@ -314,7 +316,7 @@ class SearchService:
         for requested in _requested_counts(query.count):
             async with self._indexer.locked_index(searched) as index:
                 context, behind = index.context, len(index.stale)
-                found = await self._indexer.work_on(
+                found = await self._indexer.read(
                     index,
                     partial(
                         index.keeper.search, query.question, scopes=query.scopes, only=only,
@@ -389,19 +391,13 @@ class SearchService:
 
         replica = self._runtime.engine.replica
         reader = validity.reader(self._now_us(), replica.policy(space))
-        place_of = replica.facts.users.finder(space, query.scopes)
+        views = FactViews(replica.facts.users.finder(space, query.scopes), query.scopes, reader)
         hits: dict[str, RecallHit] = {}
         for hit in found:
-            if hit.key in hits:
-                continue
-            place = without_pending(place_of(hit.key))
-            live = reader.live(None if place is None else place.get(CLAIM))
-            if all(first_dot(entry) != hit.dot for entry in live):
-                continue
-            fact = replica.facts.show(space, hit.key, query.scopes, reader)
-            if fact is not None:
+            view = None if hit.key in hits else views.of(hit.key)
+            if view is not None and hit.dot in map(first_dot, view.claims):
                 hits[hit.key] = RecallHit(
-                    hit.key, hit.dot, hit.score, hit.parts, fact, hit.instead_of
+                    hit.key, hit.dot, hit.score, hit.parts, view.value(), hit.instead_of
                 )
                 if len(hits) == query.count:
                     break

@@ -1,8 +1,8 @@
 """The lexical index of a small space: plain objects in memory, without a database.
 
 An index in SQLite takes some hundred kilobytes and several descriptors, however few texts it has.
-Here the terms of a text are one string of bytes, and a search reads all of them: some microseconds
-per word and hundred texts.
+Here the terms of all texts are one string of bytes, in the order of their slots, and a search reads
+all of it: some microseconds per word and hundred texts.
 
 Invariants: scores equal those of ``LexicalIndex`` with the same documents. A removed text is gone
 at once.
@@ -10,20 +10,26 @@ at once.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain, repeat
+from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crdtmem.crdt.look_alikes import searchable
-from crdtmem.recall.documents import SearchDocument
+from crdtmem.recall.documents import SearchDocument, Slots
 from crdtmem.recall.index_folders import SMALL_FACTS
 from crdtmem.recall.lexical import Texts, length_of
-from crdtmem.recall.postings import Holders
-from crdtmem.recall.terms import terms_of, terms_of_word
+from crdtmem.recall.terms import spaced_terms, terms_of_word
 
 _MOST_CHARACTERS: Final = 1_000_000
 """With more text, reading all of it for each word would take longer than asking SQLite."""
+
+_TINY_TEXTS: Final = 300
+_TINY_CHARACTERS: Final = 50_000
+_BETWEEN: Final = b"|"
+"""Separates the terms of two slots. No term contains it."""
 
 
 class SmallTexts(Texts):
@@ -32,13 +38,18 @@ class SmallTexts(Texts):
     def __init__(self) -> None:
         super().__init__()
         self._documents: dict[int, SearchDocument] = {}
-        self._terms: dict[int, bytes] = {}
+        self._terms = b""
         self._characters = 0
 
     @property
     def size_bytes(self) -> int:
         """The memory that the texts and their terms take, roughly."""
         return 2 * self._characters + 550 * len(self)
+
+    @property
+    def is_tiny(self) -> bool:
+        """Whether the texts are so few and short that any search takes only milliseconds."""
+        return len(self) <= _TINY_TEXTS and self._characters <= _TINY_CHARACTERS
 
     def has_room_for(self, documents: Sequence[SearchDocument]) -> bool:
         """Return whether the index is still small with these documents."""
@@ -60,8 +71,8 @@ class SmallTexts(Texts):
     def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
         """See ``Texts``."""
         new = dict(documents)
-        terms = terms_of([searchable(document.text) for document in new.values()])
-        self._terms.update(zip(new, map(_joined, terms), strict=True))
+        terms = spaced_terms([searchable(document.text) for document in new.values()])
+        self._set_terms(dict(zip(new, terms, strict=True)))
         self._documents.update(new)
         self._characters += sum([len(document.text) for document in new.values()])
         self._add_lengths([(slot, length_of(document.text)) for slot, document in new.items()])
@@ -72,20 +83,33 @@ class SmallTexts(Texts):
         removed = [slot for slot in dict.fromkeys(slots) if slot in self._documents]
         for slot in removed:
             self._characters -= len(self._documents.pop(slot).text)
-            del self._terms[slot]
+        self._set_terms(dict.fromkeys(removed, b""))
         self._remove_lengths(removed)
         self._stamp = stamp
 
-    def _holders_of(self, asked: Sequence[str]) -> Iterator[Holders]:
+    def _set_terms(self, terms: Mapping[int, bytes]) -> None:
+        if terms:
+            by_slot = self._terms.split(_BETWEEN)
+            by_slot += [b""] * (max(terms) + 1 - len(by_slot))
+            for slot, held in terms.items():
+                by_slot[slot] = held
+            self._terms = _BETWEEN.join(by_slot)
+
+    def _holders_of(self, asked: Sequence[str]) -> list[set[int]]:
+        return [self._holders(terms_of_word(searchable(word))) for word in asked]
+
+    def _holders(self, terms: Sequence[bytes]) -> set[int]:
         # A word of several terms is a phrase, as in FTS5; a word without terms matches no text.
-        everything = b"|".join(self._terms.values())
-        for word in asked:
-            terms = terms_of_word(searchable(word))
-            phrase = _joined(terms)
-            # Most words are in no text, which one search shows.
-            texts = self._terms.items() if terms and phrase in everything else ()
-            yield np.array([slot for slot, held in texts if phrase in held], np.int32)
+        before = self._terms.split(b" %b " % b" ".join(terms))[:-1] if terms else ()
+        # The slot of an occurrence is the number of separators before it.
+        return set(accumulate(map(bytes.count, before, repeat(_BETWEEN))))
 
-
-def _joined(terms: Iterable[bytes]) -> bytes:
-    return b" %b " % b" ".join(terms)
+    def _summed(
+        self, holders: Sequence[set[int]], weights: Sequence[int], allowed: NDArray[np.bool_]
+    ) -> tuple[Slots, NDArray[Any]]:
+        # All words at once: for so few slots, the calls of numpy are what takes time.
+        held = np.array([*chain.from_iterable(holders)], np.int64)
+        each = np.array(weights, np.float64).repeat([*map(len, holders)])
+        sums = np.bincount(held, each, len(allowed))
+        (slots,) = (sums * allowed).nonzero()
+        return slots, sums[slots].astype(np.int64)

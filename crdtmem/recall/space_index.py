@@ -8,14 +8,14 @@ Invariants: an answer is a function of the documents, their vectors, the questio
 filter and the weights, not of the order of arrival, restarts or threads. Equal scores are ordered
 by dot. A removed document is in no answer from then on and affects no score.
 
-Only one thread at a time may use an index; it should not be the event loop's.
+Only one thread at a time may use an index; the event loop's only if the index is tiny.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -24,7 +24,7 @@ from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import WISH, Wanted, marks_of
 from crdtmem.recall.cues import wanted as wanted_by
-from crdtmem.recall.documents import Catalogue, SearchDocument, Slots, ranked
+from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import focused, question_words
 from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts
@@ -58,20 +58,29 @@ reused."""
 
 @hashable_dataclass(slots=True)
 class Hit:
-    """A document that was found. The values of ``parts`` add up to ``score``, in millionths.
+    """A document that was found. Its ``values``, one for each of ``PARTS``, are in millionths.
 
     ``instead_of`` is the key of an earlier document among the hits that this one replaces.
     """
 
     key: str
     dot: int
-    score: int
-    parts: dict[str, int]
+    values: list[int]
     instead_of: str = ""
+
+    @property
+    def score(self) -> int:
+        """The sum of the parts."""
+        return sum(self.values)
+
+    @property
+    def parts(self) -> dict[str, int]:
+        """The parts of the score by name."""
+        return dict(zip(PARTS, self.values, strict=True))
 
 
 class Seeds(NamedTuple):
-    """The candidates of one kind: the up to ``most`` documents with the highest ``values``."""
+    """The candidates of one kind: the up to ``most`` with the highest ``values``, in any order."""
 
     kind: str
     most: int
@@ -107,8 +116,11 @@ class SpaceIndex:
 
     def add(self, documents: Iterable[SearchDocument], *, stamp: bytes = b"") -> None:
         """Add documents; those already present are skipped."""
+        owners: dict[Any, Any] = {}
         new = {
-            each.dot: each.as_indexed(marks_of(each.text))
+            each.dot: each.as_indexed(
+                marks_of(each.text), owners.setdefault(each.owners, each.owners)
+            )
             for each in documents
             if each.dot not in self.catalogue
         }
@@ -134,9 +146,11 @@ class SpaceIndex:
 
     def add_vectors(self, dots: Sequence[int], rows: Rows) -> None:
         """Add the vectors of documents; vectors of unknown documents are skipped."""
-        held = [at for at, dot in enumerate(dots) if dot in self.catalogue]
-        names = [dots[at] for at in held]
-        self.vectors.add([self.catalogue.slot(dot) for dot in names], names, rows[held])
+        slots = [*map(self.catalogue.slot, dots)]
+        if NONE in slots:
+            held = [at for at, slot in enumerate(slots) if slot != NONE]
+            slots, dots, rows = [slots[at] for at in held], [dots[at] for at in held], rows[held]
+        self.vectors.add(slots, dots, rows)
 
     def without_vector(self) -> list[int]:
         """Return the dots of the documents without a vector, ascending."""
@@ -187,16 +201,17 @@ class SpaceIndex:
         buffer, self._score_buffer = self._score_buffer, _NO_SCORES
         if buffer.shape[1] != len(live):
             buffer = np.zeros((2, len(live)), np.int64)
-        lexical, semantic = buffer
+        lexical, semantic = buffer[0], buffer[1]
         holding, shares = self.texts.scores(asked, live, statistics)
         lexical[holding] = shares
         seeds = self.seeds(sought, vector, count, live, (holding, shares))
         steps = len(weights.neighbours)
         candidates = around(catalogue, np.concatenate([each.slots for each in seeds]), steps)
-        candidates = candidates[live[candidates]]
+        compared = candidates = candidates[live[candidates]]
         if vector is not None:
-            compared = around(catalogue, candidates, steps)
-            compared = compared[live[compared]]
+            if catalogue.has_threads:
+                compared = around(catalogue, candidates, steps)
+                compared = compared[live[compared]]
             semantic[compared] = self.vectors.cosines(compared, vector)
         speakers = set().union(*catalogue.named(asked).values())
         rows = parts(catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought)
@@ -206,13 +221,14 @@ class SpaceIndex:
         self._score_buffer = buffer
         scores = rows.sum(axis=0)
         if sought.present and weights.update:
-            is_changed = np.isin(candidates, seeds[-1].slots)
+            is_changed = np.zeros(len(candidates), np.bool_)
+            is_changed[candidates.searchsorted(seeds[-1].slots)] = True
             shares = inherited_scores(catalogue, self.vectors, candidates, scores, is_changed)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
         best = ranked(candidates, scores, catalogue.dots, count)
         best = best[scores[best] >= least]
-        return self._hits(candidates[best], rows[:, best])
+        return self._hits(candidates[best], rows.take(best, 1))
 
     def seeds(
         self,
@@ -229,7 +245,7 @@ class SpaceIndex:
         """
         catalogue, most = self.catalogue, max(CANDIDATES, 2 * count)
         holding, shares = scored
-        best = ranked(holding, shares, catalogue.dots, most)
+        best = ranked(holding, shares, catalogue.dots, most) if len(holding) > most else slice(None)
         seeds = [Seeds("words", most, holding[best], lambda: shares[best])]
         if vector is not None:
             seeds.append(self._nearest("meaning", vector, most, live))
@@ -245,26 +261,22 @@ class SpaceIndex:
         return [*seeds, newest]
 
     def _nearest(self, kind: str, vector: Rows, most: int, allowed: NDArray[np.bool_]) -> Seeds:
-        slots = self.vectors.nearest(vector, most, allowed)
+        slots = self.vectors.nearest(vector, most, allowed, in_order=False)
         return Seeds(kind, most, slots, lambda: self.vectors.cosines(slots, vector))
 
     def _hits(self, slots: Slots, rows: NDArray[np.int64]) -> list[Hit]:
         """Return the hits in some slots, with the parts of their scores."""
         names = [self.catalogue.name(slot) for slot in slots.tolist()]
         instead = replaced(self.catalogue, self.texts, self.vectors, slots[:_COMPARED_HITS])
+        earlier = {later: names[at][0] for later, at in instead.items()}
         return [
-            Hit(
-                *name,
-                sum(parts),
-                dict(zip(PARTS, parts, strict=True)),
-                names[instead[place]][0] if place in instead else "",
-            )
-            for place, (name, parts) in enumerate(zip(names, rows.T.tolist(), strict=True))
+            Hit(key, dot, values, earlier.get(at, ""))
+            for at, ((key, dot), values) in enumerate(zip(names, rows.T.tolist(), strict=True))
         ]
 
     def to_embed(self, question: str) -> str:
         """Return the text of a question to embed: meaningful words, no speakers' names."""
-        return focused(question, self.catalogue.named(question_words(question)))
+        return focused(question, self.catalogue.names)
 
     def close(self) -> None:
         """Close the file of texts, if there is one."""

@@ -22,6 +22,7 @@ from crdtmem.store.sqlite.connection import SqliteConnection
 TOKENIZER: Final = "porter unicode61"
 
 _CACHED_WORDS: Final = 8_192
+_CACHED_LETTERS: Final = 32
 _SCHEMA: Final = f"""
 CREATE VIRTUAL TABLE texts USING fts5(text, content='', columnsize=0, tokenize='{TOKENIZER}');
 CREATE VIRTUAL TABLE terms USING fts5vocab(texts, 'instance');
@@ -72,6 +73,28 @@ _SHARED: Final = _Tokenizer()
 def terms_of(texts: Sequence[str]) -> list[list[bytes]]:
     """Return the terms of each text, in their order. Raises ``StoreError``."""
     return _SHARED.terms(texts) if texts else []
+
+
+_SPACED: Final[dict[str, bytes]] = {}
+"""The terms of recent words of texts, each followed by a space. Emptied when it is full."""
+
+
+def spaced_terms(texts: Sequence[str]) -> list[bytes]:
+    """Return the terms of each text, with a space between them and at both ends.
+
+    No term spans a space, so only words that are not cached go to SQLite. Raises ``StoreError``.
+    """
+    by_text = [text.split(" ") for text in texts]
+    known = {word: _SPACED.get(word) for word in set().union(*by_text)}
+    new = [word for word, terms in known.items() if terms is None]
+    spaced = {word: terms for word, terms in known.items() if terms is not None}
+    for word, terms in zip(new, terms_of(new), strict=True):
+        spaced[word] = b" ".join([*terms, b""])
+        if len(word) <= _CACHED_LETTERS:
+            if len(_SPACED) >= _CACHED_WORDS:
+                _SPACED.clear()
+            _SPACED[word] = spaced[word]
+    return [b" " + b"".join(map(spaced.__getitem__, words)) for words in by_text]
 
 
 @lru_cache(_CACHED_WORDS)

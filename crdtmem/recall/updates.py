@@ -66,22 +66,26 @@ def inherited_scores(
     reports a change of what the question asks for: it gets 5/4 of the earlier text's score, so that
     it outranks that text.
     """
-    found = np.zeros(len(slots), np.int64)
-    near = ranked(
-        slots, np.where(changed, scores.max(initial=0), scores), catalogue.dots, _EXAMINED_TEXTS
-    )
-    slots, scores, changed = slots[near], scores[near], changed[near]
+    if len(slots) > _EXAMINED_TEXTS:
+        order = np.where(changed, scores.max(), scores)
+        near = ranked(slots, order, catalogue.dots, _EXAMINED_TEXTS)
+        found = np.zeros(len(slots), np.int64)
+        found[near] = inherited_scores(catalogue, vectors, slots[near], scores[near], changed[near])
+        return found
     best = ranked(slots, scores, catalogue.dots, _PASSING_TEXTS)
-    best = best[scores[best] > 0]
-    earlier = scores[best][:, None]
-    shares = np.clip(_GAIN * vectors.alike(slots[best], slots), 0, ONE)
-    bonus = shares * np.minimum(earlier, np.maximum(scores, 0)) // ONE
-    bonus = np.where(changed, earlier * 5 // 4, bonus) * _may_update_matrix(catalogue, slots, best)
-    bonus = bonus.max(axis=0, initial=0)
-    later = np.flatnonzero(bonus)
-    kept = later[ranked(slots[later], (scores + bonus)[later], catalogue.dots, _RAISED_TEXTS)]
-    found[near[kept]] = bonus[kept]
-    return found
+    # A text without a positive score passes nothing on, and inherits only if it is ``changed``.
+    positive = np.maximum(scores, 0)
+    earlier = positive[best][:, None]
+    shares = np.minimum(_GAIN * vectors.alike(slots[best], slots), ONE)
+    bonus: NDArray[np.int64] = shares * np.minimum(earlier, positive) // ONE
+    if np.count_nonzero(changed):
+        bonus = np.where(changed, earlier * 5 // 4, bonus)
+    bonus = (bonus * _may_update_matrix(catalogue, slots, best)).max(axis=0, initial=0)
+    (later,) = bonus.nonzero()
+    if len(later) > _RAISED_TEXTS:
+        order = ranked(slots[later], (scores + bonus)[later], catalogue.dots, len(later))
+        bonus[later[order[_RAISED_TEXTS:]]] = 0
+    return bonus
 
 
 def _may_update_matrix(catalogue: Catalogue, slots: Slots, earlier: Slots) -> NDArray[np.bool_]:
@@ -90,14 +94,15 @@ def _may_update_matrix(catalogue: Catalogue, slots: Slots, earlier: Slots) -> ND
     Both are indexes into ``slots``. Text ``j`` must be newer and belong to the same user and agent.
     It must also have the same speaker, unless neither text is about its own author.
     """
-    replica, sequence = catalogue.dots[slots].T
-    age = np.lexsort((sequence, replica, catalogue.since_us[slots])).argsort()
-    speaker, own = catalogue.speaker[slots], catalogue.marks[slots] & OWN
-    is_third_person = (own | own[earlier][:, None]) == 0
-    same = speaker == speaker[earlier][:, None]
-    follows: NDArray[np.bool_] = (age > age[earlier][:, None]) & (same | is_third_person)
-    for kind in ("user", "agent"):
-        owners = catalogue.owners.numbers(kind, slots)
+    dots = catalogue.dots.take(slots, 0)
+    age = np.lexsort((dots[:, 1], dots[:, 0], catalogue.since_us[slots])).argsort()
+    follows: NDArray[np.bool_] = age > age[earlier][:, None]
+    own = catalogue.marks[slots] & OWN
+    if np.count_nonzero(own):
+        speaker = catalogue.speaker[slots]
+        follows &= (speaker == speaker[earlier][:, None]) | ((own | own[earlier][:, None]) == 0)
+    for column in catalogue.owners.columns("user", "agent"):
+        owners = column[slots]
         follows &= owners == owners[earlier][:, None]
     return follows
 
@@ -107,7 +112,7 @@ def replaced(
 ) -> dict[int, int]:
     """Return the indexes of hits that replace an earlier hit, each with the index of that hit."""
     is_change = catalogue.marks[slots] & CHANGE != 0
-    if len(slots) < 2 or not is_change.any():
+    if len(slots) < 2 or not np.count_nonzero(is_change):
         return {}
     alike = vectors.alike(slots, slots)
     pairs = (
@@ -115,7 +120,7 @@ def replaced(
         & _may_update_matrix(catalogue, slots, np.arange(len(slots)))
         & is_change
     )
-    if not pairs.any():
+    if not np.count_nonzero(pairs):
         return {}
     text_words = [words(texts.text(slot)) for slot in slots.tolist()]
     stems_of = [

@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.documents import Slots, dot_rows, grown, ranked
+from crdtmem.recall.documents import Slots, dot_rows, grown, ranked, room_for
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
 
 COMPARED: Final = 400
@@ -99,7 +99,7 @@ class VectorIndex:
 
     def remove(self, slots: Iterable[int]) -> None:
         """Remove and overwrite the vectors in slots; empty slots are skipped."""
-        at = np.unique([slot for slot in slots if slot in self]).astype(np.int64)
+        at = np.array([*{slot for slot in slots if slot in self}], np.int64)
         self._count -= len(at)
         self._held[at] = False
         self._rows[at] = 0
@@ -126,19 +126,24 @@ class VectorIndex:
         return dict(zip(dots, slots.tolist(), strict=True))
 
     def cosines(self, slots: Slots, question: Rows) -> NDArray[np.int64]:
-        """Return the cosines of the vectors in slots with one question or more, in millionths.
+        """Return the cosines of the vectors in slots with a question, in millionths.
 
         An empty slot has 0.
         """
-        held = np.where(slots < len(self._inverse), slots, -1)
-        return cosines(self._rows.take(held, axis=0), self._inverse[held], question)
+        return cosines(*self._taken(slots), question)
 
     def alike(self, some: Slots, slots: Slots) -> NDArray[np.int64]:
         """Return a matrix of cosines: a row for each of ``some``, a column for each slot."""
-        return self.cosines(slots, self._rows[np.where(some < len(self._inverse), some, -1)])
+        return cosines(*self._taken(slots), *self._taken(some))
 
-    def nearest(self, question: Rows, count: int, allowed: NDArray[np.bool_]) -> Slots:
-        """Return the slots of the ``count`` nearest vectors, the nearest first.
+    def _taken(self, slots: Slots) -> tuple[Rows, NDArray[np.float64]]:
+        """Return vectors and inverse lengths; a slot beyond the last has the zeros of ``NONE``."""
+        return self._rows.take(slots, 0, None, "clip"), self._inverse.take(slots, 0, None, "clip")
+
+    def nearest(
+        self, question: Rows, count: int, allowed: NDArray[np.bool_], *, in_order: bool = True
+    ) -> Slots:
+        """Return the slots of the ``count`` nearest vectors; with ``in_order``, the nearest first.
 
         Searches only the slots that are true in ``allowed``. Raises ``InvalidValue`` for a question
         of another length.
@@ -154,9 +159,11 @@ class VectorIndex:
         among = int(np.count_nonzero(candidates))
         enough = max((COMPARED + _COMPARED_PER_HIT * count) * self._times, among // _SHARE)
         if self.dimensions < _MIN_SIGNS or among <= _EXACT_FACTOR * enough:
-            slots = np.flatnonzero(candidates)
+            (slots,) = candidates.nonzero()
         else:
             slots = _least(self._differing(question, candidates), enough)
+        if among <= count and not in_order:
+            return slots
         return slots[ranked(slots, self.cosines(slots, question), self._dots, count)]
 
     def arrays(self) -> tuple[NDArray[Any], ...]:
@@ -193,7 +200,7 @@ class VectorIndex:
     def _make_room(self, needed: int) -> None:
         if needed < len(self._inverse):
             return
-        capacity = max(needed, 2 * len(self._inverse))
+        capacity = room_for(needed, len(self._inverse) - 1)
         self._rows = grown(self._rows, capacity)
         self._inverse = grown(self._inverse, capacity)
         self._held = grown(self._held, capacity)

@@ -15,6 +15,7 @@ it finds 99.3 % of the ten nearest by the model's own numbers.
 
 from __future__ import annotations
 
+from math import inf, sqrt
 from typing import Any, Final
 
 import numpy as np
@@ -56,10 +57,10 @@ def quantised(vectors: Any, dimensions: int) -> Vectors:
             hint="an index holds vectors of one model; another length belongs to another model",
         )
     largest = np.abs(given).max(axis=1, initial=0)
-    for wrong, what in ((~np.isfinite(largest), "not finite"), (largest == 0, "zero throughout")):
-        if wrong.any():
+    for at, value in enumerate(largest.tolist()):
+        if not 0 < value < inf:
             raise InvalidValue(
-                f"vector {int(wrong.argmax())} of {len(given)} is {what}",
+                f"vector {at} of {len(given)} is {'not finite' if value else 'zero throughout'}",
                 hint="the embedder is at fault, or its text: it needs at least one word",
             )
     scales = largest / np.float32(_LARGEST)
@@ -89,17 +90,29 @@ def inverse_lengths(rows: Rows) -> NDArray[np.float64]:
     return inverse
 
 
-def cosines(rows: Rows, inverse: NDArray[np.float64], questions: Rows) -> NDArray[np.int64]:
+def cosines(
+    rows: Rows,
+    inverse: NDArray[np.float64],
+    questions: Rows,
+    of_questions: NDArray[np.float64] | None = None,
+) -> NDArray[np.int64]:
     """Return the cosine of each row with each of some ``questions``, in millionths.
 
-    ``inverse`` are the ``inverse_lengths`` of the rows. Of one question, the answer is one row.
+    ``inverse`` are the ``inverse_lengths`` of the rows, and ``of_questions`` those of the
+    questions. A single question needs none, and its answer is one row.
     """
     exact: Any = np.float32 if questions.shape[-1] <= _EXACT_IN_32 else np.float64
-    asked = questions.astype(exact).T
-    products = np.empty((len(rows), *questions.shape[:-1]))
+    asked = questions.astype(exact)
     # In blocks, so that the copy, four times as large as the rows, stays in the cache.
-    for first in range(0, len(rows), _BLOCK):
-        products[first : first + _BLOCK] = rows[first : first + _BLOCK].astype(exact) @ asked
-    unit = inverse_lengths(np.atleast_2d(questions)) * ONE
-    found: NDArray[np.int64] = np.rint(products.T * inverse * unit[:, None]).astype(np.int64)
-    return found.reshape(products.T.shape)
+    blocks = [
+        asked.dot(rows[first : first + _BLOCK].astype(exact).T)
+        for first in range(0, len(rows) or 1, _BLOCK)
+    ]
+    found = (blocks[0] if len(blocks) == 1 else np.concatenate(blocks, -1)) * inverse
+    if of_questions is None:
+        square = float(asked.dot(asked))
+        found *= 1.0 / sqrt(square) * ONE if square else 0.0
+    else:
+        found *= (of_questions * ONE)[:, None]
+    rounded: NDArray[np.int64] = np.rint(found).astype(np.int64)
+    return rounded

@@ -108,3 +108,19 @@ def test_ranking_orders_by_score_then_dot(pairs: list[tuple[int, int]]) -> None:
     slots = np.arange(len(pairs))
     for count in (1, 3, 100):
         assert [pairs[at] for at in ranked(slots, scores, dots, count)] == expected[:count]
+
+
+def test_owners_filter_after_growth_and_reuse_of_slot() -> None:
+    def owned_by(**owners: str) -> list[int]:
+        slots = np.flatnonzero(catalogue.live & catalogue.owners.mask(len(catalogue.live), owners))
+        return sorted(catalogue.name(slot)[1] for slot in slots.tolist())
+
+    catalogue = Catalogue()
+    catalogue.add_all([SearchDocument("key", 1, "text", owners=(("user", "a"), ("run", "r")))])
+    catalogue.add_all([SearchDocument("key", dot, "text") for dot in range(2, 50)])
+    catalogue.add_all([SearchDocument("key", 50, "text", owners=(("user", "a"), ("agent", "g")))])
+    assert (owned_by(user="a"), owned_by(run="r"), owned_by(user="b")) == ([1, 50], [1], [])
+    assert owned_by(user="a", agent="g") == [50]
+    catalogue.free([catalogue.remove(1)])
+    catalogue.add_all([SearchDocument("key", 51, "text", owners=(("user", "b"),))])
+    assert (owned_by(user="a"), owned_by(run="r"), owned_by(user="b")) == ([50], [], [51])

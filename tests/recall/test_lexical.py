@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import StoreCorrupt, StoreVersion
-from crdtmem.recall import lexical
+from crdtmem.recall import lexical, terms
 from crdtmem.recall.documents import ONE, SearchDocument
 from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
@@ -243,3 +243,17 @@ def test_small_texts_score_as_sqlite_does(texts: list[str], gone: set[int], ques
     assert scores(small, question, 9) == scores(large, question, 9)
     assert list(small.documents()) == list(large.documents())
     large.close()
+
+
+def test_cache_of_words_is_bounded_and_changes_no_terms(monkeypatch: pytest.MonkeyPatch) -> None:
+    cached: dict[str, bytes] = {}
+    monkeypatch.setattr(terms, "_SPACED", cached)
+    monkeypatch.setattr(terms, "_CACHED_WORDS", 3)
+    long_word = "x" * 100
+    texts = ["", "hiking  boots, a|b\tc", "e \u0301e 耀ed !", "boots hiking", long_word]
+    whole = [b" ".join([b"", *each, b""]) for each in terms.terms_of(texts)]
+    for _ in range(2):
+        assert terms.spaced_terms(texts) == whole
+        assert 0 < len(cached) <= 3
+    assert terms.spaced_terms([long_word]) == whole[-1:]
+    assert long_word not in cached

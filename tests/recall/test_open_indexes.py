@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
 
 from crdtmem.api.facts import Facts
+from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall import indexer, open_indexes, small_texts
 from tests.facts.test_keeping import facts_of
@@ -200,3 +203,52 @@ def test_index_that_outgrows_memory_moves_into_files_with_equal_scores(
     with_memory(url, body)
     assert not _folders(tmp_path)
     assert answers[0] == answers[1] == answers[2] != []
+
+
+def _quick() -> Any:
+    model: Any = blind()
+    model.is_quick = True
+    return model
+
+
+@pytest.mark.parametrize("case", ["tiny", "slow model", "many texts", "long texts", "busy thread"])
+def test_only_tiny_index_of_quick_model_is_read_on_loop_while_thread_is_idle(
+    case: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if case.endswith("texts"):
+        limit = "_TINY_TEXTS" if case == "many texts" else "_TINY_CHARACTERS"
+        monkeypatch.setattr(small_texts, limit, 0)
+
+    async def body(memory: Memory) -> None:
+        recall, may_end = memory.recall_indexer, threading.Event()
+        recall.use(blind() if case == "slow model" else _quick())
+        await memory.space("tea").facts.add("Bruno likes tea")
+        await recall.ready(("tea",), whole=True)
+        async with recall.locked_index(("tea",)) as index:
+            if case == "busy thread":
+                # The thread goes on with the work of a cancelled caller.
+                caller = asyncio.create_task(recall.on_thread(may_end.wait))
+                await asyncio.sleep(0)
+                caller.cancel()
+                await asyncio.wait([caller])
+                asyncio.get_running_loop().call_soon(may_end.set)
+            reader = await recall.read(index, threading.get_ident)
+        assert (reader == threading.get_ident()) == (case == "tiny")
+
+    with_memory(fresh_url(), body)
+
+
+def test_size_of_open_indexes_counts_small_index_of_each_user() -> None:
+    async def body(memory: Memory) -> None:
+        memory.recall_indexer.use(_quick())
+        space = memory.space("app")
+        await space.set_policy(Policy(facts_per_user=True))
+        sizes = [memory.recall_indexer.size_bytes]
+        for user in ("ann", "ben"):
+            await space.facts.of(user=user).add("likes tea")
+            assert (await space.facts.of(user=user).recall("tea")).hits
+            sizes.append(memory.recall_indexer.size_bytes)
+        assert sizes[0] == 0 < sizes[1]
+        assert sizes[2] == 2 * sizes[1]
+
+    with_memory(fresh_url(), body)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,6 +17,11 @@ from crdtmem.recall.query_terms import (
     speaker_before,
     words,
 )
+
+
+def test_words_of_ascii_text_are_runs_of_letters_and_digits() -> None:
+    text = "".join([f"A{chr(code)}z9" for code in range(128)])
+    assert words(text) == re.findall(r"[^\W_]+", text.lower()) == words(f"{text} é")[:-1]
 
 
 def test_question_words_omit_stop_words_and_repetitions() -> None:

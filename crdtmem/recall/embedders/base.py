@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, cast
 
 import numpy as np
 
@@ -56,7 +56,6 @@ class Embedder(Protocol):
         """
 
 
-@runtime_checkable
 class PartialEmbedder(Embedder, Protocol):
     """An embedder that can return vectors for only some of the texts."""
 
@@ -120,17 +119,19 @@ def attempted(embedder: Embedder, texts: Sequence[str]) -> Attempt:
 
 def _attempt_all(embedder: Embedder, texts: list[str]) -> Attempt:
     """Embed texts that have passed ``checked``; after an ``InvalidValue``, one by one."""
-    if isinstance(embedder, PartialEmbedder):
-        return _attempt_some(embedder, texts)
+    # ``isinstance`` with a protocol would take longer than embedding a question.
+    if getattr(embedder, "embed_some", None) is not None:
+        return _attempt_some(cast("PartialEmbedder", embedder), texts)
     try:
         found = embedder.embed(texts)
         shapes, wanted = (found.rows.shape, found.scales.shape), (len(texts), embedder.dimensions)
         if found.rows.dtype != np.int8 or shapes != (wanted, wanted[:1]):
             words = f"{found.rows.dtype} vectors of shapes {shapes} for {len(texts)} texts"
             return Attempt([None] * len(texts), words, is_away=True)
+        has_direction: Any = found.rows.any(axis=1).tolist()
         vectors = [
-            (row, scale) if row.any() else None
-            for row, scale in zip(found.rows, found.scales.tolist(), strict=True)
+            (found.rows[at], scale) if has_direction[at] else None
+            for at, scale in enumerate(found.scales.tolist())
         ]
         return Attempt(vectors, "the model returned a vector of zeros" if None in vectors else "")
     except InvalidValue as error:

@@ -69,9 +69,11 @@ class StaticEmbedder(FunctionEmbedder):
         """Return the sum of each text's token vectors, which has the direction of their average."""
         sums = np.zeros((len(texts), self.dimensions), np.int64)
         for at, text in enumerate(texts):
-            words = (word[:_LONGEST_WORD] for word in text.split())
+            words = text.split()
+            if len(text) > _LONGEST_WORD:
+                words = [word[:_LONGEST_WORD] for word in words]
             tokens = list(chain.from_iterable(map(self._tokens, words)))
-            self._table[tokens].sum(axis=0, out=sums[at])
+            np.add.reduce(self._table.take(tokens, 0), 0, np.int64, sums[at])
         return sums
 
 
