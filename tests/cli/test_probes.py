@@ -105,6 +105,7 @@ def test_metrics_show_indexes_and_kept_answers(node: NodeProcess) -> None:
     assert after[questions, hit] - before.get((questions, hit), 0) >= 1
     assert after["crdtmem_index_backlog", frozenset({"index": "recall"}.items())] == 0
     assert after["crdtmem_recall_cache_bytes", frozenset()] > 0
+    assert after["crdtmem_recall_index_bytes", frozenset()] > 0
 
 
 def test_node_that_no_member_admitted_is_live_but_not_ready(tmp_path: Path, run: Run) -> None:

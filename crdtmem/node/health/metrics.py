@@ -221,6 +221,8 @@ class _NodeCollector(Collector):
              health.backup_us and health.backup_us / 1e6),
             ("recall_cache_bytes", "Size of the cached answers of recall.",
              memory.search_service.usage().size_bytes),
+            ("recall_index_bytes", "Estimated memory of the open indexes of recall.",
+             memory.recall_indexer.size_bytes),
         ]  # fmt: skip
         for name, text, value in figures:
             if value is not None:
