@@ -8,7 +8,10 @@ from typing import Any
 
 import pytest
 
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica import packer
 from crdtmem.replica.packer import weight_of
 from crdtmem.replica.transaction import Transaction
@@ -180,6 +183,31 @@ def test_transaction_over_many_packed_tables_stays_within_overshoot(is_remote: b
     assert ROOM < max(most) < 2.5 * ROOM
     assert [read(node, user) for user in range(80)] == [f"{at}{VALUE}" for at in range(80)]
     assert node.replica.state.digest() == writer.replica.state.digest()
+
+
+def test_home_beyond_the_allowance_stays_unpacked_while_its_users_are_written() -> None:
+    writer, node, app = node_with(1 << 30), node_with(ROOM, replica=2), ("app",)
+    node.replica.packer.overshoot_bytes = 0
+
+    def add(space: tuple[str, ...], key: str, user: str) -> None:
+        made = Transaction()
+        claim = {"text": key + VALUE, "user": user}
+        made.add(operation("fact", key, "write", {CLAIM: claim}, space=space))
+        writer.commit(made)
+        deliver(writer, node)
+        settle(node)
+
+    for number in range(20):
+        add(app, f"old{number}", "u0")
+    state, packed = node.replica.state, list[Table]()
+    state.packing.on_pack.append(packed.append)
+    for number in range(20):
+        add(user_space(app, f"u{number % 5}"), f"new{number}", f"u{number % 5}")
+    assert packed
+    assert state.table(app, FACT) not in packed
+    node.commit(puts({"k": VALUE}))
+    settle(node)
+    assert state.table(app, FACT).packed is not None
 
 
 def deliver(writer: KernelNode, reader: KernelNode) -> None:
