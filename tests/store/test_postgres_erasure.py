@@ -169,6 +169,24 @@ def test_erased_text_leaves_the_statistics(
         assert "pg_stats" not in _holders(server, schema)
 
 
+def test_erasure_reaches_facts_that_were_moved_and_packed(server: Postgres, schema: str) -> None:
+    url = _url(server, schema)
+    with SyncMemory.open(url, unpacked_bytes=0) as memory:
+        facts = memory.space("app").facts
+        erased = facts.add(_TEXT, user="alice", tags=[_TEXT])
+        kept = facts.add("likes rain", user="bruno")
+        assert memory.move_facts("app").moved == 2
+    with SyncMemory.open(url, unpacked_bytes=0) as memory:
+        assert _holders(server, schema)
+        memory.erase("alice", reason="asked")
+        _await_end(memory)
+        assert not _holders(server, schema)
+    with SyncMemory.open(url, unpacked_bytes=0) as memory:
+        facts = memory.space("app").facts
+        assert facts.get(erased.id) is None
+        assert [fact.id for fact in facts.get_all(everybody=True)] == [kept.id]
+
+
 def test_restart_goes_on_with_a_waiting_erasure(server: Postgres, admin: Any, schema: str) -> None:
     with SyncMemory.open(_url(server, schema)) as memory:
         _plant(memory)
