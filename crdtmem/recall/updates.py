@@ -131,19 +131,27 @@ def replaced(
     rare_stems = {
         stem for stem, count in counts.items() if 2 * count <= len(stems_of)
     } - _STOP_STEMS
+    # Fifty hits make over a thousand pairs, so each subject is found only once.
+    subjects: dict[int, set[str]] = {}
+
+    def has_subject_of(text: int, change: int) -> bool:
+        if change not in subjects:
+            subjects[change] = _subject_of(text_words[change])
+        return subjects[change].issubset(text_words[text])
+
     found: dict[int, int] = {}
     for at, later in np.argwhere(pairs).tolist():
         if (
             stems_of[at] & stems_of[later] & rare_stems
-            and _has_subject_of(text_words[at], text_words[later])
-            and (not is_change[at] or _has_subject_of(text_words[later], text_words[at]))
+            and has_subject_of(at, later)
+            and (not is_change[at] or has_subject_of(later, at))
         ):
             found[later] = max(found.get(later, at), at, key=lambda each: alike[each, later])
     return found
 
 
-def _has_subject_of(text_words: list[str], change: list[str]) -> bool:
-    """Return whether a text contains the subject of ``change``, a text that reports a change.
+def _subject_of(change: list[str]) -> set[str]:
+    """Return the subject of ``change``, the words of a text that reports a change.
 
     The subject is the meaningful words before the cue: *parcel 18* in "parcel 18 moved". If the
     text begins with the cue, it is the first meaningful word after it.
@@ -154,4 +162,4 @@ def _has_subject_of(text_words: list[str], change: list[str]) -> bool:
             break
         if word not in STOP_WORDS and not marks_of(word) & CHANGE:
             subject.add(word)
-    return subject.issubset(text_words)
+    return subject

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem.errors import InvalidValue, StoreFailed, StoreFull
-from crdtmem.recall import space_index
+from crdtmem.recall import space_index, updates
 from crdtmem.recall.documents import ONE, SearchDocument
 from crdtmem.recall.scoring import PARTS, Weights
 from crdtmem.recall.space_index import Hit, SpaceIndex
@@ -238,3 +238,26 @@ def test_search_refuses_invalid_count_and_accepts_any_question() -> None:
     assert len(index.search("lake " * 100_000)) == 1
     assert index.search("lake", least=10 * ONE) == []
     index.close()
+
+
+def test_subject_of_each_change_is_found_once_however_many_hits_are_alike(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    examined: list[list[str]] = []
+    subject_of = updates._subject_of
+
+    def counted(change: list[str]) -> set[str]:
+        examined.append(change)
+        return subject_of(change)
+
+    monkeypatch.setattr(updates, "_subject_of", counted)
+    dots, row = range(1, 21), np.ones(2, np.int8)
+    index = SpaceIndex(2, is_small=True)
+    index.add(
+        SearchDocument(f"k{dot}", dot, f"parcel {('red', 'blue')[dot % 2]} moved", since_us=dot)
+        for dot in dots
+    )
+    index.add_vectors(dots, np.stack([row] * len(dots)))
+    hits = index.search("parcel", row, count=len(dots))
+    assert len([hit for hit in hits if hit.instead_of]) == len(dots) - 2
+    assert len(examined) <= len(dots)
