@@ -105,6 +105,12 @@ def columns_of(data: bytes) -> Columns:
     return Columns(*unpack_without(data, _VALUES_AT))
 
 
+def columns_and_values(data: bytes) -> tuple[Columns, tuple[Any, ...]]:
+    """Parse a valid chunk; checks nothing."""
+    body = unpack(data)
+    return Columns(*body[:_VALUES_AT], *body[_VALUES_AT + 1 :]), body[_VALUES_AT]
+
+
 def keys_of(chunks: Iterable[bytes]) -> list[str]:
     """Return the keys in the valid chunks of a table, each once; parses nothing else."""
     return list(dict.fromkeys(chain(*[unpack_element(data, _KEYS_AT) for data in chunks])))
@@ -140,7 +146,11 @@ def checked_columns(shapes: Mapping[int, Shape], data: bytes) -> Columns:
 
 def decode_chunk(shapes: Mapping[int, Shape], data: bytes) -> Content:
     """Decode and check a chunk of one of these datatypes; raises ``MalformedFrame``."""
-    columns, values = _parsed(shapes, data)
+    return build_entries(*_parsed(shapes, data))
+
+
+def build_entries(columns: Columns, values: Iterable[Any]) -> Content:
+    """Return the content of a valid chunk, given its columns and its values."""
     _, space, datatype, origins, rows, keys, fields, counts, sequences, column = columns
     stamps = _stamps(origins, rows)
     if isinstance(column, int):

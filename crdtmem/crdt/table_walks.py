@@ -11,12 +11,11 @@ valid only until the next pause. Nothing is changed through a view: see ``change
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import compress, repeat
 from typing import Any, Final, TypeAlias, TypeVar
 
-import msgpack
-
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.chunks import Columns
+from crdtmem.crdt.chunks import build_entries, columns_and_values, keys_of
 from crdtmem.crdt.entries import Field, Metadata, Slot
 from crdtmem.crdt.pack_tables import packed_from
 from crdtmem.crdt.packed import Packed
@@ -56,15 +55,7 @@ class _Decoded:
 
     def holds(self, key: str) -> bool:
         """Return whether the table holds a key, without decoding stamps or values."""
-        keys: set[str] = set()
-        for chunk in () if self._keys else self.packed.chunks():
-            reader = msgpack.Unpacker(max_buffer_size=len(chunk))
-            reader.feed(chunk)
-            reader.read_array_header()
-            for _ in range(Columns._fields.index("keys")):
-                reader.skip()
-            keys.update(reader.unpack())
-        self._keys = self._keys or keys
+        self._keys = self._keys or set(keys_of(self.packed.chunks()))
         return key in self._keys
 
 
@@ -131,6 +122,46 @@ class TableViews:
                 self._held_bytes -= held.pop(next(iter(held))).packed.encoded_bytes
         held[table] = decoded
         return decoded
+
+
+class ParsedChunk:
+    """A chunk without siblings, whose values can be tested before any entry is built.
+
+    Building stamps and entries takes twice as long as parsing, and a filter wants few of them.
+    """
+
+    def __init__(self, chunk: bytes) -> None:
+        self._columns, self._values = columns_and_values(chunk)
+
+    def has_field(self, field: Field) -> bool:
+        """Return whether any key has a field with this text as its name."""
+        return field in (self._columns.fields or ())
+
+    def keys_where(self, field: Field, test: Callable[[Any], bool]) -> list[str]:
+        """Return the keys whose value passes a test; in a nested table, the value of a field."""
+        keys, fields = self._columns.keys, self._columns.fields
+        if fields is None:
+            return list(compress(keys, map(test, self._values)))
+        places = zip(keys, fields, self._values, strict=True)
+        return [key for key, name, value in places if name == field and test(value)]
+
+    def slots(self, keys: list[str]) -> dict[str, Any]:
+        """Return the slots of some of the keys, with all their fields."""
+        held, slots = self._columns, dict[str, Any]()
+        if not keys:
+            return slots
+        is_kept = list(map(set(keys).__contains__, held.keys))
+        column = repeat(held.column) if isinstance(held.column, int) else held.column
+        rows = tuple([held.rows[number] for number in compress(column, is_kept)])
+        part = held._replace(
+            rows=rows,
+            keys=tuple(compress(held.keys, is_kept)),
+            fields=held.fields and tuple(compress(held.fields, is_kept)),
+            sequences=tuple(compress(held.sequences, is_kept)),
+            column=tuple(range(len(rows))),
+        )
+        build_entries(part, compress(self._values, is_kept)).put_into(slots)
+        return slots
 
 
 def passes(table: Table, sieve: Sieve) -> Generator[None, None, bool]:

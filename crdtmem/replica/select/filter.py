@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Mapping
+from operator import eq, ge, gt, le, lt
 from typing import Any, Final
 
 from crdtmem.crdt.codec import plain
@@ -31,6 +32,8 @@ _ALSO_COMPOSED: Final = re.compile("[K;`]")
 _QUICK: Final = frozenset({str, bool})
 """Types of operands that ``==`` compares as ``eq`` does; the numbers 1 and ``True`` are equal to
 ``==`` only."""
+_NUMBERS: Final = frozenset({int, float})
+_OF_NUMBERS: Final = {"eq": eq, "gt": gt, "gte": ge, "lt": lt, "lte": le}
 
 
 def compile_value_filter(where: Mapping[str, Any]) -> ValueFilter | None:
@@ -54,6 +57,17 @@ def required_texts(where: Mapping[str, Any]) -> list[bytes]:
     return texts
 
 
+def first_names(where: Mapping[str, Any]) -> set[str]:
+    """Return the names that a valid filter looks up, each as far as its first dot."""
+    names: set[str] = set()
+    for name, wanted in where.items():
+        if name in ("AND", "OR", "NOT"):
+            names.update(*map(first_names, [wanted] if type(wanted) is dict else wanted))
+        else:
+            names.add(name.partition(".")[0])
+    return names
+
+
 def _compare(name: Any, operator: str, operand: Any) -> ValueFilter:
     """Return the test of the part of a value that has a name."""
     if not name or name.startswith("$"):
@@ -67,8 +81,11 @@ def _compare(name: Any, operator: str, operand: Any) -> ValueFilter:
             raise InvalidValue(f"exists: {operand!r:.40}", hint="pass True or False")
         return lambda value: (look(value) is not _MISSING) is operand
     known = composed(operand)
-    if operator == "eq" and type(operand) in _QUICK and name.isascii() and "." not in name:
-        return _equal(name, known)
+    if name.isascii() and "." not in name:
+        if operator == "eq" and type(operand) in _QUICK:
+            return _equal(name, known)
+        if operator in _OF_NUMBERS and type(operand) in _NUMBERS:
+            return _with_number(name, _OF_NUMBERS[operator], operand)
     test = OPERATORS[operator]
 
     def fits(value: Any) -> bool:
@@ -129,6 +146,16 @@ def _equal(name: str, known: Any) -> ValueFilter:
         if type(held) is not kind:
             return False
         return held == known or (kind is str and not held.isascii() and composed(held) == known)
+
+    return fits
+
+
+def _with_number(name: str, compare: Callable[[Any, Any], bool], number: float) -> ValueFilter:
+    """Return the comparison of one name with a number, without the calls of the general one."""
+
+    def fits(value: Any) -> bool:
+        held = value.get(name) if type(value) is dict else None
+        return type(held) in _NUMBERS and compare(held, number)
 
     return fits
 

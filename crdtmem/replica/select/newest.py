@@ -110,6 +110,7 @@ class _PackedTables:
         """Return the places of one table after a position whose items a scan wants."""
         table = scan.replica.state.table(space, scan.query.datatype)
         slots = list((yield from scan.slots_of(table)).items())
+        is_whole = len(slots) == table.size > 0
         is_wanted, found, latest = scan.tester(table), list[_SortKey](), -1
         for some in sliced(slots):
             for key, slot in some:
@@ -118,7 +119,8 @@ class _PackedTables:
                     latest = max(latest, place[0])
                     found += (place,) if is_wanted(slot) else ()
             yield
-        if slots and not is_late:
+        # Other filters use this bound too, so it needs all slots.
+        if is_whole and not is_late:
             self._passed[space] = position, latest
         return found
 

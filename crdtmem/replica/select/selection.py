@@ -27,6 +27,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT
 from crdtmem.crdt.entries import MOVED, Siblings
 from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.packed import Packed
@@ -35,7 +36,7 @@ from crdtmem.crdt.resolvers import require_resolver
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed, other_forms
 from crdtmem.crdt.table import Table
-from crdtmem.crdt.table_walks import passes
+from crdtmem.crdt.table_walks import ParsedChunk, passes
 from crdtmem.crdt.user_spaces import home_of, is_user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -48,6 +49,7 @@ from crdtmem.replica.select.cursor import KeyPosition, key_position, key_text
 from crdtmem.replica.select.filter import (
     ValueFilter,
     compile_value_filter,
+    first_names,
     plain_filter,
     required_texts,
 )
@@ -169,9 +171,12 @@ class Scan:
         self._testers: dict[SpaceName, Callable[[Any], bool]] = {}
         self._bytes = 0
         self._taken_from: SpaceName | None = None
+        # The packed content that was read last, and its slots that may be wanted.
+        self._decoded: tuple[Packed | None, Mapping[str, Any]] = None, {}
         where = plain_filter(query.where)
         self._text = repr(where)
         self._texts = required_texts(where) if query.datatype in (REGISTER, FACT) else []
+        self._tests_claims = query.datatype == FACT and first_names(where) <= {*CONTENT}
 
     # ------------------------------------------------------------------ spaces
 
@@ -213,14 +218,40 @@ class Scan:
         """Return whether the slots of a table may be only parts of facts, which tell nothing."""
         return shares_facts(self.replica.facts.users, table)
 
+    def may_want(self, table: Table) -> Generator[None, None, bool]:
+        """Return false for a packed table that lacks a text which the filter asks for."""
+        if not self._texts or table.packed is None or self.is_shared(table):
+            return True
+        return (yield from passes(table, self._sieve))
+
     def slots_of(self, table: Table) -> Generator[None, None, Mapping[str, Any]]:
-        """Return the slots of a table, until the next pause; none if no key of it can be wanted."""
+        """Return the slots of a table, until the next pause; unwanted ones may be left out."""
+        views = self.replica.views
         if table.packed is not None:
-            if not (self.is_shared(table) or (yield from passes(table, self._sieve))):
+            if not (yield from self.may_want(table)):
                 return {}
             yield
-            yield from self.replica.views.load(table)
-        return self.replica.views.of(table).slots
+            if (sifted := self.sifted(table)) is not None:
+                chunk, keys = sifted
+                self._decoded = table.packed, chunk.slots(keys)
+                return self._decoded[1]
+            yield from views.load(table)
+        slots = views.of(table).slots
+        if table.packed is not None:
+            self._decoded = table.packed, slots
+        return slots
+
+    def sifted(self, table: Table) -> tuple[ParsedChunk, list[str]] | None:
+        """Return the only chunk of a packed table and its wanted keys, if its values show them."""
+        packed = table.packed
+        if packed is None or self.test is None or len(packed.blobs) > 1:
+            return None
+        if packed.has_siblings or packed.expires_us is not None or self.is_shared(table):
+            return None
+        if not (self._tests_claims or (table.datatype == REGISTER and self._is_plain(table))):
+            return None
+        chunk = ParsedChunk(packed.blobs[0].read())
+        return None if chunk.has_field(MOVING) else (chunk, chunk.keys_where(CLAIM, self.test))
 
     def _sieve(self, _: Table, packed: Packed) -> Iterator[bool]:
         """Yield whether a packed table holds the texts that the filter asks for."""
@@ -238,7 +269,7 @@ class Scan:
     def tester(self, table: Table) -> Callable[[Any], bool]:
         """Return a function that tells of a slot whether it is wanted.
 
-        Of a datatype with fields it only tells whether the key exists: its value is tested when
+        Of a datatype with fields it may only tell whether the key exists: its value is tested when
         it is read.
         """
         kind, test, is_plain = self.kind, self.test, self._is_plain(table)
@@ -248,6 +279,10 @@ class Scan:
             if is_plain and type(slot) is not Siblings and slot[2].expires_at_us is None:
                 if self.query.datatype == 1:
                     return test is None or test(slot[1])
+            if self._tests_claims and MOVING not in slot:
+                claim = slot.get(CLAIM)
+                if type(claim) is tuple and claim[2].expires_at_us is None:
+                    return test is None or test(claim[1])
             if not readers:
                 readers.append(self._reader(table.space))
             # A prolongation of a whole key counts for all of its fields.
@@ -364,12 +399,14 @@ class Scan:
         """Read an item, and add it if it is still wanted; return false if the page is full."""
         replica, query = self.replica, self.query
         table, home = replica.state.table(space, query.datatype), home_of(space)
-        if space != self._taken_from:
-            self._taken_from = space
-            if table.packed is not None:
+        packed, decoded = self._decoded
+        slot = decoded.get(key) if table.packed is packed else None
+        if slot is None or (query.datatype == FACT and key in replica.facts.users.shared(home)):
+            if space != self._taken_from and table.packed is not None:
                 yield
                 yield from replica.views.load(table)
-        slot = listed_slot(replica.views, replica.facts.users, table, key)
+            self._taken_from = space
+            slot = listed_slot(replica.views, replica.facts.users, table, key)
         if slot is None:
             return True
         reading = yield from replica.read_viewed(home, query.datatype, key, slot, self.now_us)
@@ -382,8 +419,8 @@ class Scan:
         if len(self.items) >= query.limit or self._bytes >= PART_BYTES:
             return False
         self._bytes += weigh(reading.value)
-        if not self.kind.nested:
-            self._bytes += sum([weigh(entry[2].metadata) for entry in reading.entries])
+        for entry in () if self.kind.nested else reading.entries:
+            self._bytes += weigh(entry[2].metadata)
         self.items.append((home, key, reading, score))
         self.last = space, key
         if len(self.items) % _READINGS_PER_SLICE == 0:
@@ -448,6 +485,11 @@ def count_items(scan: Scan) -> Generator[None, None, int]:
     count = 0
     for table in scan.tables():
         if table is None:
+            yield
+        elif not (yield from scan.may_want(table)):
+            continue
+        elif (sifted := scan.sifted(table)) is not None:
+            count += len(sifted[1])
             yield
         elif scan.is_shared(table) or (scan.kind.nested and scan.test is not None):
             for key in list((yield from scan.slots_of(table))):
