@@ -87,7 +87,9 @@ STRANDED_WITH: Final = f"{NOBODY:016x}"
 """The target of the transfer by which an import strands the rights that were stranded."""
 
 _SPACES_PER_SLICE: Final = 20
-_DIGESTED: Final = json.JSONEncoder(sort_keys=True, ensure_ascii=False)
+_DIGESTED: Final = json.JSONEncoder(sort_keys=True, ensure_ascii=False, check_circular=False)
+_AS_IS: Final = frozenset({str, int, bool, type(None)})
+"""The types whose values are their own JSON form."""
 _TAGS: Final = ("$bytes", "$dict", "$float")
 _OPENING: Final = ("[", "{", '"')
 """The characters with which JSON begins that is no single number or word."""
@@ -296,23 +298,44 @@ def _cluster_of(replica: Replica) -> str:
 
 def digest_of(*parts: Any) -> str:
     """Return a digest of JSON values as 16 hexadecimal digits; 1 and 1.0 are equal."""
-    text = _DIGESTED.encode(_plain(parts))
+    return _digest_of_plain(_plain(parts))
+
+
+def _digest_of_plain(parts: Any) -> str:
+    text = _DIGESTED.encode(parts)
     return hashlib.blake2b(text.encode("utf-8", "surrogatepass"), digest_size=8).hexdigest()
 
 
 def _plain(value: Any) -> Any:
     if type(value) is dict:
-        return {name: item if type(item) is str else _plain(item) for name, item in value.items()}
+        return {name: one if type(one) in _AS_IS else _plain(one) for name, one in value.items()}
     if type(value) in (list, tuple):
-        return [item if type(item) is str else _plain(item) for item in value]
+        return [item if type(item) in _AS_IS else _plain(item) for item in value]
     return int(value) if type(value) is float and value.is_integer() else value
+
+
+def _is_plain_json(items: Iterable[Any]) -> bool:
+    """Return whether ``to_json`` and ``_plain`` would only copy some values."""
+    for item in items:
+        kind = type(item)
+        if kind in _AS_IS:
+            continue
+        if kind is dict:
+            if is_tagged(item) or not _is_plain_json(item.values()):
+                return False
+        elif kind is not list or not _is_plain_json(item):
+            return False
+    return True
 
 
 def _digests_of(record: Record) -> list[str]:
     """Return the digests of a record's place and of its content."""
-    place = digest_of(record["space"], record["type"], record["key"])
-    named = ("operation", "arguments", "author", "trust", "expires_at_us")
-    return [place, digest_of(to_json([record.get(name) for name in named]))]
+    place = [record["space"], record["type"], record["key"]]
+    content = [*map(record.get, ("operation", "arguments", "author", "trust", "expires_at_us"))]
+    # The copies would take a sixth of the time of an export.
+    if _is_plain_json(place) and _is_plain_json(content):
+        return [_digest_of_plain(place), _digest_of_plain([content])]
+    return [digest_of(*place), digest_of(to_json(content))]
 
 
 def _with_digests(record: Record) -> Record:
@@ -607,9 +630,9 @@ def to_json(value: Any) -> Any:
     if kind is float and not math.isfinite(value):
         return {"$float": str(value)}
     if kind is list or kind is tuple:
-        return [item if type(item) is str else to_json(item) for item in value]
+        return [item if type(item) in _AS_IS else to_json(item) for item in value]
     if kind is dict:
-        body = {name: item if type(item) is str else to_json(item) for name, item in value.items()}
+        body = {name: one if type(one) in _AS_IS else to_json(one) for name, one in value.items()}
         return {"$dict": body} if is_tagged(value) else body
     return value
 

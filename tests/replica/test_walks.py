@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory
-from crdtmem.api.export import export_records
+from crdtmem.api.export import digest_of, export_records, to_json
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
 from crdtmem.crdt.pack_tables import pack_table
@@ -133,6 +133,9 @@ WALKS: dict[str, Ask] = {
     "filtered facts": pages(datatype="fact", where={"user": ALICE}),
     "filter": pages(where={"kind": "trip"}),
     "composed filter": pages(where={"kind": {"$eq": "Kelvin"}}),
+    "range": pages(where={"n": {"$gt": 0, "$lte": 2.0}}),
+    "facts by a range": pages(datatype="fact", where={"text": {"$gte": USERS[9]}}),
+    "facts by a label": pages(datatype="fact", where={"NOT": {"tags": []}, "user": ALICE}),
     "negated filter": pages(where={"NOT": {"kind": "note"}}),
     "newest": pages(newest=True),
     "filtered newest": pages(newest=True, where={"n": {"$gte": 2}}),
@@ -174,6 +177,86 @@ def test_walks_decode_only_tables_that_may_match(monkeypatch: pytest.MonkeyPatch
             assert packing.decodings - before <= decodings, name
         monkeypatch.setattr(vectors, "CACHED_BYTES", 0)
         assert await WALKS["nearest"](memory) == expected
+
+    with_memory(fresh_url(), scene)
+
+
+@pytest.mark.parametrize("datatype", ["register", "fact"])
+def test_filter_of_values_or_claims_decodes_no_whole_table(datatype: str) -> None:
+    where = {"text": {"$contains": "13"}} if datatype == "fact" else {"n": {"$gte": 3}}
+
+    async def scene(memory: Memory) -> None:
+        for user in USERS:
+            space = memory.space(datatype, user)
+            for number in range(4):
+                if datatype == "fact":
+                    await space.facts.add(f"parcel {number}3", tags=[user])
+                else:
+                    await space.put(f"k{number}", {"n": number})
+        asked: dict[str, Any] = {"datatype": datatype, "where": where}
+        expected, packing = await memory.select(datatype, **asked), pack_all(memory).packing
+        assert [one.space[1] for one in expected] == USERS
+        before = packing.misses, packing.decodings
+        found = await memory.select(datatype, **asked)
+        assert [one.reading.siblings for one in found] == [one.reading.siblings for one in expected]
+        assert shown(found) == shown(expected)
+        assert await memory.count(datatype, **asked) == len(USERS)
+        assert (packing.misses, packing.decodings) == before
+
+    with_memory(fresh_url(), scene)
+
+
+def test_filter_of_packed_tables_sees_resolved_siblings_and_no_expired_fact() -> None:
+    async def scene() -> None:
+        async with two_memories() as (here, there):
+            for number, memory in enumerate((here, there)):
+                await memory.space("app", ALICE).put("k", {"n": number})
+                await memory.space("app", ALICE).facts.add(f"has {number}", key="k")
+            await send_batches(there, here)
+            await here.space("app", "brief").facts.add("has 2", ttl_ms=1)
+            await eventually(
+                lambda: here.now_us() > here.engine.replica.latest_order + 2_000, "end"
+            )
+            asked = [("register", {"n": number}) for number in range(2)]
+            asked += [("fact", {"text": f"has {number}"}) for number in range(3)]
+
+            async def counts() -> list[int]:
+                return [await here.count(datatype=name, where=where) for name, where in asked]
+
+            expected = await counts()
+            assert (sum(expected[:2]), sum(expected[2:]), expected[-1]) == (1, 1, 0)
+            pack_all(here)
+            assert await counts() == expected
+
+    asyncio.run(scene())
+
+
+def test_newest_pages_with_a_filter_hide_nothing_from_pages_without_it() -> None:
+    async def scene(memory: Memory) -> None:
+        await fill(memory)
+        everything = shown(await memory.select(("app",), newest=True, limit=1_000))
+        pack_all(memory)
+        memory._orders().forget()
+        found, after = [], None
+        while after is not None or not found:
+            await memory.select(("app",), newest=True, after=after, where={"n": 0})
+            page = await memory.select(("app",), newest=True, after=after, limit=5)
+            found, after = found + shown(page), page.after
+        assert found == everything
+
+    with_memory(fresh_url(), scene)
+
+
+@pytest.mark.parametrize(
+    "value", ["é", {"a": [1, None, True]}, 2.0, [b"x"], {"a": {"$bytes": "eA=="}}, [float("inf")]]
+)
+def test_digests_of_an_export_are_those_of_the_json_form(value: Any) -> None:
+    async def scene(memory: Memory) -> None:
+        await memory.space("app").put("k", value)
+        (record,) = await exported(space="app")(memory)
+        content = to_json(["set", [value], record["author"], None, None])
+        digests = [digest_of(["app"], "register", "k"), digest_of(content)]
+        assert digests in record["metadata"].values()
 
     with_memory(fresh_url(), scene)
 
