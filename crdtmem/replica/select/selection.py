@@ -20,7 +20,7 @@ import math
 import struct
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import field, replace
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -449,13 +449,16 @@ def spaces_below(
         if (is_held and not is_user_space(name)) or users.hold_facts(name):
             yield name
         while True:
-            names = list(islice(users.shown(name), asked))
-            below = [name for name in names if name[: len(form)] == form]
+            below = _leading_below(form, islice(users.shown(name), asked))
             yield from below
             if len(below) < asked:
                 break
-            name, asked = names[-1], min(2 * asked, SLICE)
+            name, asked = below[-1], min(2 * asked, SLICE)
             yield None
+
+
+def _leading_below(prefix: SpaceName, names: Iterable[SpaceName]) -> list[SpaceName]:
+    return list(takewhile(lambda name: name[: len(prefix)] == prefix, names))
 
 
 def select_by_key(scan: Scan) -> Generator[None, None, Page]:
