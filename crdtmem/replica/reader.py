@@ -21,7 +21,7 @@ from crdtmem.crdt.codec import SCALARS, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.datatypes.base import NestedType, live_entries
 from crdtmem.crdt.datatypes.codes import LOG, MAP
-from crdtmem.crdt.datatypes.fact import FactType
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.moves import as_if_unmoved, has_copies
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, resolver_text
@@ -165,6 +165,19 @@ class ReadSide:
             )
         kind = DATATYPES_BY_CODE[datatype]
         reader = self._reader(space, now_us).of_key(place)
+        if datatype == FactType.code and place is not None and len(place) == 1:
+            claim = place.get(CLAIM)
+            if type(claim) is tuple and claim[2].expires_at_us is None:
+                # The usual fact: one claim without labels and expiry.
+                return Reading(
+                    kind.value(place, reader),
+                    (claim,),
+                    contested=False,
+                    resolver=resolver_text(reader.policy.resolver, reader.policy.resolver_version),
+                    also=tuple(names),
+                    unknown_resolver=reader.unknown_resolver,
+                    vector=self.state.vector,
+                )
         if kind.nested and datatype != FactType.code:
             return finish(self._read_place(datatype, place or {}, reader, names))
         if kind.nested:
