@@ -46,7 +46,9 @@ _ORIGIN: Final = frozenset({"source", "instruction", "created_at_us"})
 CONTENT: Final = ("text", "subject", "predicate", "object", "valid_at_us", "invalid_at_us", *SCOPES)
 """The names by whose values two claims are compared."""
 
-_NAMES: Final = frozenset(CONTENT) | _ORIGIN
+CLAIM_NAMES: Final = frozenset(CONTENT) | _ORIGIN
+"""The names that a claim may hold. The value of a fact shows them as its claim has them."""
+
 _NAMED: Final = frozenset({"subject", "predicate", *SCOPES})
 """The names whose values are looked up in any Unicode form: see ``FactType.in_held_forms``."""
 
@@ -267,6 +269,9 @@ class FactType(NestedType):
         if len(entries) > 1:
             listed = sorted(entries, key=first_dot)
             shown["claims"] = [{**thaw(e[1]), **_provenance(e)} for e in listed]
+        if len(place) == 1:
+            shown["tags"], shown["metadata"] = [], {}
+            return shown
         shown["tags"] = tags_of(place, reader)
         shown["metadata"] = {
             name: metadata_of(place, name, reader)
@@ -474,11 +479,13 @@ def _labels(prefix: str, labels: Any, make: Callable[[Any], Any]) -> Iterator[tu
 
 def checked_claim(claim: Any) -> dict[str, Any]:
     """Return a frozen claim without the names whose value is ``None``; raises ``InvalidValue``."""
-    if type(claim) is not dict or not claim.keys() <= _NAMES:
-        unknown = sorted(map(str, set(claim) - _NAMES)) if type(claim) is dict else [repr(claim)]
+    if type(claim) is not dict or not claim.keys() <= CLAIM_NAMES:
+        unknown = (
+            sorted(map(str, set(claim) - CLAIM_NAMES)) if type(claim) is dict else [repr(claim)]
+        )
         raise InvalidValue(
             f"a claim does not hold {', '.join(unknown):.80}",
-            hint=f"it holds some of {', '.join(sorted(_NAMES))}; else use metadata",
+            hint=f"it holds some of {', '.join(sorted(CLAIM_NAMES))}; else use metadata",
         )
     frozen: dict[str, Any] = freeze(
         {name: value for name, value in claim.items() if value is not None}

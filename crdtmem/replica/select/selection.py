@@ -27,7 +27,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT
+from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
 from crdtmem.crdt.entries import MOVED, Siblings
 from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.packed import Packed
@@ -176,7 +176,7 @@ class Scan:
         where = plain_filter(query.where)
         self._text = repr(where)
         self._texts = required_texts(where) if query.datatype in (REGISTER, FACT) else []
-        self._tests_claims = query.datatype == FACT and first_names(where) <= {*CONTENT}
+        self._tests_claims = query.datatype == FACT and first_names(where) <= CLAIM_NAMES
 
     # ------------------------------------------------------------------ spaces
 
