@@ -67,7 +67,7 @@ def main() -> int:
         choices=("beside", "turns"),
         help="one part of the suite service alone",
     )
-    parser.add_argument("--against", default="", help="a release's wheel, for kernel's writes")
+    parser.add_argument("--against", default="", help="a release's wheel, for kernel and tenants")
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
         "--only", default="", help="parts of streams or tenants, such as batches,redis"

@@ -7,6 +7,8 @@ The parts, which ``--only`` selects:
   further ones; before the last round each adds a fact.
 - ``postgres`` asks the same questions about the same facts: see ``tenants_postgres``.
 - ``join`` lets a node with an empty disk join the first, until their digests are equal.
+- ``walks``, which runs only if it is named, compares selections, searches, exports and erasures of
+  packed tables with unpacked ones, or with the release ``--against``: see ``tenants_walks``.
 
 Memory is the peak of a node's resident set, and times are those of one client on a Unix socket.
 The system's cache of files counts on neither side. With ``--directory`` the filled
@@ -36,6 +38,7 @@ from typing import Any, Final, Self
 from crdtmem import connect, connect_sync
 from tests.bench.report import Row, show_progress
 from tests.bench.tenants_data import FACTS_PER_USER, SPACE, fill, question, user_name
+from tests.bench.tenants_walks import walk_rows
 from tests.capabilities import ROOT
 from tests.waiting import every
 
@@ -59,16 +62,18 @@ class Plan:
     rounds: int = 5
     directory: str = ""
     only: str = "node,postgres,join"
+    walked_users: int = 300
+    against: str = ""
 
     @classmethod
     def quick(cls) -> Self:
         """Return a plan that takes seconds."""
-        return cls(users=200, active=20, rounds=2)
+        return cls(users=200, active=20, rounds=2, walked_users=20)
 
     @classmethod
     def whole(cls) -> Self:
         """Return the plan with ten million facts, which needs 25 GB of disk."""
-        return cls(users=100_000, active=1_000)
+        return cls(users=100_000, active=1_000, walked_users=3_000)
 
 
 @dataclass
@@ -149,6 +154,9 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
             rows += [_row(name, cost, "pgvector: ") for name, cost in theirs.costs.items()]
         if "join" in parts:
             rows += _join(_filled(plan, folder), folder / "newcomer")
+    if "walks" in parts:
+        about["users of the walks"] = plan.walked_users
+        rows += walk_rows(plan.walked_users, plan.rounds, plan.against)
     return rows, about
 
 

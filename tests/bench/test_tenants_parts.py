@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import Policy, SyncMemory
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.table import State
+from tests.bench import tenants_walks
 from tests.bench.tenants import Measured, compared
 from tests.bench.tenants_data import SPACE, all_texts, fill, question, text_numbers, user_name
 from tests.memories import with_memory
@@ -48,3 +51,13 @@ def test_cost_is_judged_by_its_limit_and_beside_pgvector() -> None:
     rows = compared(ours, Measured({"disk": 10, "later recall": 2}))
     missed = [(row.name, row.peer) for row in rows if not row.passes]
     assert missed == [("memory", "limit"), ("later recall", "pgvector")]
+
+
+def test_walks_are_judged_by_their_median_and_refused_if_their_answers_differ() -> None:
+    def rounds(answer: int, *times_ms: int) -> tenants_walks.Rounds:
+        return [{"answer": answer, "cpu_ms": ms, "grown_bytes": ms << 20} for ms in times_ms]
+
+    rows = tenants_walks.compared({"export": (rounds(7, 1, 2, 90), rounds(7, 3, 3, 3))}, "release")
+    assert [(row.value, row.passes) for row in rows] == [(2, True), (90, False)]
+    with pytest.raises(RuntimeError, match="export: the answers"):
+        tenants_walks.compared({"export": (rounds(7, 1), rounds(8, 1))}, "release")
