@@ -6,7 +6,8 @@ all facts in one table, and runs the present code, or the release in a wheel or 
 is an embedded memory in a process of its own (``walks_trial``), and they take turns.
 
 A walk's time is the median CPU time of its rounds. Its memory is the most by which the resident set
-has grown in a round, in a process that has not filled the store.
+has grown in a round, in a process that has not filled the store. Memory that an earlier walk has
+freed is used again, and then does not count.
 """
 
 from __future__ import annotations
