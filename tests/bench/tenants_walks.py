@@ -82,8 +82,9 @@ def _by_turns(packed: _Side, unpacked: _Side, rounds: int) -> dict[str, tuple[Ro
     """Return the rounds of each walk, on the packed and on the unpacked side."""
     costs: dict[str, tuple[Rounds, Rounds]] = {}
     with packed.start("walk") as ours, unpacked.start("walk") as theirs:
-        _reply(theirs)
-        for name in _reply(ours):
+        _reply(ours)
+        # A release may lack a walk.
+        for name in _reply(theirs):
             show_progress(f"walks: {name}")
             costs[name] = [], []
             for turn in range(rounds):

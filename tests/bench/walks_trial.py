@@ -18,14 +18,14 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+import crdtmem
 from crdtmem import Memory, Policy
-from crdtmem.integrations.bridge.memory_pages import key_pages
-from crdtmem.integrations.bridge.target import Selection
 from tests.waiting import every
 
 Walk = Callable[[int], Awaitable[Any]]
 """Takes the number of a round, and returns an answer that packing must not change."""
 
+_HAS_PAGES = (Path(crdtmem.__file__).parent / "integrations/bridge/memory_pages.py").exists()
 _POLL_S = 0.05
 _ERASURE_S = 1_000
 
@@ -64,9 +64,12 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         return sum([record["space"][0] in ("app", "items") async for record in memory.export()])
 
     async def first_copy(_: int) -> int:
+        from crdtmem.integrations.bridge.memory_pages import key_pages
+        from crdtmem.integrations.bridge.target import Selection
+
         count = 0
         async for page in key_pages(memory, Selection()):
-            # A bridge of 0.3.0 lists only the keys, and then reads each.
+            # An earlier bridge lists only the keys, and then reads each.
             unread: list[Any] = [one for one in page if not hasattr(one, "reading")]
             for place in unread:
                 await memory.read(*place)
@@ -101,7 +104,7 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         "select the newest registers": newest,
         "mentions of words": mentions,
         "export": export,
-        "read the first copy of a bridge": first_copy,
+        **({"read the first copy of a bridge": first_copy} if _HAS_PAGES else {}),
         "erase a user, bytes included": erase,
     }
 
