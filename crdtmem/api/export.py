@@ -132,6 +132,12 @@ def export_records(
             yield None
         if among is not None and not among(name):
             continue
+        # A policy comes last, because on import its quota could refuse the records after it.
+        # Without a quota, ``facts_per_user`` comes first, so that it places the imported facts.
+        policy = replica.policy(name)
+        is_policy_first = policy.facts_per_user and not policy.has_quota
+        if is_policy_first:
+            yield from _policy_records(replica, name, now_us)
         codes = {*in_space.get(name, ()), FactType.code}
         for code in [] if name in HIDDEN_SPACES else sorted(codes):
             for table in tables_of(replica, name, code):
@@ -139,8 +145,8 @@ def export_records(
                     yield None
                 else:
                     yield from _table_records(replica, views, table, cluster, now_us)
-        # Last, because on import its quota could refuse the records after it.
-        yield from _policy_records(replica, name, now_us)
+        if not is_policy_first:
+            yield from _policy_records(replica, name, now_us)
 
 
 def _table_records(

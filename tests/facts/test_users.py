@@ -421,3 +421,14 @@ def test_ids_with_one_checksum_in_two_users_spaces_are_two_facts() -> None:
     assert str(finish(memory.facts("ada").get("buckeroo"))) == "buckeroo"
     assert len(users.candidates(SPACE, "plumless")) == 2
     assert not users.shared(SPACE)
+
+
+@pytest.mark.parametrize("quota_keys", [None, 5])
+def test_export_begins_with_the_policy_unless_it_has_a_quota(quota_keys: int | None) -> None:
+    async def body(memory: Memory) -> None:
+        await memory.space(*APP).set_policy(Policy(facts_per_user=True, quota_keys=quota_keys))
+        await memory.space(*APP).facts.add("likes tea", user="alice")
+        types = [record["type"] async for record in memory.export()]
+        assert types == (["fact", "register"] if quota_keys else ["register", "fact"])
+
+    with_memory(fresh_url(), body)
