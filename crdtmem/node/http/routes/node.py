@@ -32,6 +32,7 @@ from crdtmem.api.wire.verbs import (
     Form,
     Verb,
 )
+from crdtmem.errors import InvalidValue
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, DotText, Labels, QueryModel, ReplicaText
 from crdtmem.node.http.models.responses import (
@@ -45,6 +46,7 @@ from crdtmem.node.http.models.responses import (
     Peers,
     Usage,
 )
+from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import Route
 
 _ADMIN_REFUSALS: Final = frozenset({404, 409, 412, 429, 507})
@@ -141,6 +143,14 @@ def _query_model_for(verb: Verb) -> type[QueryModel] | None:
     return create_model(name, __base__=QueryModel, **fields) if fields else None
 
 
+def _query_values(exchange: HttpExchange) -> list[Any]:
+    """Return the arguments in a verb's query; a wrong one is refused as by a verb without any."""
+    try:
+        return list(exchange.query().model_dump().values())
+    except InvalidValue as error:
+        raise Refusal("malformed_query", error.message, hint="see /openapi.json") from error
+
+
 def _value(form: Form, value: Any) -> Any:
     """Return the value of a field as the verb takes it."""
     if form in (REPLICA, REPLICA_OR_NIL) and value is not None:
@@ -160,7 +170,7 @@ def _route_for(verb: Verb) -> Route:
             body = await exchange.body()
             values = [_value(part.form, getattr(body, part.name)) for part in verb.parts]
         elif query is not None:
-            values += exchange.query().model_dump().values()
+            values += _query_values(exchange)
         found = await exchange.ask(verb.name, verb.pack(*values))
         return exchange.reply({field: found} if field else found)
 
