@@ -231,6 +231,21 @@ def test_filter_of_packed_tables_sees_resolved_siblings_and_no_expired_fact() ->
     asyncio.run(scene())
 
 
+def test_select_looks_at_one_space_beyond_its_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(memory: Memory) -> None:
+        for user in USERS:
+            await memory.space("app", user).put("k", user)
+        users, listed = memory.engine.replica.facts.users, list[tuple[str, ...]]()
+        shown_after = users.shown
+        monkeypatch.setattr(
+            users, "shown", lambda name: (listed.append(one) or one for one in shown_after(name))
+        )
+        assert [one.space for one in await memory.select(("app", ALICE))] == [("app", ALICE)]
+        assert listed == [("app", USERS[1])]
+
+    with_memory(fresh_url(), scene)
+
+
 def test_newest_pages_with_a_filter_hide_nothing_from_pages_without_it() -> None:
     async def scene(memory: Memory) -> None:
         await fill(memory)
