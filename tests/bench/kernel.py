@@ -4,7 +4,7 @@ Every measurement is a process of its own on one processor. The systems alternat
 the median of the rounds. crdtmem's wall time includes fsyncs, notifications and the digest, while
 the peers work in memory only.
 
-``--against`` measures only writes, by turns with those of a release, in a minute or less.
+``--against`` measures only writes and reads, by turns with a release, in a minute or less.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
 
 
 def release_rows(plan: Plan) -> list[Row]:
-    """Return the processor time of writes, compared with the release in a wheel."""
+    """Return the processor time of writes and reads, compared with the release in a wheel."""
     trial = Path(__file__).with_name("release_trial.py")
     found: dict[str, list[dict[str, float]]] = {"release": [], "now": []}
     with tempfile.TemporaryDirectory(prefix="crdtmem-release-") as folder:
