@@ -37,7 +37,7 @@ from crdtmem.replica.facts.locator import checksums_of
 from crdtmem.replica.replica import Replica
 from crdtmem.store.base import Checkpoint, CheckpointWriter
 
-_LAYOUT: Final = zlib.crc32(pack((1, *Packed._fields)))
+_LAYOUT: Final = zlib.crc32(pack((2, *Packed._fields)))
 """Changes with the fields of a summary. Raise the number if only their meaning changes."""
 
 _TABLES_AT_ONCE: Final = 64

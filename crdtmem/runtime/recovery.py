@@ -269,6 +269,10 @@ def _load_checkpoint(engine: Engine, checkpoint: Checkpoint, *, summaries: bool)
     """Load the chunks of a checkpoint, and join the log records that it carries."""
     engine.load_header(decode_header(checkpoint.header))
     replay = _Replay(engine)
+    packing = engine.state.packing
+    if next(checkpoint.summaries(), None) is not None:
+        # Some tables were packed, so those before the first of them are not decoded either.
+        packing.expected_bytes = packing.allowance_bytes or 0
     parts = with_summaries(checkpoint)
     for part, summary in parts:
         carried = decode_carried(part)

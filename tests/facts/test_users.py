@@ -404,11 +404,14 @@ def test_locator_in_bulk_finds_every_id_and_the_spaces_that_share_one(
     monkeypatch.setattr(fact_locator, "_SORTED_AT_ONCE", 700)
     locator, shared = Locator(), list[tuple[int, int]]()
     held = {number: [f"{number}-{at}" for at in range(500)] for number in (0, 1, 300, 70_000)}
-    for number, keys in {**held, 5: [], 6: ["300-7"]}.items():
+    # These two ids have one CRC, and differ in the further byte.
+    alike = {7: ["plumless"], 8: ["buckeroo"]}
+    for number, keys in {**held, 5: [], 6: ["300-7"], **alike}.items():
         locator.queue(fact_locator.checksums_of(APP, keys), number)
     while locator.has_queued:
         shared += locator.add_queued()
     assert shared == [(6, 300)]
+    assert sorted(locator.find(APP, "plumless")) == [7, 8]
     assert locator.find(APP, held[300].pop(7)) == [6, 300]
     assert all(locator.find(APP, key) == [number] for number in held for key in held[number])
 

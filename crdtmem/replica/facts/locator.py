@@ -6,7 +6,9 @@ and the number of the space. It never misses a space. Among ten million facts it
 for one id in 400, so the caller checks the table.
 
 After a start there are millions of ids to add. ``queue`` and ``add_queued`` sort them with numpy,
-which is much quicker than ``add``, and need eight bytes for each until then.
+which is much quicker than ``add``, and need eight bytes for each until then. The caller compares
+the tables of two spaces whose ids have equal checksums, so a queued id has a further byte of
+checksum: among ten million ids, that leaves about 50 such pairs instead of 12,000.
 """
 
 from __future__ import annotations
@@ -17,16 +19,20 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import repeat
 from typing import Any, Final
-from zlib import crc32
+from zlib import adler32, crc32
 
 from crdtmem.crdt.batch import SpaceName
 
 _ENTRY_BYTES: Final = 5
-_CHECKSUM_BYTES: Final = 4
+_CRC_BYTES: Final = 4
+_CHECKSUM_BYTES: Final = _CRC_BYTES + 1
 _MARK_BYTES: Final = 2
 _MARK_BITS: Final = 8 * _MARK_BYTES
 _MARK: Final = (1 << _MARK_BITS) - 1
-_NUMBER_BITS: Final = 32
+_NUMBER_BITS: Final = 8 * (_ENTRY_BYTES - _MARK_BYTES)
+_CRC_AT: Final = _NUMBER_BITS + 8
+"""A queued id is a number of 64 bits: its CRC, its further byte, and the number of its space."""
+
 _SHARD_BITS: Final = 8
 _SORTED_AT_ONCE: Final = 30_000
 """So many ids are sorted in about two milliseconds."""
@@ -48,7 +54,8 @@ def _checksums(home: SpaceName, keys: Iterable[str]) -> Iterator[int]:
 
 def checksums_of(home: SpaceName, keys: Sequence[str]) -> bytes:
     """Return the checksums of some ids as ``Locator.queue`` takes them, and checkpoints do."""
-    return struct.pack(f"<{len(keys)}I", *_checksums(home, keys))
+    further = bytes([checksum & 0xFF for checksum in map(adler32, map(str.encode, keys))])
+    return struct.pack(f"<{len(keys)}I", *_checksums(home, keys)) + further
 
 
 def _entry(checksum: int, number: int) -> bytes:
@@ -102,8 +109,12 @@ class Locator:
 
         numbers, columns = zip(*self._queued, strict=True)
         self._queued, self._queued_count = [], 0
-        pairs = np.frombuffer(b"".join(columns), "<u4").astype(np.uint64) << _NUMBER_BITS
         counts = [len(column) // _CHECKSUM_BYTES for column in columns]
+        ends = [_CRC_BYTES * count for count in counts]
+        crcs = b"".join([column[:end] for column, end in zip(columns, ends, strict=True)])
+        further = b"".join([column[end:] for column, end in zip(columns, ends, strict=True)])
+        pairs = np.frombuffer(crcs, "<u4").astype(np.uint64) << _CRC_AT
+        pairs |= np.frombuffer(further, np.uint8).astype(np.uint64) << _NUMBER_BITS
         pairs |= np.repeat(np.array(numbers, np.uint64), counts)
         pairs.sort()
         for shard, first, end in _runs(pairs >> 64 - _SHARD_BITS):
@@ -117,12 +128,12 @@ class Locator:
             self._divide_queued()
             return []
         pairs = np.sort(np.frombuffer(self._shards.popitem()[1], np.uint64))
-        checksums, numbers = pairs >> _NUMBER_BITS, pairs & (1 << _NUMBER_BITS) - 1
+        checksums, numbers = pairs >> _CRC_AT, pairs & (1 << _NUMBER_BITS) - 1
         wide = (checksums & _MARK | numbers << _MARK_BITS).astype("<u8")
         entries = wide.view(np.uint8).reshape(-1, 8)[:, :_ENTRY_BYTES].tobytes()
         for bucket, first, end in _runs(checksums >> _MARK_BITS):
             self._buckets[bucket] += entries[first * _ENTRY_BYTES : end * _ENTRY_BYTES]
-        equal = np.flatnonzero(checksums[1:] == checksums[:-1])
+        equal = np.flatnonzero(pairs[1:] >> _NUMBER_BITS == pairs[:-1] >> _NUMBER_BITS)
         return list(zip(numbers[equal].tolist(), numbers[equal + 1].tolist(), strict=True))
 
     def add(self, home: SpaceName, keys: Sequence[str], number: int) -> list[str]:
