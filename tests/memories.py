@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 from crdtmem.crdt.datatypes import DATATYPES
@@ -19,6 +20,18 @@ _names = count(1)
 def fresh_url() -> str:
     """Return the URL of a new disk."""
     return f"memory:test-memory-{next(_names)}"
+
+
+def file_contents(folder: Path, pattern: str = "**/*") -> dict[Path, bytes]:
+    """Return the bytes of the files in a folder, while a memory may remove or rename some."""
+    while True:
+        paths = [path for path in folder.glob(pattern) if not path.is_dir()]
+        try:
+            return {path: path.read_bytes() for path in paths}
+        except FileNotFoundError as error:
+            # The bytes may be in another file now, so all are listed again. A broken link stays.
+            if Path(error.filename).is_symlink():
+                raise
 
 
 async def opened(url: str, **more: Any) -> Memory:

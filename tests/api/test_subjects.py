@@ -11,7 +11,7 @@ import pytest
 
 from crdtmem import HistoryGap, InvalidValue, Memory
 from crdtmem.api.export import record_transaction
-from tests.memories import opened
+from tests.memories import file_contents, opened
 from tests.waiting import eventually_answered
 
 
@@ -25,7 +25,7 @@ async def _is_complete(memory: Memory) -> bool:
 
 
 def _words_left(folder: Path, *words: str) -> set[str]:
-    files = [path.read_bytes() for path in folder.rglob("*") if path.is_file()]
+    files = file_contents(folder).values()
     assert files
     return {word for word in words if any(word.encode() in data for data in files)}
 

@@ -23,7 +23,7 @@ from crdtmem.runtime.checkpoints import Checkpointer
 from tests.away import between
 from tests.depth import quick_first
 from tests.facts.regions import Regions, in_regions
-from tests.memories import fresh_url, opened, with_memory
+from tests.memories import file_contents, fresh_url, opened, with_memory
 from tests.waiting import Scenario, eventually, eventually_answered
 
 APP = ("app",)
@@ -49,7 +49,7 @@ def _has_pending(memory: Memory) -> bool:
 
 
 def _words_left(folder: Path, *words: str) -> set[str]:
-    files = [path.read_bytes() for path in folder.rglob("*") if path.is_file()]
+    files = file_contents(folder).values()
     return {word for word in words if any(word.encode() in data for data in files)}
 
 

@@ -11,7 +11,7 @@ from crdtmem.api.facts import Facts
 from crdtmem.memory import Memory
 from crdtmem.recall import indexer
 from crdtmem.recall.vector_files import load_vectors
-from tests.memories import with_memory
+from tests.memories import file_contents, with_memory
 from tests.recall.test_fact_recall import MODELS, blind, count_all_as_large, told
 from tests.recall.test_shared_vectors import Model
 from tests.waiting import eventually
@@ -47,7 +47,7 @@ def _folders(folder: Path) -> list[Path]:
 
 
 def _has(folder: Path, text: str) -> bool:
-    return any(text.encode() in file.read_bytes() for file in folder.glob("m.db-recall/*/*"))
+    return any(text.encode() in data for data in file_contents(folder, "m.db-recall/*/*").values())
 
 
 def _saved_vectors(folder: Path) -> list[int]:

@@ -11,7 +11,7 @@ import pytest
 from crdtmem.memory import Memory
 from crdtmem.recall import indexer
 from tests.facts.test_keeping import facts_of
-from tests.memories import with_memory
+from tests.memories import file_contents, with_memory
 from tests.recall.test_fact_recall import blind, count_all_as_large
 from tests.waiting import eventually
 
@@ -46,8 +46,8 @@ def _texts(folder: Path) -> Path:
 
 
 def _is_on_disk(folder: Path) -> bool:
-    files = _texts(folder).parent.iterdir()
-    return any(_SECRET.encode() in file.read_bytes() for file in files)
+    files = file_contents(_texts(folder).parent)
+    return any(_SECRET.encode() in data for data in files.values())
 
 
 def test_index_written_by_newer_sqlite_is_rebuilt(tmp_path: Path) -> None:

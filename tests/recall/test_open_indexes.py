@@ -16,7 +16,7 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall import indexer, open_indexes, small_texts
 from tests.facts.test_keeping import facts_of
-from tests.memories import fresh_url, with_memory
+from tests.memories import file_contents, fresh_url, with_memory
 from tests.recall.test_fact_recall import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.waiting import eventually
 
@@ -26,7 +26,7 @@ def _folders(folder: Path) -> list[Path]:
 
 
 def _has(folder: Path, text: str) -> bool:
-    return any(text.encode() in file.read_bytes() for file in folder.glob("m.db-recall/*/*"))
+    return any(text.encode() in data for data in file_contents(folder, "m.db-recall/*/*").values())
 
 
 def test_question_to_space_without_facts_creates_no_index(tmp_path: Path) -> None:

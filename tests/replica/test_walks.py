@@ -35,7 +35,7 @@ from crdtmem.replica.subjects.erased import (
 from crdtmem.replica.subjects.mentions import MentionQuery, mentions
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.away import send_batches, two_memories
-from tests.memories import fresh_url, opened, with_memory
+from tests.memories import file_contents, fresh_url, opened, with_memory
 from tests.waiting import eventually
 
 USERS = [f"person-{letter}" for letter in "abcdefghijkl"]
@@ -418,7 +418,7 @@ async def completed(memory: Memory) -> None:
 
 
 def stored_bytes(folder: Path) -> bytes:
-    return b"".join([path.read_bytes() for path in folder.rglob("*") if path.is_file()])
+    return b"".join(file_contents(folder).values())
 
 
 def held_bytes(state: State) -> bytes:

@@ -19,7 +19,7 @@ from crdtmem.runtime import checkpoints
 from crdtmem.runtime.executor import Done
 from crdtmem.store import MemoryDisk
 from tests.history.past_worlds import small_index
-from tests.memories import crash, fresh_url, opened, store_of
+from tests.memories import crash, file_contents, fresh_url, opened, store_of
 from tests.waiting import eventually
 
 _DAY_US = 24 * 3_600 * 1_000_000
@@ -54,9 +54,9 @@ async def _calendar(url: str, day: int = 0) -> AsyncIterator[_Calendar]:
 
 def _files_with(folder: Path, text: str) -> list[str]:
     """Return the files that hold a text, of all in a folder."""
-    found = [path for path in folder.rglob("*") if path.is_file()]
+    found = file_contents(folder)
     assert found
-    return [path.name for path in found if text.encode() in path.read_bytes()]
+    return [path.name for path, data in found.items() if text.encode() in data]
 
 
 async def _story(calendar: _Calendar) -> tuple[Context, Context]:
