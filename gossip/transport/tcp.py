@@ -35,6 +35,21 @@ _BACKLOG: Final = 128
 _TURNS: Final = 3
 
 
+def stop_accepting(server: asyncio.Server) -> None:
+    """Close a server, so that each connection that it has accepted still gets its protocol.
+
+    A connection gets its transport one turn of the loop after it was accepted. CPython's server
+    leaves the socket open and unserved if it is closed in between.
+    """
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        for listening in server.sockets:
+            loop.remove_reader(listening.fileno())
+        loop.call_soon(server.close)
+    else:
+        server.close()
+
+
 async def connect(make: Callable[[], P], host: str, port: int) -> P:
     """Connect, and return the protocol. Raises the errors of ``loop.create_connection``.
 
@@ -305,17 +320,11 @@ class Tcp:
     async def close(self) -> None:
         """Stop listening, and end every stream."""
         self._receiver = None
-        loop = asyncio.get_running_loop()
-        if self._server is not None and isinstance(loop, asyncio.SelectorEventLoop):
-            # A closed CPython server leaks the sockets that it accepted in the same turn of the
-            # loop, so it must stop accepting first.
-            for listening in self._server.sockets:
-                loop.remove_reader(listening.fileno())
+        if self._server is not None:
+            stop_accepting(self._server)
         # Accepted sockets become streams only in the next turns of the loop.
         for _ in range(_TURNS):
             await asyncio.sleep(0)
-        if self._server is not None:
-            self._server.close()
         for stream in list(self.alive):
             stream.drop()
         for stream in list(self.alive):

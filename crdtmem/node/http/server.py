@@ -58,6 +58,7 @@ from crdtmem.node.http.routing import Router
 from crdtmem.node.http.tls import Certificate, TlsServer, name_of_client
 from crdtmem.node.settings import Settings, is_loopback, parse_address
 from crdtmem.runtime.admission import SMALL_BYTES
+from gossip.transport.tcp import stop_accepting
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
@@ -201,8 +202,10 @@ class HttpFace:
     def stop_accepting(self) -> None:
         """Accept no more connections; open ones stay."""
         self.closing.set()
-        if self._server is not None:
+        if isinstance(self._server, TlsServer):
             self._server.close()
+        elif self._server is not None:
+            stop_accepting(self._server)
 
     def end_connections(self) -> None:
         """End the streamed answers: their readers reconnect, and get the new replica id."""

@@ -37,7 +37,7 @@ from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.session import SessionInfo
 from crdtmem.wall_clock import now_us
 from gossip.errors import GossipError
-from gossip.transport.tcp import connect
+from gossip.transport.tcp import connect, stop_accepting
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import (
     EMBEDDER,
@@ -319,7 +319,7 @@ class PeerConnections:
     async def unlisten(self) -> None:
         """Release the port, after its number turned out to be in use for datagrams."""
         if self._server is not None:
-            self._server.close()
+            stop_accepting(self._server)
             await self._server.wait_closed()
             self._server = None
 
@@ -332,7 +332,7 @@ class PeerConnections:
         """Stop accepting and dialling; open connections stay."""
         self._closing = True
         if self._server is not None:
-            self._server.close()
+            stop_accepting(self._server)
         for target in (*self._configured_targets, *self._mesh_targets.values()):
             self._stop_dialling(target)
 
