@@ -202,6 +202,10 @@ class Target(Protocol):
         """Give the lease back, if the system can be reached. Idempotent."""
 
 
+EXPIRED: Final = "expired"
+"""A surplus key that is no difference: the memory hides it, and its removal is still on the way."""
+
+
 @runtime_checkable
 class CheckedTarget(Target, Protocol):
     """A target that also supports verification, and removal of all that the bridge wrote.
@@ -232,7 +236,7 @@ class CheckedTarget(Target, Protocol):
         """Overwrite the keys and events of a part, and delete ``surplus``, given by name and dot.
 
         The position does not change. Returns the reason for each name and dot that could not be
-        mended.
+        mended, and ``EXPIRED`` for a deleted key whose expiry had passed.
         """
 
     async def remove(self) -> Sequence[str]:

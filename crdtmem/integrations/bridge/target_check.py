@@ -23,6 +23,7 @@ from crdtmem.integrations.bridge.memory_pages import event_pages, events_covered
 from crdtmem.integrations.bridge.running import RENEWED_S
 from crdtmem.integrations.bridge.target import (
     ALL,
+    EXPIRED,
     PAGE,
     PART_BYTES,
     STREAM,
@@ -149,6 +150,8 @@ class TargetCheck:
     ) -> None:
         left = await self._target.mend(part, surplus, self._writer.position)
         for one in (*surplus, *wanted):
+            if left.get(one) == EXPIRED:
+                continue
             kind, name = (
                 self._suspects.get(one, "missing" if one[1] else "changed"),
                 " ".join(filter(None, one)),

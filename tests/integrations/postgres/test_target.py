@@ -20,6 +20,7 @@ from crdtmem.integrations.bridge.postgres import server as postgres_server
 from crdtmem.integrations.bridge.postgres import target as postgres
 from crdtmem.integrations.bridge.target import KeyReading, Refusal, Selection, TargetPart
 from crdtmem.recall.embedders import make_embedder
+from crdtmem.replica.expiry import ExpiryQueue
 from crdtmem.store import open_store
 from tests.capabilities import needs
 from tests.integrations.postgres.server import REVOKE_AS_MANAGED, PgBouncer, Postgres, rows
@@ -480,5 +481,26 @@ def test_idle_bridge_keeps_lease_and_outlives_restart_of_server(
         assert bridge.progress.failures == 1
         running.cancel()
         await asyncio.wait([running])
+
+    bridged(server.url, body)
+
+
+def test_verification_deletes_an_expired_row_and_reports_no_difference(
+    server: Postgres, tables: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The removal is late, as if the region of the writer were cut off.
+    monkeypatch.setattr(ExpiryQueue, "next_us", lambda _: None)
+
+    async def body(memory: Memory, follow: Follow) -> None:
+        code = memory.space("team").register("code")
+        await follow()
+        while not rows(tables, "SELECT key FROM crdtmem.crdtmem_values"):
+            await code.set("17", ttl_ms=1_000)
+            await follow()
+        await eventually(lambda: memory.reader("team")("code") is None, "the expiry")
+        verifying = Follower(memory, PostgresTarget(server.url))
+        await verifying.run(verify=True)
+        assert verifying.progress.report.differences == []
+        assert rows(tables, "SELECT key FROM crdtmem.crdtmem_values") == []
 
     bridged(server.url, body)

@@ -101,11 +101,17 @@ class TargetTable:
         )
 
     def delete(self) -> str:
-        """Return the statement that deletes rows; it takes ``keys_as_json`` and the bridge."""
+        """Return the statement that deletes rows; it takes ``keys_as_json`` and the bridge.
+
+        It returns the key of each row, and the microseconds of its expiry or NULL.
+        """
+        expiry = "held.expires_at" if _OF_KEY[-1] in self.content else "NULL::timestamptz"
+        keys = ", ".join(f"held.{one.name}" for one in self.keys)
         same = " AND ".join(f"held.{one.name} = row.{one.name}" for one in self.keys)
         return (
             f"DELETE FROM {{schema}}.{self.name} AS held USING {_records(self.keys)} "
-            f"WHERE held.bridge = %s AND {same}"
+            f"WHERE held.bridge = %s AND {same} "
+            f"RETURNING {keys}, extract(epoch FROM {expiry}) * 1000000"
         )
 
     def keys_as_json(self, keys: Sequence[Key]) -> str:

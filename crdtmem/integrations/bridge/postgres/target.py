@@ -30,6 +30,7 @@ from crdtmem.integrations.bridge.postgres.tables import drop_unused_tables
 from crdtmem.integrations.bridge.postgres.vectors import EmbeddingColumn
 from crdtmem.integrations.bridge.running import LEASE_S
 from crdtmem.integrations.bridge.target import (
+    EXPIRED,
     PART_BYTES,
     Refusal,
     StreamPart,
@@ -37,6 +38,7 @@ from crdtmem.integrations.bridge.target import (
     TargetPosition,
     TypedKey,
 )
+from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from psycopg import AsyncCursor
@@ -236,10 +238,13 @@ class PostgresTarget:
         gone = [layout.key_of_digest(*one) for one in surplus]
         async with self._server.transaction() as cursor:
             await self._store_position(cursor, position)
+            left: dict[tuple[str, str], str] = {}
             for table in self._tables():
-                await self._delete(cursor, table, [key for name, key in gone if name == table.name])
+                keys = [key for name, key in gone if name == table.name]
+                for key in await self._delete(cursor, table, keys):
+                    left[layout.digest_name_and_dot(table, key)] = EXPIRED
             refused = await self._put(cursor, part, rows, position.round)
-        return {(self.name_of(one.place), one.dot): one.reason for one in refused}
+        return left | {(self.name_of(one.place), one.dot): one.reason for one in refused}
 
     async def remove(self) -> Sequence[str]:
         """Delete this bridge's rows; the last bridge also drops what all of them have shared."""
@@ -326,10 +331,15 @@ class PostgresTarget:
 
     async def _delete(
         self, cursor: AsyncCursor[Any], table: TargetTable, keys: Sequence[Key]
-    ) -> None:
+    ) -> list[Key]:
+        """Delete rows; return the keys of those whose expiry had passed."""
+        expired = []
         for at in range(0, len(keys), _CHECKED_AT_ONCE):
             given = table.keys_as_json(keys[at : at + _CHECKED_AT_ONCE])
             await self._server.execute(cursor, table.delete(), (given, self._name))
+            rows, due_us = await cursor.fetchall(), now_us()
+            expired += [row[:-1] for row in rows if row[-1] is not None and row[-1] <= due_us]
+        return expired
 
     async def _delete_vanished_events(
         self, cursor: AsyncCursor[Any], parts: Sequence[StreamPart], position: TargetPosition
