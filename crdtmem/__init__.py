@@ -52,7 +52,7 @@ errors ForkDetected FrameTooLarge HistoryGap InsufficientRights InvalidToken Inv
 errors LeaseLost LimitExceeded LocalError MalformedFrame NotCaughtUp NotCovered Overloaded
 errors ProtocolMismatch QuotaExceeded RemoteError ReplicaHalted SiblingLimit StoreCorrupt
 errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion Unauthenticated
-errors Undecided UnknownName Unreachable WrongCluster
+errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
 memory Memory
 replica.changes Change Lagging Part

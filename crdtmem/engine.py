@@ -26,6 +26,7 @@ from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.features import FEATURES, TASK_SCHEDULING
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
+from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.snapshot import LATEST_ORDER, SnapshotHeader
 from crdtmem.crdt.subjects import SUBJECT_ERASURE, SUBJECTS
 from crdtmem.crdt.table import State
@@ -426,6 +427,9 @@ class Engine:
             effects += self._record_seen_erasures(now_us)
         for decider in self.deciders.values() if self._may_decide else ():
             for decision, transaction in decider.due(self.state, now_us):
+                if self.replica.shard is not None and self.replica.shard.refusal(transaction):
+                    # The shard that has the tenant now decides. The registers stay busy here.
+                    continue
                 try:
                     transaction.seal(self.limits)
                 except LocalError as error:
@@ -672,6 +676,21 @@ class Engine:
     def excludes(self, hello: Hello) -> bool:
         """Return whether a peer is excluded from the cluster."""
         return self.epoch.excludes(hello.replica, hello.identity)
+
+    def misplacement(self, hello: Hello) -> str:
+        """Return why a peer may not hold the data of this replica's shard; empty if it may."""
+        shard, theirs = self.replica.shard, shard_of_replica(hello.replica)
+        if shard is None:
+            return ""
+        if theirs != shard.number:
+            return f"it is of shard {theirs} (shards.number), this node of shard {shard.number}"
+        regions = shard.map.sites[shard.number].nodes
+        if hello.region not in regions:
+            return f"shard {shard.number} is stored in {', '.join(regions)} only"
+        is_new = shard.handover is not None and shard.handover.target == shard.number
+        if is_new and self.epoch.is_member and not self.replica.erased.done.get(shard.drop_id):
+            return f"shard {shard.number} still erases the tenants of the shard that it came from"
+        return ""
 
     def greeted(self, hello: Hello, now_us: int, *, dialled: bool) -> list[Effect]:
         """Note the ``Hello`` of a compatible peer."""

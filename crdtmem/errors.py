@@ -24,6 +24,7 @@ a fault of this program, which has stopped because it cannot trust its state.
     │   │   └── NotCaughtUp   a node without its cluster's state yet; retry, or ask another
     │   ├── DurabilityTimeout acknowledged here, not yet as widely as asked
     │   ├── LeaseLost         another bridge has the lease
+    │   ├── WrongShard        another shard owns the space; its addresses attached
     │   ├── Unauthenticated   no API key, or one that is not valid
     │   ├── Forbidden         the API key does not allow that
     │   └── Closed            the memory, client or node is closed
@@ -233,6 +234,15 @@ class LeaseLost(LocalError):
     """
 
     code = "lease_lost"
+
+
+class WrongShard(LocalError):
+    """Another shard owns the space: see ``docs/scale.md#clients``.
+
+    Ask one of ``details["nodes"]``. A ``Client`` does that by itself.
+    """
+
+    code = "wrong_shard"
 
 
 class Unauthenticated(LocalError):

@@ -42,6 +42,7 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import FACT, LOG, REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
+from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import (
     AUDIT_SPACE,
     ERASURES_SPACE,
@@ -86,6 +87,7 @@ from crdtmem.replica.select.selection import (
     select_by_key,
     spaces_below,
 )
+from crdtmem.replica.shard import Shard, require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
 from crdtmem.replica.staging.put_group import PutGroup
 from crdtmem.replica.staging.quotas import only_removes, usage_of
@@ -167,6 +169,7 @@ class Memory(MemoryBase):
         runtime.on_redacted.append(self._finish_earlier_erasures)
         self._tell_history, runtime.on_landed = runtime.on_landed, self._landed
         self._locate_facts()
+        self.engine.replica.on_shard.append(self._shard_changed)
         super().__init__(WriteOptions())
 
     @property
@@ -454,9 +457,36 @@ class Memory(MemoryBase):
         names.address(transaction)
         self._check_system(transaction)
         transaction.seal(self.limits)
+        self._check_sealed(transaction)
+
+    def _check_sealed(self, transaction: Transaction) -> None:
+        """Raise the errors of a sealed transaction that are known before it is staged."""
+        shard = self.engine.replica.shard
+        if shard is not None:
+            require_one_tenant(shard.map.placement, transaction)
+            if refusal := shard.refusal(transaction):
+                raise refusal
         self._refuse_erased(transaction)
         if transaction.operation_id is not None:
             _require_free(transaction.operation_id)
+
+    @property
+    def _placement(self) -> Placement | None:
+        shard = self.engine.replica.shard
+        return None if shard is None else shard.map.placement
+
+    def of_this_shard(self, given: AnyContext) -> Context:
+        """Return a context without the writes that only other shards have. Internal."""
+        context, replica = Context.of(given), self.engine.replica
+        if replica.shard is None:
+            return context
+        return Context(replica.shard.lowered(context.vector, replica.state.vector))
+
+    def _shard_changed(self, former: Shard | None) -> None:
+        shard = self.engine.replica.shard
+        if shard is not None and former is not None and former.map.placement != shard.map.placement:
+            for feed in self._feeds:
+                feed.note_split(shard)
 
     def _refuse_erased(self, transaction: Transaction) -> None:
         """Raise ``ConditionFailed`` for a sealed transaction that writes erased data again.
@@ -504,9 +534,7 @@ class Memory(MemoryBase):
             self.engine.replica.names.address(transaction, first, STEPS_AT_ONCE)
         self._check_system(transaction)
         yield from transaction.seal_in_slices(self.limits)
-        self._refuse_erased(transaction)
-        if transaction.operation_id is not None:
-            _require_free(transaction.operation_id)
+        self._check_sealed(transaction)
         if is_worth_gathering(transaction):
             yield from gather_in_slices(transaction)
 
@@ -531,7 +559,9 @@ class Memory(MemoryBase):
         now = self.runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
         self.runtime.apply(self.engine.wait(ticket, wanted, now, deadline_us))
-        return await self._answered(ticket)
+        joined = await self._answered(ticket)
+        # With the writes of other shards too: a client waits until the answer covers its question.
+        return joined if self.engine.replica.shard is None else joined.merge(Context(wanted))
 
     async def _answered(self, ticket: asyncio.Future[T]) -> T:
         """Wait for the result of a ticket; a cancelled call frees the ticket's place."""
@@ -554,7 +584,7 @@ class Memory(MemoryBase):
         if type(space) is not tuple or type(datatype) is not int:
             space, datatype = space_name(space), code_of(datatype)
         if as_of is not None:
-            moment = Context.of(as_of)
+            moment = self.of_this_shard(as_of)
             needed = moment if at_least is None else moment.merge(Context.of(at_least))
             await self._joined(needed, timeout_ms)
             read = partial(self.histories.read, vector=moment.vector)
@@ -625,7 +655,7 @@ class Memory(MemoryBase):
         selected = None if buckets is None else checked_buckets(buckets, last)
         if last is not None:
             return await self._events.latest(space, stream, last, key=key, order=order)
-        cursor = None if after is None else Context.of(after)
+        cursor = None if after is None else self.of_this_shard(after)
         return await self._events.read(
             space,
             stream,
@@ -955,6 +985,7 @@ class Memory(MemoryBase):
             from crdtmem.api.wire.queries import encode_page
             from crdtmem.recall.search_past import recall_past
 
+            query = replace(query, as_of=self.of_this_shard(query.as_of))
             return encode_page(await recall_past(self, self.recall_indexer, space, query))
         return await self.search_service.answer(space, query)
 
@@ -1107,7 +1138,7 @@ class Memory(MemoryBase):
         redacted: bool = False,
     ) -> Feed:
         space = space_name(space)
-        begin = None if after is None else Context.of(after)
+        begin = None if after is None else self.of_this_shard(after)
         explain = self.histories.explain
         feed = Feed(self.runtime, space, begin, limit_batches, prolonged, redacted, explain)
         self._feeds.add(feed)
@@ -1121,6 +1152,7 @@ class Memory(MemoryBase):
     def _engine_replaced(self) -> None:
         """Connect the open feeds to the new engine, where they can continue without a gap."""
         before, self._feeds_engine = self._feeds_engine, self.engine
+        self.engine.replica.on_shard = before.replica.on_shard
         for feed in self._feeds:
             feed.engine_replaced(
                 before.replica.state.vector, self._feeds_engine.replica.state.vector

@@ -129,6 +129,7 @@ CAPABILITIES: dict[str, Capability] = {
     "micromamba": Capability(
         _command("micromamba"), True, "install micromamba, which gets the program"
     ),
+    "haproxy": Capability(_command("haproxy"), True, "apt-get install haproxy"),
     "pgbouncer": Capability(_command("pgbouncer"), True, "apt-get install pgbouncer"),
     "unix_sockets": Capability(lambda: hasattr(socket, "AF_UNIX"), True, "use a POSIX system"),
     "namespaces": Capability(_namespaces, False, "run as root where `ip netns` may be used"),

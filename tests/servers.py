@@ -25,7 +25,9 @@ _CACHES: Final = Path("/var/cache") if os.geteuid() == 0 else Path.home() / ".ca
 CACHE: Final = _CACHES / "crdtmem-tests"
 
 _CONDA_PACKAGES: Final = {
+    "etcd": ("etcd",),
     "helm": ("kubernetes-helm",),
+    "kube-apiserver": ("kubernetes-server",),
     "postgres": ("postgresql", "pgvector"),
     "oldest/postgres": ("postgresql=14",),
     "rclone": ("rclone",),

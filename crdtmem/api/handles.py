@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from crdtmem.api.backend import Backend
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -414,7 +415,8 @@ class BoundedCounter(Handle[R]):
         space, name = (*self._space, RIGHTS_LABEL), f"{self._backend.draw_number():016x}"
         request = Register(self._backend, space, name, self._write, REGISTER)
         async with KeyWatch(self._backend, space, name) as watch:
-            wanted = rights_request(self.key, self._backend.replica_id, lacking)
+            replica = (await backend_of(self._backend, self._space)).replica_id
+            wanted = rights_request(self.key, replica, lacking)
             written: Any = request.set(wanted, ttl_ms=ttl_ms)
             await written
             while (await request.read()).exists:
@@ -438,7 +440,8 @@ class BoundedCounter(Handle[R]):
     async def held(self) -> int:
         """Return the number of rights that this replica can spend now."""
         rights = (await self.get())["rights"]
-        held: int = rights.get(f"{self._backend.replica_id:016x}", 0)
+        replica = (await backend_of(self._backend, self._space)).replica_id
+        held: int = rights.get(f"{replica:016x}", 0)
         return held
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -37,7 +38,7 @@ async def _members_with_history(
     are taken from its ``HistoryGap``. Returns ``None`` if the gap is not due to a snapshot, or the
     API key may not open the feed.
     """
-    vector = dict((await backend.joined()).vector)
+    vector = dict((await (await backend_of(backend, space)).joined()).vector)
     vector |= {replica: last - 1 for replica, _, last in sorted(map(tuple, missing))}
     after = Context(VersionVector({replica: last for replica, last in vector.items() if last}))
     try:

@@ -20,6 +20,7 @@ from crdtmem.api.places import listed, page_size
 from crdtmem.api.task_reads import LARGEST_PAGE, task_reads_of
 from crdtmem.api.task_requests import TaskRequest, await_settled
 from crdtmem.api.task_worker import StopFlag, TaskWorker
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.bounded import parse_replica
@@ -241,7 +242,7 @@ class Tasks(Generic[R]):
             await self._reads.oldest_home(self._space)
         else:
             await self._reads.require_tasks(self._space)
-        replica = self._backend.replica_id if replica is None else replica
+        replica = await self._replica_id() if replica is None else replica
         held = new_task(value, replica, kind, max_claims, **schedule)
         written: Any = self._register(TASK_PREFIX + name).set(held)
         await written
@@ -326,7 +327,9 @@ class Tasks(Generic[R]):
         ends_s = clock() + timeout_ms / 1_000
         await self._reads.require_tasks(self._space)
         while True:
-            request = self._request("claim", worker=worker, for_ms=for_ms, kinds=kinds, tied=True)
+            request = await self._request(
+                "claim", worker=worker, for_ms=for_ms, kinds=kinds, tied=True
+            )
             try:
                 answer, held = await request.send(timeout_ms)
             except (asyncio.CancelledError, CrdtmemError) as error:
@@ -527,7 +530,11 @@ class Tasks(Generic[R]):
                 hint="keep it under a key or as a blob, and name that in the task",
             )
 
-    def _request(
+    async def _replica_id(self) -> int:
+        """Return the id of the replica that the writes of this space go to."""
+        return (await backend_of(self._backend, self._space)).replica_id
+
+    async def _request(
         self, action: str, *, for_ms: int = 0, worker: str = "", **more: Any
     ) -> TaskRequest:
         if action in ("claim", "extend"):
@@ -535,7 +542,9 @@ class Tasks(Generic[R]):
         worker = worker or self._author
         _check_name(worker, "worker")
         backend = self._backend
-        request = new_request(action, backend.replica_id, for_ms=for_ms, worker=worker, **more)
+        request = new_request(
+            action, await self._replica_id(), for_ms=for_ms, worker=worker, **more
+        )
         register = self._register(f"{REQUEST_PREFIX}{backend.draw_number():016x}")
         return TaskRequest(self._reads, self._space, register, request)
 
@@ -562,7 +571,7 @@ class Tasks(Generic[R]):
             if "added" in held and not is_claim:
                 more["added"] = held["added"]
         more |= {"task": TASK_PREFIX + name, "number": int(number) if number else None}
-        return self._request(action, home=home, **more)
+        return await self._request(action, home=home, **more)
 
     async def _change(self, action: str, task: Task | str, timeout_ms: int, **more: Any) -> Record:
         """Ask the home of a task to change it; return its answer."""

@@ -103,6 +103,9 @@ COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
         "rescue": CommandEntry("crdtmem.cli.rescue", "List or re-apply writes beyond a cut."),
         "budgets": CommandEntry("crdtmem.cli.budgets", "Take back the budgets of lost nodes."),
         "members": CommandEntry("crdtmem.cli.members", "Show the members of the cluster."),
+        "shards": CommandEntry(
+            "crdtmem.cli.shards.command", "Run, show and split the shards of a memory."
+        ),
         "invite": CommandEntry("crdtmem.cli.join", "Print a line that lets a machine join."),
         "join": CommandEntry("crdtmem.cli.join", "Join the cluster that a line invites to."),
         "leave": CommandEntry("crdtmem.cli.members", "Stop a node once others have its changes."),

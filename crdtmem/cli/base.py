@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
@@ -21,6 +21,7 @@ from crdtmem.errors import ConfigError, InvalidValue, MalformedFrame, Unreachabl
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from crdtmem.api.opening import Opening
     from crdtmem.client.client import Client
     from crdtmem.node.settings import Settings
 
@@ -61,7 +62,12 @@ def config_option(command: F) -> F:
 
 
 def node_options(command: F) -> F:
-    """Add the options of commands that connect to a node, such as ``--node`` and ``--json``.
+    """Add ``--node`` and the options of ``client_options``."""
+    return client_options(command, names_node=True)
+
+
+def client_options(command: F, *, names_node: bool = False) -> F:
+    """Add the options of commands that connect to nodes, such as ``--key-file`` and ``--json``.
 
     A malformed SPACE is refused before the command connects. ``ask`` reads the key from its file: a
     key is never an argument, because other users can see the arguments of a process.
@@ -127,7 +133,7 @@ def node_options(command: F) -> F:
         "those of the system.",
     )
     options = (node, key, certificate, private_key, ca, timeout, config_option, json_option)
-    for add in reversed(options):
+    for add in reversed(options if names_node else options[1:]):
         checked = add(checked)
     return cast("F", checked)
 
@@ -236,6 +242,21 @@ def ask(
         # `crdtmem doctor` tells by the cause whether the node is stopped.
         cause = error.__cause__ or error
         raise Unreachable(error.message, hint=hint, **error.details) from cause
+
+
+def connector(
+    timeout_ms: int, config_path: str | None
+) -> Callable[[Sequence[str]], Opening[Client]]:
+    """Return a function that connects to other nodes with the key and certificates of a command."""
+    from crdtmem.client.client import connect
+
+    key = _given_key()
+
+    def connected(urls: Sequence[str]) -> Opening[Client]:
+        files = _given_tls_files(urls[0], config_path)
+        return connect(urls, timeout_ms=timeout_ms, key=key, **files)
+
+    return connected
 
 
 def request(where: Mapping[str, Any], verb: str, *body: Any, wait_ms: int = 0) -> Any:

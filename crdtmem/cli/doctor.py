@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import ask, node_options
+from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.status import host_text
@@ -49,6 +49,7 @@ CHECKS: Final = MappingProxyType({
     "erasures": ("erasure_pending",),
     "versions": ("member_older",),
     "clocks": ("clock_skew",),
+    "shards": ("shard", "split_unfinished"),
 })  # fmt: skip
 """The checks of a running node, each with the alarms that make it fail.
 
@@ -104,9 +105,12 @@ def _examine(where: dict[str, Any], notes: list[str]) -> tuple[list[Check], dict
         if "host" in health:
             return health, []  # A store without a node has no members.
         try:
-            return health, await client.call("members", ())
+            members = await client.call("members", ())
         except Forbidden:
             return health, None
+        if client.nodes.shard is not None:
+            health |= {"shards": await _problems_of_shards(client, where)}
+        return health, members
 
     try:
         health, members = ask(read, **where)
@@ -116,7 +120,8 @@ def _examine(where: dict[str, Any], notes: list[str]) -> tuple[list[Check], dict
         found = [*_reasons(health), *health["alarms"]]
         if members is None:
             return checks_of(found, KEY_CHECKS), None
-        return checks_of([*found, *_deaths(health, members)]), None
+        checks = checks_of([*found, *_deaths(health, members), *health.get("shards", ())])
+        return [one for one in checks if one.name != "shards" or "shards" in health], None
     except ConfigError as error:
         return [Check.failed("settings", error)], None
     except Unreachable as error:
@@ -138,8 +143,30 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
         earlier = [one for one in await client.erasures() if one.get("unmarked")]
     except (Forbidden, UnknownName):
         return []  # The API key may not list erasures, or the node is too old to have any.
+    except Unreachable as error:
+        if "shards" not in error.details:
+            raise
+        return []  # The check of the shards names the one that is away.
     said = f"{counted(len(earlier), 'erasure')} of an earlier version may have missed copies"
     return [f"{said}: {one['unmarked']}" for one in earlier[:1]]
+
+
+async def _problems_of_shards(client: Client, where: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return what is wrong with the nodes of all shards, in the form of alarms."""
+    from crdtmem.cli.shards.survey import problems_of, survey
+    from crdtmem.crdt.shard_map import ShardMap
+
+    known = ShardMap.from_value(await client.call("shards", (0,)))
+    states = await survey(known, connector(where["timeout_ms"], where["config_path"]))
+    found = [
+        {"name": "shard", "message": words, "remedy": how} for words, how in problems_of(states)
+    ]
+    return found + [
+        {**alarm, "name": "shard", "message": f"shard {state.shard}: {alarm['message']}"}
+        for state in states
+        if state.shard != client.nodes.shard
+        for alarm in state.status.get("alarms", ())
+    ]
 
 
 def _reasons(health: dict[str, Any]) -> Iterator[dict[str, Any]]:

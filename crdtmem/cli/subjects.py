@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from crdtmem.api.shard_answers import LACKING
 from crdtmem.cli.base import ask, node_options
 from crdtmem.cli.exit_codes import (
     EXIT_FOUND,
@@ -236,6 +237,8 @@ def _not_yet_erased(erasure: dict[str, Any]) -> dict[str, str]:
     found = {one["node"] or one["replica"]: one.get("waits", "") for one in members}
     if erasure["in_archive"]:
         found["the archive of streams"] = erasure.get("archive_waits", "")
+    for number in erasure.get(LACKING, ()):
+        found[f"shard {number}"] = "it has not got the erasure: erase the person again"
     if erasure.get("copies_wait"):
         found["copies that an earlier version made"] = erasure["copies_wait"]
     return found

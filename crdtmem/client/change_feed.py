@@ -15,6 +15,7 @@ cancelled reader loses nothing.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from crdtmem.api.wire.feeds import decode_part
@@ -23,7 +24,7 @@ from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import Backoff, Nodes, is_at_limit
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, MalformedFrame, Overloaded, Unreachable
+from crdtmem.errors import Closed, MalformedFrame, Overloaded, Unreachable, WrongShard
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 
 
@@ -47,8 +48,17 @@ class ClientFeed(ChangeReader):
         limit_batches: int,
         prolonged: bool = False,
         redacted: bool = False,
+        *,
+        map_version: int = 1,
+        after_split: Callable[[Context | None], Awaitable[ChangeReader]] | None = None,
     ) -> None:
+        """A shard that was split after ``map_version`` ends the feed with ``WrongShard``.
+
+        Then the feed goes on in the one that ``after_split`` opens after its cursor, if given.
+        """
         super().__init__(Context())
+        self._map_version, self._after_split = map_version, after_split
+        self._successor: ChangeReader | None = None
         self._client = client
         self._space = space
         self._limit_batches = limit_batches
@@ -68,6 +78,16 @@ class ClientFeed(ChangeReader):
 
     async def following(self) -> Part | Lagging:
         """Wait for the next part or ``Lagging`` report."""
+        if self._successor is None:
+            try:
+                return await self._following()
+            except WrongShard:
+                if self._after_split is None:
+                    raise
+            self._successor = await self._after_split(self._after)
+        return await self._successor.following()
+
+    async def _following(self) -> Part | Lagging:
         while True:
             if self._closed or self._client.nodes.closed:
                 raise Closed("this feed was closed", hint="open another after its cursor")
@@ -76,6 +96,9 @@ class ClientFeed(ChangeReader):
             assert self._events is not None
             try:
                 part = decode_part(await anext(self._events))
+            except WrongShard:
+                await self._disconnect()
+                raise
             except (Closed, Overloaded, Unreachable, StopAsyncIteration) as error:
                 # A stopping node sends ``Closed`` or ends its answer; a dead one is unreachable.
                 await self._disconnect()
@@ -136,7 +159,10 @@ class ClientFeed(ChangeReader):
 
     async def _subscribe(self, connection: NodeConnection, deadline_s: float) -> Context:
         """Subscribe over a separate connection; return the cursor at which the feed begins."""
-        body = (self._space, self._limit_batches, encode_context(self._after), *self._flags)
+        more: tuple[int, ...] = self._flags
+        if "shard" in connection.greeting:
+            more = (*(more or (False, False)), self._map_version)
+        body = (self._space, self._limit_batches, encode_context(self._after), *more)
         events = connection.events("subscribe", body, idle_ms=None, owned=True)
         try:
             # The first part is empty; its cursor is where the subscription begins.
@@ -163,3 +189,5 @@ class ClientFeed(ChangeReader):
         self._closed = True
         self._client.feed_closed(self)
         await self._disconnect()
+        if self._successor is not None:
+            await self._successor.close()

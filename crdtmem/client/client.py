@@ -1,10 +1,8 @@
 """``Client``: access to the memory of a node in another process, with the API of ``Memory``.
 
 ``Client`` is a ``Backend``, so handles, sessions and transactions are the same classes as for
-``Memory``. Requests are pipelined over a Unix socket or a WebSocket. After a lost connection the
-client reconnects, to the same node or the next one of its list, and repeats unanswered calls within
-their deadline (``client.failover``). Each commit has an ``operation_id``, replicated with it, so
-that a repeated commit counts once; its outcome then says ``repeated`` and has no results.
+``Memory``. It is a ``ClusterClient`` until a node says that it is of a shard; from then on its
+calls go through ``RoutedCalls``. So a program goes on when its memory gets shards.
 
 A call returns the node's answer or raises a ``CrdtmemError`` by its deadline. A client may be used
 only from the event loop that connected it.
@@ -15,62 +13,35 @@ only from the event loop that connected it.
 
 from __future__ import annotations
 
-import asyncio
 import os
-import secrets
-from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable, Sequence
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.opening import Opening
 from crdtmem.api.places import AnySpace, listed, space_name
-from crdtmem.api.session import MemoryBase
-from crdtmem.api.span_summary import READS, summary_of
-from crdtmem.api.wire.values import (
-    decode_committed,
-    decode_context,
-    decode_space,
-    encode_context,
-    encode_transaction,
-    encode_write_options,
-)
-from crdtmem.api.wire.verb_reads import VerbReads
-from crdtmem.api.wire.verbs import VERBS
 from crdtmem.client.address import check_key, parse_addresses
-from crdtmem.client.connection import NodeConnection
-from crdtmem.client.failover import Calls, Nodes
+from crdtmem.client.cluster_client import ClusterClient, ShardClient
+from crdtmem.client.connection import AnswerParts, NodeConnection
+from crdtmem.client.failover import Nodes
 from crdtmem.client.tls import client_tls
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.limits import Limits
-from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
-from crdtmem.crdt.spelling import composed
-from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import (
-    Closed,
-    ConditionFailed,
-    CrdtmemError,
-    DurabilityTimeout,
-    MalformedFrame,
-    Unreachable,
-)
-from crdtmem.replica.read_results import Reading
+from crdtmem.errors import CrdtmemError, WrongShard
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.telemetry import memory_span, parent_of, tracer, traces_reads
-from crdtmem.wall_clock import now_us
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.select import Selected
     from crdtmem.client.change_feed import ClientFeed
+    from crdtmem.client.routed_calls import RoutedCalls
+    from crdtmem.crdt.placement import Placement
+    from crdtmem.replica.changes import ChangeReader
     from crdtmem.replica.select.selection import Query
 
 T = TypeVar("T")
-
-_KEYS_PER_GET: Final = 10_000
 
 
 def connect(
@@ -93,7 +64,7 @@ def connect(
     - ``node_urls`` are ``unix:///path`` or the path of a control socket, or ``https://HOST:PORT``,
       ``http://HOST:PORT`` or ``HOST:PORT`` of a node's HTTP port. Several, or a list of them, must
       be nodes of one cluster: the client uses the first that answers, and fails over to another
-      when it loses that one.
+      when it loses that one. Of a memory with shards, name the nodes of any one shard.
     - ``timeout_ms`` bounds every call, in addition to the time-out of the call itself.
     - ``retry=False`` makes a lost connection raise ``Unreachable`` at once. By default the client
       reconnects and repeats unanswered calls, and a repeated write counts once.
@@ -126,12 +97,12 @@ async def _connected(
     return client
 
 
-class Client(Calls, VerbReads, MemoryBase):
+class Client(ClusterClient):
     """The memory of a node in another process, with the methods of ``MemoryProtocol``.
 
     ``connect`` and ``attach`` return one. Many tasks may use it at once, but only on the event loop
     that connected it; ``Shared`` serves several loops. It reads its own writes at every node, also
-    after a failover.
+    after a failover. If the memory has shards, it sends each call to those that it concerns.
 
     ```python
     async with connect("unix:///run/crdtmem/node.sock") as memory:
@@ -157,34 +128,20 @@ class Client(Calls, VerbReads, MemoryBase):
             check_key(key, addresses)
         tls = client_tls(addresses, certificate=certificate, private_key=private_key, ca=ca)
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
-        Calls.__init__(self, nodes, timeout_ms=timeout_ms, retry=retry)
-        MemoryBase.__init__(self, WriteOptions())
-        self._feeds: set[ClientFeed] = set()
-
-    # ------------------------------------------------------------------ opening and closing
-
-    async def open(self) -> None:
-        """Make the first connection, as ``connect`` does. Raises ``Unreachable``."""
-        await self.nodes.open()
-        connection = self.nodes.current
-        if connection is not None and connection.author:
-            # A claim is compared with the earlier claims of its author.
-            self.options = replace(self.options, author=connection.author)
+        super().__init__(nodes, retry=retry)
+        self._tls_files = {"certificate": certificate, "private_key": private_key, "ca": ca}
+        self._routed: RoutedCalls | None = None
 
     async def close(self) -> None:
-        """Close the connection and all feeds; calls under way raise ``Closed``.
+        """Close the connections and all feeds; calls under way raise ``Closed``.
 
         Closing the client again does nothing.
         """
         if await self.nodes.close_elsewhere(self.close):
             return
-        await self.nodes.close()
-        for feed in list(self._feeds):
-            await feed.close()
-        error = Closed("this client was closed", hint="connect again")
-        for events in self._separate_answers:
-            await events.end(error)
-        self._separate_answers.clear()
+        await super().close()
+        if self._routed is not None:
+            await self._routed.close()
 
     # ------------------------------------------------------------------ the seen context
 
@@ -195,7 +152,7 @@ class Client(Calls, VerbReads, MemoryBase):
         The client uses no node that lacks it. Pass it as ``connect(…, seen=…)`` to continue in
         another process.
         """
-        return self.nodes.seen
+        return self.nodes.seen if self._routed is None else self._routed.seen
 
     def forget_seen(self) -> None:
         """Allow the client to use nodes that lack what it has read and written.
@@ -203,119 +160,98 @@ class Client(Calls, VerbReads, MemoryBase):
         Call it if the only node with those writes is lost for good, so that calls raise
         ``NotCovered``. Reads may then show an older state than before.
         """
-        self.nodes.forget_seen()
+        for client in (self,) if self._routed is None else self._routed.clients.values():
+            client.nodes.forget_seen()
 
-    # ------------------------------------------------------------------ Backend
+    def _saw(self, flat: Any) -> Context:
+        context = super()._saw(flat)
+        if self._routed is not None:
+            self._routed.saw(context)
+        return context
+
+    # ------------------------------------------------------------------ meeting shards
 
     @property
-    def limits(self) -> Limits:
-        return self.nodes.limits
+    def _shards(self) -> RoutedCalls:
+        if self._routed is None:
+            from crdtmem.client.routed_calls import RoutedCalls
+
+            self._routed = RoutedCalls(self.nodes, retry=self.retry, tls_files=self._tls_files)
+        return self._routed
 
     @property
-    def region(self) -> str:
-        return self.nodes.region
+    def _placement(self) -> Placement | None:
+        known = None if self._routed is None else self._routed.map
+        return None if known is None else known.placement
 
-    @property
-    def replica_id(self) -> int:
-        return self.nodes.replica_id
+    async def _shard_clients(self, space: SpaceName | None) -> Sequence[ClusterClient]:
+        """Return the clients of a space's shard, or of all shards: see ``api.tenants``."""
+        if self.nodes.shard is None:
+            return [self]
+        return await self._shards.connected_clients(space)
 
-    def now_us(self) -> int:
-        return now_us()
+    async def _find(self, deadline_s: float, refusal: CrdtmemError | None) -> NodeConnection:
+        connection = await super()._find(deadline_s, refusal)
+        if self.nodes.shard is not None:
+            raise WrongShard("the memory has got shards since this call began")
+        return connection
 
-    def draw_number(self) -> int:
-        return secrets.randbits(64)
+    async def _either(
+        self, plain: Callable[[], Awaitable[T]], routed: Callable[[RoutedCalls], Awaitable[T]]
+    ) -> T:
+        """Make a call at the cluster, or through the shards if its node is of one."""
+        if self.nodes.shard is None:
+            try:
+                return await plain()
+            except WrongShard:
+                if self.nodes.shard is None:
+                    raise
+        return await routed(self._shards)
 
-    def _commit(
-        self, transaction: Transaction, options: WriteOptions
-    ) -> Coroutine[Any, Any, Committed]:
-        """Send a transaction, in a span if the program traces."""
-        tracing = tracer()
-        if tracing is None:
-            return self._send(transaction, options)
-        return self._send_traced(tracing, transaction, options)
-
-    async def _send_traced(
-        self, tracing: Any, transaction: Transaction, options: WriteOptions
-    ) -> Committed:
-        with memory_span(tracing, *summary_of(transaction)) as span:
-            return await self._send(transaction, options, parent_of(span))
+    # ------------------------------------------------------------------ calls
 
     async def _send(
         self, transaction: Transaction, options: WriteOptions, parent: str = ""
     ) -> Committed:
-        """Send a transaction, and repeat it after a lost connection.
-
-        Raises the node's error. If a lost node may have committed the write, another node's refusal
-        becomes ``Unreachable``.
-        """
-        transaction.seal(self.nodes.limits)
-        if transaction.operation_id is None and self.retry:
-            transaction.operation_id = timed_operation_id(now_us(), os.urandom(RANDOM_BYTES))
-        written, sent = encode_write_options(options), encode_transaction(transaction)
-
-        def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
-            if FACTS_PER_USER in transaction.features:
-                _require_user_spaces(connection)
-            written[1] = left_ms
-            # Nodes that do not trace refuse a third field.
-            traced = (parent,) if parent and connection.greeting.get("traces") else ()
-            return connection.call("commit", (written, sent, *traced), deadline_s)
-
-        in_doubt: set[int] = set()
-        try:
-            answer = await self._ask(ask, wait_ms=options.timeout_ms, in_doubt=in_doubt)
-        except Unreachable as error:
-            error.details.setdefault("operation_id", transaction.operation_id)
-            raise
-        except DurabilityTimeout as error:
-            # The write is durable at this node, so the client has seen it.
-            if "context" in error.details:
-                self.nodes.saw(Context.parse(error.details["context"]))
-            raise
-        except CrdtmemError as error:
-            if not in_doubt:
-                raise
-            # The lost node may have committed the write, so the refusal does not prove a failure.
-            raise Unreachable(
-                f"the connection was lost during this write, and another attempt was refused: "
-                f"{error.message}",
-                hint=error.hint,
-                operation_id=transaction.operation_id,
-                refusal=error.code,
-            ) from error
-        committed = decode_committed(answer)
-        self.nodes.saw(committed.context)
-        return committed
+        # Without ``_either``, since most calls are this one or the next.
+        if self.nodes.shard is None:
+            try:
+                return await super()._send(transaction, options, parent)
+            except WrongShard:
+                if self.nodes.shard is None:
+                    raise
+        return await self._shards.send(transaction, options, parent)
 
     async def _answer(self, verb: str, *values: Any) -> Any:
-        """Ask the node, and add the context of its answer to ``seen``: see ``VerbReads``."""
-        declared = VERBS[verb]
-        body, at = declared.pack(*values), declared.timeout_at
-        wait_ms = 0 if at is None else values[at]
-
-        def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
-            sent = body
-            if at is not None and left_ms != wait_ms:
-                sent = (*body[:at], left_ms, *body[at + 1 :])
-            return connection.call(verb, sent, deadline_s)
-
-        answer = declared.form.decode(await self._ask(ask, wait_ms=wait_ms))
-        if isinstance(answer, Reading):
-            self.nodes.saw(answer.context)
-        elif isinstance(answer, Context):
-            self.nodes.saw(answer)
-        return answer
+        if self.nodes.shard is None:
+            try:
+                return await super()._answer(verb, *values)
+            except WrongShard:
+                if self.nodes.shard is None:
+                    raise
+        return await self._shards.answer(verb, values)
 
     async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
-        declared = VERBS[verb]
-        return await self._gather_page(
-            verb, declared.pack(*values), declared.form.decode, seen_at=declared.context_at
+        plain = super()._items
+        return await self._either(lambda: plain(verb, *values), lambda to: to.items(verb, values))
+
+    async def call(self, verb: str, body: Any, *, wait_ms: int = 0, again: bool = True) -> Any:
+        """Internal: send one request, and return the answer as plain values: see ``Calls.call``."""
+        plain = super().call
+        return await self._either(
+            lambda: plain(verb, body, wait_ms=wait_ms, again=again),
+            lambda to: to.call(verb, body, wait_ms=wait_ms, again=again),
         )
 
-    def _default_wait_ms(self) -> int:
-        return self._timeout_ms
+    async def events(
+        self, verb: str, body: Any, *, idle_ms: int | None = None, apart: bool = False
+    ) -> AnswerParts:
+        """Internal: send a request whose answer comes in parts: see ``Calls.events``."""
+        if self.nodes.shard is None:
+            return await super().events(verb, body, idle_ms=idle_ms, apart=apart)
+        client = await self._shards.client_for(verb, body)
+        return await client.events(verb, body, idle_ms=idle_ms, apart=apart)
 
-    @traces_reads(*READS["get_many"])
     async def get_many(
         self,
         space: AnySpace,
@@ -324,69 +260,27 @@ class Client(Calls, VerbReads, MemoryBase):
         at_least: AnyContext | None = None,
         timeout_ms: int = 10_000,
     ) -> list[Any]:
-        space = space_name(space)
-        keys = listed(keys, "keys")
-        found: list[Any] = []
-        wait_ms = 0 if at_least is None else timeout_ms
-        for start in range(0, len(keys), _KEYS_PER_GET):
-            part = tuple(keys[start : start + _KEYS_PER_GET])
+        name, wanted = space_name(space), listed(keys, "keys")
 
-            async def ask(
-                connection: NodeConnection, deadline_s: float, left_ms: int, part: Any = part
-            ) -> Any:
-                body = (space, part, encode_context(at_least), left_ms)
-                context = ("context", (), deadline_s)
-                if at_least is None:
-                    # Both requests leave in one write and are answered in order, so the context
-                    # covers the values.
-                    values, flat = await asyncio.gather(
-                        connection.call("get", body, deadline_s), connection.call(*context)
-                    )
-                else:
-                    values = await connection.call("get", body, deadline_s)
-                    flat = await connection.call(*context)
-                self._saw(flat)
-                return values
+        def get(client: ClusterClient) -> Awaitable[list[Any]]:
+            when: dict[str, Any] = {"at_least": at_least, "timeout_ms": timeout_ms}
+            return ClusterClient.get_many(client, name, wanted, **when)
 
-            found += thaw(await self._ask(ask, wait_ms=wait_ms))
-        return found
+        return await self._either(lambda: get(self), lambda to: to.get_many(name, get))
 
     async def _select(self, query: Query) -> Selected:
-        from crdtmem.api.select import decode_page, encode_query
-
-        selected, context = decode_page(await self.call("select", encode_query(query)))
-        self._saw(context)
-        return selected
+        plain = super()._select
+        return await self._either(lambda: plain(query), lambda to: to.select(query))
 
     async def _count(self, query: Query) -> int:
-        from crdtmem.api.select import encode_query
-
-        count, context = await self.call("count", encode_query(query))
-        self._saw(context)
-        return int(count)
+        plain = super()._count
+        return await self._either(lambda: plain(query), lambda to: to.count(query))
 
     async def spaces(self, *, prefix: AnySpace = (), system: bool = False) -> list[SpaceName]:
-        prefix = space_name(prefix)
-
-        async def ask(connection: NodeConnection, deadline_s: float, _: int) -> list[SpaceName]:
-            try:
-                names = await connection.call(
-                    "spaces", (prefix, None, None) if prefix else (), deadline_s
-                )
-            except MalformedFrame:
-                # An older node lists all spaces only.
-                names = await connection.call("spaces", (), deadline_s)
-            self._saw(await connection.call("context", (), deadline_s))
-            return [decode_space(labels) for labels in names]
-
-        held = await self._ask(ask)
-        if system:
-            from crdtmem.api.listing import system_spaces
-
-            held = sorted([*held, *await system_spaces(self)])
-        if not prefix:
-            return held
-        return [name for name in held if composed(name[: len(prefix)]) == composed(prefix)]
+        plain, name = super().spaces, space_name(prefix)
+        return await self._either(
+            lambda: plain(prefix=name, system=system), lambda to: to.spaces(name, system=system)
+        )
 
     async def changes(
         self,
@@ -399,54 +293,43 @@ class Client(Calls, VerbReads, MemoryBase):
     ) -> ChangeFeed:
         from crdtmem.client.change_feed import ClientFeed
 
-        space = space_name(space)
-        begin = None if after is None else Context.of(after)
-        feed = ClientFeed(self, space, limit_batches, prolonged, redacted)
-        self._feeds.add(feed)
-        try:
-            await feed.open(begin)
-        except BaseException:
-            await feed.close()
-            raise
-        return feed
+        name, begin = space_name(space), None if after is None else Context.of(after)
+        terms = name, limit_batches, prolonged, redacted
 
-    def feed_closed(self, feed: ClientFeed) -> None:
-        """Forget a feed that was closed. Internal: the feed calls it."""
-        self._feeds.discard(feed)
+        def subscribe(
+            client: ShardClient, cursor: Context | None, map_version: int
+        ) -> Awaitable[ClientFeed]:
+            return client.open_feed(ClientFeed(client, *terms, map_version=map_version), cursor)
+
+        async def routed(cursor: Context | None) -> ChangeReader:
+            await self._connected()
+            return await self._shards.changes(name, subscribe, cursor)
+
+        # The first map has one shard, so a feed of the cluster is whole until a split.
+        feed = ClientFeed(self, *terms, after_split=routed)
+        opened: ChangeFeed = await self._either(
+            lambda: self._open_feed(feed, begin), lambda _: routed(begin)
+        )
+        return opened
 
     async def move_facts(
         self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
     ) -> MovedFacts:
-        from crdtmem.api.moved_facts import MovedFacts
+        name = space_name(space)
 
-        body = VERBS["move_facts"].pack(space_name(space), dry_run)
-        # On its own connection: closing that ends the move at the node.
-        async with await self.events("move_facts", body, apart=True) as events:
-            async for moved, total, waiting_for in events:
-                if progress is not None:
-                    progress(moved, total, waiting_for)
-        return MovedFacts(**{name: events.result[name] for name in MovedFacts.__slots__})
+        def move(client: ClusterClient) -> Awaitable[MovedFacts]:
+            return ClusterClient.move_facts(client, name, dry_run=dry_run, progress=progress)
+
+        return await self._either(lambda: move(self), lambda to: to.at(name, move))
 
     async def export(
         self, space: AnySpace | None = None, *, about: str = "", history: bool = False
     ) -> AsyncIterator[dict[str, Any]]:
-        body = VERBS["export"].pack(space_name(space), about, history)
-        events, part = await self._first_part("export", body)
-        async with events:
-            while part is not None:
-                for record in part:
-                    yield thaw(record)
-                part = await anext(events, None)
-            deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
-            context = decode_context(await events.connection.call("context", (), deadline_s))
-            if context is not None:
-                self.nodes.saw_elsewhere(context, events.connection.replica_id)
-
-
-def _require_user_spaces(connection: NodeConnection) -> None:
-    """Raise ``ConditionFailed`` for a node that would store a policy without ``facts_per_user``."""
-    if FACTS_PER_USER not in connection.greeting.get("features", ()):
-        raise ConditionFailed(
-            f"the node at {connection.shown} is of a version before 0.4.0: no facts_per_user",
-            hint="upgrade all nodes, and set the policy again",
-        )
+        await self._connected()
+        if self.nodes.shard is None:
+            records = super().export(space, about=about, history=history)
+        else:
+            records = self._shards.export(space_name(space), about, history=history)
+        async with aclosing(records):  # type: ignore[type-var]
+            async for record in records:
+                yield record

@@ -212,6 +212,8 @@ class NodeConnection:
         self.greeting: dict[str, Any] = {}
         self.author = ""
         """The author that the node gives to writes with this API key."""
+        self.covered: tuple[tuple[str, ...], ...] = ()
+        """The prefixes of the spaces that the API key is limited to."""
         self.frame_bytes = 0
 
     async def greet(self, deadline_s: float) -> None:
@@ -237,7 +239,7 @@ class NodeConnection:
         """Use the rights of an API key from now on. Raises ``Unauthenticated``."""
         try:
             identity = await self.call("authenticate", (key,), deadline_s)
-            self.author = str(identity["author"])
+            self._note_identity(identity)
         except BaseException as error:
             await self.close(Unreachable("the connection was not authenticated"))
             if isinstance(error, UnknownName):
@@ -258,7 +260,11 @@ class NodeConnection:
         except BaseException:
             await self.close(Unreachable("the connection was not identified"))
             raise
+        self._note_identity(identity)
+
+    def _note_identity(self, identity: dict[str, Any]) -> None:
         self.author = str(identity["author"])
+        self.covered = tuple(map(tuple, identity.get("spaces", ())))
 
     @property
     def replica_id(self) -> int:

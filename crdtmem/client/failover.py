@@ -22,6 +22,7 @@ from crdtmem.client.address import Address
 from crdtmem.client.connection import AnswerParts, NodeConnection, copy_error
 from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -35,6 +36,7 @@ from crdtmem.errors import (
     Overloaded,
     ReplicaHalted,
     Unreachable,
+    WrongCluster,
 )
 from crdtmem.ownership import Owner
 
@@ -101,13 +103,18 @@ class Nodes:
         if timeout_ms < 1:
             raise ConfigError("a client's time-out is at least 1 ms", hint="leave it out: 10 s")
         self.addresses = addresses
-        self._key = key
+        self.key = key
         self.tls = tls
         self.timeout_ms = timeout_ms
         self.seen = seen
         self.limits = Limits()
         self.region = ""
         self.replica_id = 0
+        self.shard: int | None = None
+        """The shard of these nodes, once one has named it; nodes of other shards are not used."""
+        self.map_version = 0
+        self.covered: tuple[SpaceName, ...] = ()
+        """The prefixes of the spaces that the API key is limited to."""
         self.closed = False
         self._index = 0
         self._connection: NodeConnection | None = None
@@ -123,6 +130,12 @@ class Nodes:
         # Without another node, a loss only leads back to the same one, so silence may last longer.
         lone_ms = max(_LONE_PATIENCE_MS, 3 * timeout_ms)
         self._patience_ms = lone_ms if count == 1 else max(_LEAST_PATIENCE_MS, self._catch_up_ms)
+
+    def change_addresses(self, addresses: Sequence[Address], tls: ClientTls | None) -> None:
+        """Use other addresses from the next search on, unless a node is in use or being sought."""
+        if self.current is None and self._attempt is None and addresses != self.addresses:
+            self.addresses, self.tls, self._index = addresses, tls, 0
+            self._refusals.clear()
 
     def expect_host_takeover(self) -> None:
         """Allow as much time for connecting as for catching up.
@@ -333,6 +346,12 @@ class Nodes:
         connection = await self._opened(self.addresses[index])
         try:
             replica_id, region, limits = _read_greeting(connection)
+            shard, map_version = connection.greeting.get("shard") or (self.shard, 0)
+            if self.shard not in (None, shard):
+                raise WrongCluster(
+                    f"the node {connection.shown} is of shard {shard}, not of shard {self.shard}",
+                    hint="name the nodes of one shard; check the addresses in the file of shards",
+                )
             if self.has_several_nodes and connection.greeting.get("caught_up") is False:
                 raise NotCaughtUp(
                     f"the node {connection.shown} is joining its cluster, "
@@ -346,13 +365,14 @@ class Nodes:
             raise
         self._index, self._connection, self._has_seen = index, connection, True
         self.replica_id, self.region, self.limits = replica_id, region, limits
+        self.shard, self.map_version, self.covered = shard, map_version, connection.covered
         if former is not None:
             former.drop(Unreachable("the client uses another node now", hint="retry"))
         return connection
 
     async def _opened(self, address: Address) -> NodeConnection:
         times = {"timeout_ms": self._open_ms, "patience_ms": self._patience_ms}
-        return await open_connection(address, **times, key=self._key, tls=self.tls)
+        return await open_connection(address, **times, key=self.key, tls=self.tls)
 
     async def _await_seen(self, connection: NodeConnection) -> None:
         """Wait until a node has caught up with all that this client has seen (``seen``).

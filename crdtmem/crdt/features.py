@@ -22,6 +22,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.prolonging import PROLONGING
 from crdtmem.crdt.resolvers import RESOLVERS
+from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.streams.rules import RULE_FORMATS
 from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
@@ -60,6 +61,7 @@ FEATURES: Final = frozenset(
         SPACE_BUCKETS,
         TASK_SCHEDULING,
         FACTS_PER_USER,
+        SHARDS,
     }
 ) - {""}
 """The features that this program reads."""
@@ -73,7 +75,9 @@ def used_features(state: State) -> set[str]:
     users = {FACTS_PER_USER} if any(map(is_user_space, state.index.spaces(FACT))) else set()
     erasing = {SUBJECT_ERASURE} if state.find(ERASURES_SPACE, REGISTER) else set()
     datatypes = {DATATYPES_BY_CODE[code].feature for code in state.index.datatypes()} - {""}
-    return datatypes | prolonging | policies | users | erasing | tasks
+    system = state.find(SYSTEM_SPACE, REGISTER)
+    shards = {SHARDS} if system is not None and SHARDS in system.slots else set()
+    return datatypes | prolonging | policies | users | erasing | tasks | shards
 
 
 def needs_scheduling(value: object) -> bool:

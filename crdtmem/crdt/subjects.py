@@ -24,6 +24,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
 from crdtmem.crdt.entries import Entry, Field, Metadata, Stamp, ascending
+from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import home_of
 from crdtmem.errors import InvalidValue
@@ -83,7 +84,8 @@ class Erasure:
 
     ``subject`` and ``places`` are hashes under ``secret``. ``by`` is the person who asked for it.
     ``authors`` has the ``author_token`` of each name under which the subject wrote. Entries of
-    these authors that are not erased get a pseudonym as their author.
+    these authors that are not erased get a pseudonym as their author. ``keeps`` is set after a
+    split: the erasure then takes every space that this placement does not give to this shard.
     """
 
     id: str
@@ -95,10 +97,16 @@ class Erasure:
     by: str
     at_us: int
     authors: frozenset[bytes] = frozenset()
+    keeps: tuple[Placement, int] | None = None
 
     def names(self, subject: str) -> bool:
         """Return whether a subject is the one that was erased."""
         return subject_hash(self.secret, subject) == self.subject
+
+
+def new_erasure_id(now_us: int, drawn: int) -> str:
+    """Return the id of an erasure, from its time and a random number."""
+    return f"{now_us // 1_000_000:x}-{drawn & 0xFFFF_FFFF:08x}"
 
 
 def subject_hash(secret: bytes, subject: str) -> bytes:
@@ -180,7 +188,9 @@ def erasure_of(key: str, dot: int, value: Any) -> Erasure | None:
         return None
     identity, hashes = key.removeprefix(ERASURE), _parts(places, _HASH_BYTES)
     names = _parts(authors, _SUBJECT_BYTES)
-    return Erasure(identity, dot, subject, hashes, secret, reason, by, at_us, names)
+    kept = value.get("keeps")
+    keeps = None if kept is None else (Placement.from_value(kept[0]), kept[1])
+    return Erasure(identity, dot, subject, hashes, secret, reason, by, at_us, names, keeps)
 
 
 def _parts(joined: bytes, size: int) -> frozenset[bytes]:

@@ -21,7 +21,8 @@ class NodeInfo:
     ``identity``: the node's public key, which its member records announce; empty for none.
     ``earlier_ids``: the former replica ids of this same store, without those that it had before it
     was copied or restored. ``account``: what the last of them wrote to bounded counters, if the
-    store has all of it (an encoded ``coordination.stranded.Account``).
+    store has all of it (an encoded ``coordination.stranded.Account``). ``shard``: the shard that
+    the store must belong to; ``None`` takes that of the store.
     """
 
     name: str = ""
@@ -40,3 +41,4 @@ class NodeInfo:
     excluded: bool = False
     earlier_ids: tuple[int, ...] = ()
     account: bytes | None = None
+    shard: int | None = None

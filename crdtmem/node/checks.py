@@ -18,6 +18,7 @@ from crdtmem.node.access.tokens import read_key_file
 from crdtmem.node.peers.keyring import find_ring
 from crdtmem.node.rpc.socket_path import SocketPath, control_path
 from crdtmem.node.settings import RecallSettings, Settings, look_up, parse_address
+from crdtmem.node.shards.keeper import map_in_file
 from crdtmem.recall.embedders import EMBEDDERS
 from crdtmem.store import file_of
 from crdtmem.store.error_translation import store_error
@@ -56,6 +57,7 @@ def start_checks(settings: Settings) -> list[tuple[str, Callable[[], object]]]:
         ("key ring", partial(find_ring, settings)),
         ("recall", partial(_check_recall, settings.recall)),
         ("http", partial(_check_http, settings)),
+        *([("shards", partial(map_in_file, settings))] if settings.shards.file else []),
         ("control socket", SocketPath(control_path(settings)).check),
         *((name, partial(_check_host, look_up(settings, name))) for name in _LISTENERS),
     ]

@@ -40,6 +40,8 @@ from crdtmem.node.handlers.access import access_verbs
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.handlers.node import node_verbs
+from crdtmem.node.handlers.shard_guard import ShardGuard
+from crdtmem.node.handlers.shards import shard_verbs
 from crdtmem.node.handlers.state_gate import StateGate
 from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.health.findings import find_problems, not_ready
@@ -56,6 +58,9 @@ from crdtmem.node.rpc.socket_path import SocketPath, control_path
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
 from crdtmem.node.settings import RecallSettings, Settings
+from crdtmem.node.shards.copy_source import copy_source_if_due
+from crdtmem.node.shards.keeper import ShardKeeper
+from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import resident_bytes
 from crdtmem.runtime.allowance import Squeeze, default_bytes, packing_for
@@ -138,14 +143,18 @@ class Node:
             find_problems=lambda: find_problems(self),
             not_ready=lambda: not_ready(self),
         )
+        self.shards = ShardKeeper(memory, settings)
         verbs = {
+            **shard_verbs(memory, self.shards),
             **memory_verbs(memory),
             **fact_verbs(memory),
             **store_verbs(memory, backed_up=self.health.note_backup),
             **node_verbs(self),
             **access_verbs(self.gate, self.audit),
         }
-        self.state_gate = StateGate(memory, self.audit.watch(verbs), quick_verbs(memory))
+        self._verbs = self.audit.watch(verbs), quick_verbs(memory)
+        self._guard: ShardGuard | None = None
+        self.state_gate = StateGate(memory, *self._verbs)
         self.service = ControlService(
             self.state_gate.handlers,
             greeting=self.greeting,
@@ -165,6 +174,7 @@ class Node:
         # Clients reconnect, and learn the new replica id from the greeting.
         memory.services.after_restart.append(self.service.end_connections)
         self.faces: list[Face] = []
+        memory.engine.replica.on_shard.append(self._shard_changed)
 
     @classmethod
     async def start(
@@ -183,6 +193,7 @@ class Node:
         _log.info("crdtmem %s starts, store %s", __version__, settings.store)
         check_start(settings)
         archive = open_archive(settings.archive)
+        await copy_source_if_due(settings, found=found)
         store = await _open_store_or_stand_by(settings.store)
         try:
             key = load_or_create_node_key(settings, store)
@@ -201,6 +212,8 @@ class Node:
         runtime.linger_us = int(settings.group_commit.linger_ms * 1_000)
         node = cls(settings, Memory(runtime), key)
         try:
+            found = node.shards.open(found=found)
+            node._shard_changed(None)
             node.pressure.start()
             node.gate.start()
             for make in faces:
@@ -254,6 +267,19 @@ class Node:
         await self.peers.close()
         self.pressure.stop()
 
+    def _shard_changed(self, _former: Shard | None) -> None:
+        """Guard the verbs once the node is of a shard, and end the waits for tenants that left."""
+        shard = self.shards.shard
+        if shard is not None and self._guard is not None:
+            self._guard.refuse_waiting(shard)
+        elif shard is not None:
+            self._guard = ShardGuard(self.memory)
+            self.state_gate.change_verbs(*self._guard.guarded(*self._verbs))
+            self.shards.start()
+            # Clients learn of shards from the greeting.
+            for end in (self.service.end_connections, *[one.end_connections for one in self.faces]):
+                asyncio.get_running_loop().call_soon(end)
+
     def stop_for(self, signal_name: str) -> None:
         """Log a signal, and begin to stop."""
         _log.info("%s received", signal_name)
@@ -290,7 +316,7 @@ class Node:
 
     def greeting(self) -> dict[str, Any]:
         """Return the greeting that a client receives when it connects."""
-        limits = self.settings.limits
+        limits, shard = self.settings.limits, self.shards.shard
         return {
             "region": self.memory.region,
             "replica": self.memory.replica_id,
@@ -300,6 +326,7 @@ class Node:
             "limits": {name: getattr(limits, name) for name in type(limits).__slots__},
             # A client that knows other nodes uses one of those until this one has caught up.
             **({"caught_up": False} if self.memory.engine.membership.state_wait.is_waiting else {}),
+            **({} if shard is None else {"shard": (shard.number, shard.map.version)}),
             # A tracing client sends the context of its span only to a node that traces.
             **({} if tracer() is None else {"traces": True}),
         }
@@ -327,6 +354,7 @@ def node_info(settings: Settings) -> NodeInfo:
         address=settings.listen,
         skew_alarm_us=settings.clock.skew_alarm_ms * 1_000,
         flight_deltas=settings.group_commit.flight_deltas,
+        shard=settings.shards.number if settings.shards.file or settings.shards.number else None,
     )
 
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from crdtmem.node.peers.gossip_mesh import MeshMember
     from crdtmem.node.rpc.connection import ControlService
     from crdtmem.node.settings import Settings
+    from crdtmem.node.shards.keeper import ShardKeeper
     from crdtmem.runtime.admission import AdmissionControl
     from crdtmem.runtime.asyncio_runtime import Runtime
 
@@ -74,6 +75,7 @@ class NodeParts(Protocol):
     gate: Gate
     health: HealthWatch
     service: ControlService
+    shards: ShardKeeper
     faces: list[Face]
     stopping: asyncio.Event
     """Set once the node is to stop."""

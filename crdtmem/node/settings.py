@@ -43,6 +43,7 @@ from pydantic import BeforeValidator as Before
 from crdtmem.api.text_files import text_of
 from crdtmem.api.wire.framing import SOCKET_PATH_BYTES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
+from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node import shadowing as shadowing
 from crdtmem.runtime.admission import Bounds
@@ -505,6 +506,17 @@ class ProbeSettings(Section):
     reachable from other machines: it only reads, and shows no stored data. Empty: none."""
 
 
+class ShardSettings(Section):
+    """The shard of this node, in a memory that has several: see ``docs/scale.md``."""
+
+    file: str = ""
+    """Path of the file that places tenants on shards, and lists their nodes. It is read again every
+    second. Empty: the memory has no shards, unless another member has recorded one."""
+
+    number: Annotated[int, Field(ge=0, lt=MOST_SHARDS)] = 0
+    """The shard that this node belongs to. A memory that had no shards is shard 0."""
+
+
 class Settings(Section):
     """All settings of one node. Made by ``load_settings``; never changed."""
 
@@ -578,6 +590,7 @@ class Settings(Section):
     probes: ProbeSettings = ProbeSettings()
     admission: AdmissionSettings = AdmissionSettings()
     recall: RecallSettings = RecallSettings()
+    shards: ShardSettings = ShardSettings()
 
     _sources: dict[str, str] = PrivateAttr(default_factory=dict)
 

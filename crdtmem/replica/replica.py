@@ -20,19 +20,20 @@ The flight is etcd/raft's ``Ready`` with the group commit of a database log.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import unpack
-from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import Overlay, Table
@@ -61,6 +62,7 @@ from crdtmem.replica.install_snapshot import Installation, InstallationStage
 from crdtmem.replica.long_updates import is_large
 from crdtmem.replica.packer import Packer
 from crdtmem.replica.reader import ReadSide
+from crdtmem.replica.shard import Shard
 from crdtmem.replica.staging.apply_operation import (
     STAGED_AT_ONCE,
     carry_out_all,
@@ -139,6 +141,11 @@ class Replica(ReadSide):
         self._dependencies_sent: VersionVector = VersionVector()
         self.packer = Packer(self.state)
         self.state.packing.on_pack.append(self.log_orders.drop)
+        self.shard: Shard | None = None
+        """What the replica's shard owns; ``None`` in a memory without shards."""
+        self.on_shard: list[Callable[[Shard | None], None]] = []
+        """Called with the former ``shard`` after it has changed."""
+        self._shard_record: Any = None
 
     # ------------------------------------------------------------------ commands
 
@@ -168,6 +175,8 @@ class Replica(ReadSide):
             and self.erased.is_older_than_erasure(transaction)
         ):
             return [Reply(ticket, error=older_than_erasure_error())]
+        if after and self.shard is not None:
+            after = self.shard.lowered(after, self.state.vector)
         pending = Pending(ticket, transaction, deadline_us, after or {})
         pending.gather_needs()
         if not pending.covered(self.state.vector):
@@ -188,6 +197,8 @@ class Replica(ReadSide):
         self, ticket: Any, vector: Mapping[int, int], now_us: int, deadline_us: int
     ) -> list[Effect]:
         """Answer ``ticket`` once ``vector`` has been joined and published, or at the deadline."""
+        if self.shard is not None:
+            vector = self.shard.lowered(vector, self.state.vector)
         if self.state.vector.dominates(vector):
             return [Reply(ticket, self.context)]
         if deadline_us <= now_us:
@@ -339,7 +350,12 @@ class Replica(ReadSide):
                 yield
                 if not self._queue:
                     break
+            if self.shard is not None and batch is not None and SYSTEM_SPACE in batch.spaces:
+                # It may close tenants, which must not get a write after it.
+                break
             pending = self._queue.popleft()
+            if self.shard is not None and self._turn_away(flight, pending, self.shard):
+                continue
             large = not pending.transaction.is_short and is_large(pending.transaction)
             if large and flight.local:
                 # The transactions before it would have to wait while it is staged.
@@ -370,8 +386,28 @@ class Replica(ReadSide):
                 continue
             self._close(flight, batch, tips, remote)
             batch = None
+            if self.shard is not None and flight.touches_system:
+                break
         if batch is not None:
             self._close(flight, batch, tips, remote)
+
+    def _turn_away(self, flight: Flight, pending: Pending, shard: Shard) -> bool:
+        """Refuse a write to another shard's tenant; return whether it is not to be staged.
+
+        The replica's own removals and compensations pass. A group is queued again as single writes.
+        """
+        transaction = pending.transaction
+        if type(transaction) is PutGroup:
+            if all(shard.owns(put[0]) for put in transaction.puts):
+                return False
+            for single in reversed(transaction.dissolve(pending.deadline_us)):
+                self._queue.appendleft(single)
+            return True
+        is_own = pending.ticket is None or pending.ticket is transaction
+        refusal = None if is_own else shard.refusal(transaction)
+        if refusal is not None:
+            flight.refused.append((pending.ticket, refusal))
+        return refusal is not None
 
     def _has_staged_erasure(self, flight: Flight, batch: LocalBatch | None) -> bool:
         """Return whether this replica has written to the erasures' space in a flight."""
@@ -609,6 +645,7 @@ class Replica(ReadSide):
         for batch in installation.batches:
             self._note_published(batch)
         self._policies.note_all()
+        self._read_shard()
         self.erased.recover(self.state)
         self.erased.late_arrivals += 1
         self.facts.users.note_installed(installation.state, installation.batches)
@@ -630,6 +667,7 @@ class Replica(ReadSide):
                 grow(table, delta_bytes * segment.count)
             if segment.space == SYSTEM_SPACE:
                 self._policies.note(segment.keys)
+                self._read_shard()
             elif segment.space == ERASURES_SPACE:
                 self.erased.note(segment)
             if segment.space != space:
@@ -650,6 +688,20 @@ class Replica(ReadSide):
         if has_facts:
             self.facts.note(batch.segments)
         self.operations.note(batch)
+
+    def _read_shard(self) -> None:
+        """Take ``shard`` from its record, if that has changed."""
+        table = self.state.find(SYSTEM_SPACE, REGISTER)
+        slot = None if table is None else table.slots.get(SHARDS)
+        if slot is not None and slot is not self._shard_record:
+            self._shard_record = slot
+            self.change_shard(Shard.from_record(self.identity.replica, slot))
+
+    def change_shard(self, shard: Shard) -> None:
+        """Set ``shard``. A node calls it with what its file says, until there is a record."""
+        former, self.shard = self.shard, shard
+        for notify in self.on_shard:
+            notify(former)
 
     def _answers(self, flight: Flight) -> list[Reply]:
         context = Context(flight.vector)
@@ -782,6 +834,7 @@ class Replica(ReadSide):
             order, physical_us = unpack(stamps)
             self.clock.recover(order, physical_us)
         self._policies.note_all()
+        self._read_shard()
         self.erased.recover(self.state)
         self.subjects.forget()
         finish(self.subjects.catch_up())

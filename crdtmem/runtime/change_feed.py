@@ -33,8 +33,9 @@ from typing import Final, NamedTuple
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import Closed, HistoryGap, LimitExceeded
+from crdtmem.errors import Closed, HistoryGap, LimitExceeded, WrongShard
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
+from crdtmem.replica.shard import Shard
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.history_expiry import read_space_beginnings
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
@@ -128,6 +129,14 @@ class _Slice(NamedTuple):
     ended: bool
 
 
+def _owned_pieces(pieces: Sequence[FeedPiece], shard: Shard) -> Sequence[FeedPiece]:
+    """Return pieces without the changes of the tenants that a split has given to another shard."""
+    if all(shard.owns(change.space) for piece in pieces for change in piece.changes):
+        return pieces
+    kept = [[one for one in piece.changes if shard.owns(one.space)] for piece in pieces]
+    return [FeedPiece(changes) for changes in kept if changes]
+
+
 class Feed(ChangeReader):
     """A feed of the changes of one space or of all; call ``begin`` before reading."""
 
@@ -169,6 +178,7 @@ class Feed(ChangeReader):
         self._since_cursor = 0
         self._cursor_due = False
         self._fatal_gap: HistoryGap | None = None
+        self._moved: WrongShard | None = None
         # The beginnings of the spaces' histories that this feed was last checked against.
         self._checked_beginnings: object = None
         if self._live:
@@ -209,6 +219,14 @@ class Feed(ChangeReader):
         self._queue.close()
         if self._queue in self._runtime.subscriptions:
             self._runtime.subscriptions.remove(self._queue)
+
+    def note_split(self, shard: Shard) -> None:
+        """End the feed with ``WrongShard`` if a split has taken any of its spaces away."""
+        if self._space is None:
+            self._moved = shard.outdated_map()
+        elif not shard.owns(self._space):
+            self._moved = shard.wrong_shard(self._space)
+        self._queue.push(())
 
     def engine_replaced(self, before: VersionVector, now: VersionVector) -> None:
         """Continue with a new engine, or end with ``HistoryGap`` if delivered changes are gone.
@@ -260,6 +278,8 @@ class Feed(ChangeReader):
         while True:
             if self._fatal_gap is not None:
                 raise self._fatal_gap
+            if self._moved is not None:
+                raise self._moved
             if self._live:
                 if not self._queue.armed:
                     missed = self._queue.missed
@@ -270,7 +290,7 @@ class Feed(ChangeReader):
                     await self._advance()
             else:
                 async with self._runtime.aside():
-                    part = self._gather()
+                    part = self._gather() if self._moved is None else None
                     if part is None and not self._live:
                         await self._advance()
             if part is not None:
@@ -328,6 +348,9 @@ class Feed(ChangeReader):
                 size=CHANGES_PER_PART,
                 prolonged=self._prolonged,
             )
+            shard = self._runtime.engine.replica.shard
+            if shard is not None and shard.handover is not None and self._space is None:
+                self._pieces = _owned_pieces(self._pieces, shard)
         return True
 
     def _reread_log(self, needed: VersionVector) -> None:

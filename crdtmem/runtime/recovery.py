@@ -22,13 +22,14 @@ from crdtmem.crdt.batch import REGION_BYTES, BatchHeader, decode_batch
 from crdtmem.crdt.codec import check_label, pack, unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
+from crdtmem.crdt.placement import id_in_shard
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.streams.event import EventGap
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import EXCLUSION, Engine
-from crdtmem.errors import MalformedFrame, StoreCorrupt
+from crdtmem.errors import ConfigError, MalformedFrame, StoreCorrupt
 from crdtmem.membership.durability import ACKNOWLEDGED
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.causal_delivery import NO_TIP
@@ -57,6 +58,9 @@ from crdtmem.sync.session import DEFAULT_SYNC, SyncConfig
 
 EARLIER: Final = "earlier ids"
 """The metadata with the former ids of this same store: see ``NodeInfo.earlier_ids``."""
+
+SHARD: Final = "shard"
+"""The metadata with the shard of the store's replica ids; absent for shard 0."""
 
 _EARLIER_MOST: Final = 100
 
@@ -135,10 +139,18 @@ def _identified(
     former = _number(metadata, "replica")
     retired = metadata.get(RETIRED)
     alarms: list[Alarm] = []
+    shard = _number(metadata, SHARD) if former else node.shard or 0
+    if node.shard not in (None, shard):
+        raise ConfigError(
+            f"the store belongs to shard {shard}, and shards.number is {node.shard}",
+            hint="correct the setting; only `crdtmem shards split` gives data to another shard",
+        )
     if former and store.boot.continuous and retired is None:
         replica = former
     else:
-        replica = draw_id()
+        replica = id_in_shard(draw_id(), shard)
+        if shard:
+            store.put_metadata({SHARD: pack(shard)})
         retirement = None if retired is None else Retirement.decode(retired)
         written = store.heads().get(former, 0)
         reason, account = store.boot.reason, None

@@ -34,10 +34,11 @@ def holder_name(engine: Engine, holder: int) -> str:
 
 def _all_stranded(engine: Engine) -> list[Settlement]:
     """Return all stranded rights, in the order of their counters and holders."""
-    found = engine.reclaimer.index.find(engine.state)
+    found, shard = engine.reclaimer.index.find(engine.state), engine.replica.shard
     return [
         Settlement(place, holder, amount)
         for place in sorted(found, key=place_order)
+        if shard is None or shard.owns(place.space)
         for holder, amount in found[place].items()
     ]
 

@@ -79,6 +79,9 @@ def check_hello(
     """Return the error that refuses a peer (``None`` if it is accepted), and further effects."""
     if hello.cluster != mine.cluster:
         return _wrong_cluster(f"{hello.cluster!r}", f"{mine.cluster!r}"), []
+    if reason := host.misplacement(hello):
+        words = f"{hello.region}/{hello.node} may not join: {reason}"
+        return WrongCluster(words, hint="compare its settings with the file of shards"), []
     if _is_foreign(host, hello):
         return _other_founder(host, hello), []
     if host.excludes(hello):

@@ -188,6 +188,9 @@ class SyncHost(Protocol):
     def exclusions(self) -> int:
         """How many replicas were shut out."""
 
+    def misplacement(self, hello: Hello) -> str:
+        """Why a peer may not hold the data of this shard; empty if it may."""
+
     def excludes(self, hello: Hello) -> bool:
         """Whether a peer was shut out of the cluster."""
 

@@ -1,5 +1,5 @@
-# Alert rules for a crdtmem cluster. Give each cluster a scrape job of its own, whose name begins
-# with "crdtmem" (see scrape.yaml). severity "page" calls a person now, "warn" within a day.
+# Alert rules for a crdtmem cluster. Give each cluster or shard a scrape job of its own, whose name
+# begins with "crdtmem" (see scrape.yaml). severity "page" calls a person now, "warn" within a day.
 #
 # runbook_url names a section of the runbook in the source of crdtmem. Make a link of it, to where your
 # people read the runbook:
@@ -22,6 +22,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write: {{ $labels.name }}"
           runbook_url: deploy/runbook.md#alerts
+
+      - alert: CrdtmemSplitUnfinished
+        expr: max by (job) (crdtmem_alarm{name="split_unfinished"}) == 1
+        labels: {severity: page}
+        annotations:
+          summary: "A split of {{ $labels.job }} is not finished, and its tenants may pause"
+          runbook_url: deploy/runbook.md#split-a-shard
+
+      - alert: CrdtmemShardFile
+        expr: crdtmem_alarm{name="shard"} == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its file of shards, or record its shard"
+          runbook_url: deploy/runbook.md#split-a-shard
 
       - alert: CrdtmemNotAdmitted
         expr: crdtmem_alarm{name="not_admitted"} == 1

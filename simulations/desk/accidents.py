@@ -18,6 +18,7 @@ from random import Random
 from typing import Final
 
 from crdtmem import Committed, CrdtmemError, HistoryGap, InvalidValue, Unauthenticated
+from crdtmem.api.shard_answers import own_parts
 from crdtmem.cli.demo.cluster import REGIONS, until
 from simulations.desk.app import SPACE, TOPICS, Desk, user_of
 from simulations.desk.holdings import answers_about, imported_rows
@@ -169,7 +170,8 @@ async def undo(scene: Scene, node_is_back: Awaitable[None]) -> None:
                 await desk.track("undo", desk.session.undo(author=planted.author, since=since))
             except HistoryGap:
                 continue  # This node was away or joined late; another one has the history.
-            planted.undone = desk.memory.seen
+            # A prompt's context is that of the desk's shard alone.
+            planted.undone = own_parts({desk.memory.nodes.shard or 0: desk.memory.seen})
             planted.prompts = [await desk.prompt(user, QUESTION) for user in users]
             return
 

@@ -40,9 +40,14 @@ from simulations.errors import MachineFailed, SafetyViolation
     metavar="URL",
     help="Connect the desk with this empty database, by a bridge in each direction.",
 )
+@click.option(
+    "--shards", is_flag=True, help="Run on three shards, with a split and a shard that is killed."
+)
 @click.option("--keep", is_flag=True, help="Keep the stores and logs of a run that passes, too.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def desk(minutes: float, seed: int, rate: float, postgres: str, keep: bool, as_json: bool) -> None:
+def desk(
+    minutes: float, seed: int, rate: float, postgres: str, shards: bool, keep: bool, as_json: bool
+) -> None:
     """Run a support desk on three real nodes through accidents, and check it by its ledger."""
     from simulations.desk.run import DeskRun
 
@@ -51,7 +56,15 @@ def desk(minutes: float, seed: int, rate: float, postgres: str, keep: bool, as_j
     logging.getLogger("crdtmem").addHandler(logging.FileHandler(folder / "desk.log", delay=True))
     tell = partial(click.echo, err=True)
     try:
-        run = DeskRun(folder, minutes=minutes, seed=seed, rate=rate, tell=tell, postgres=postgres)
+        run = DeskRun(
+            folder,
+            minutes=minutes,
+            seed=seed,
+            rate=rate,
+            tell=tell,
+            postgres=postgres,
+            shards=shards,
+        )
         report = asyncio.run(run.play())
         keep = keep or not report["passed"]
     except CrdtmemError as error:
@@ -63,6 +76,7 @@ def desk(minutes: float, seed: int, rate: float, postgres: str, keep: bool, as_j
     report["repeat"] = (
         f"python -m simulations desk --minutes {minutes:g} --seed {seed} --rate {rate:g}"
     ) + (" --postgres URL" if postgres else "")
+    report["repeat"] += " --shards" * shards
     if as_json:
         print_json(report)
     else:
@@ -77,6 +91,8 @@ def show(report: dict[str, Any]) -> None:
     for title, part in parts.items():
         numbers = [f"{name} {number:,}" for name, number in part.items()]
         click.echo(f"{title}: {', '.join(numbers) or 'none'}")
+    if "shards" in report:
+        click.echo(f"shards: {report['shards']}")
     memory = report["memory"]
     click.echo(f"memory of {memory['region']}: {memory['verdict']}; {memory['reason']}")
     click.echo(f"checked: {', '.join(report['checks'])}")

@@ -24,6 +24,7 @@ EXPLAINED: Final[Mapping[str, frozenset[str]]] = {
     "suspend": _LOST | {"not_covered", "durability_timeout"},
     "replace": _LOST | _JOINING,
     "restore": _LOST | _JOINING | {"closed"},
+    "split": _LOST | _JOINING,
 }
 """For each kind of accident, the errors that it excuses in steps that needed its node."""
 
@@ -33,6 +34,7 @@ ALARMS: Final[Mapping[str, frozenset[str]]] = {
     "suspend": frozenset({"member_dead"}),
     "replace": frozenset({"member_dead", "not_admitted"}),
     "restore": frozenset({"member_dead", "not_admitted"}),
+    "split": frozenset({"not_admitted"}),
 }
 """By accident, the critical alarms that nodes may log while it lasts.
 

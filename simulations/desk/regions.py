@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 import zlib
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -23,6 +23,7 @@ import aiohttp
 from crdtmem.cli.demo.cluster import REGIONS, Cluster, advertised_address, child_environment, until
 from crdtmem.crdt.codec import unpack
 from crdtmem.errors import NotCaughtUp
+from crdtmem.node.peers.keyring import create_ring
 from simulations.desk.app import SPACE
 from simulations.errors import MachineFailed
 
@@ -44,12 +45,15 @@ _PACKING_METRICS: Final = {
 class Regions(Cluster):
     """Three nodes that can be killed, suspended and started again. Use ``async with``."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, beside: Regions | None = None) -> None:
+        """The nodes of a further shard share archive and first key with those ``beside`` them."""
         super().__init__(folder, seed)
         self.backup = folder / "daily.backup"
-        self.archive = folder / "archive"
-        self._first_key = folder / "admin.key"
-        self.region_of: dict[str, str] = {}
+        self.archive: Path = folder / "archive" if beside is None else beside.archive
+        self._first_key: Path = folder / "admin.key" if beside is None else beside._first_key
+        self.shard: tuple[Path, int] | None = None
+        """The file of shards, and the number of this one."""
+        self.region_of: dict[str, str] = {} if beside is None else beside.region_of
         """The region of each replica id that a node has had."""
         # A socket that is bound, but does not listen, reserves a port while its node is down.
         self._ports = {region: socket.socket() for region in REGIONS}
@@ -60,6 +64,26 @@ class Regions(Cluster):
     async def _start(self) -> None:
         await self.command("keys", "generate", self._first_key)
         await super()._start()
+
+    async def start_as_heir(self, on_serving: Callable[[], Awaitable[None]]) -> None:
+        """Start the nodes of a new shard: the others once the first has erased what stays."""
+        create_ring(self._ring)
+        for link in self.links.values():
+            await link.start()
+        first, *others = REGIONS
+        await self.start_node(first)
+        await on_serving()
+
+        async def has_dropped() -> bool:
+            return bool((await self.nodes[first].status())["shard"]["split"]["dropped"])
+
+        await until(has_dropped, "end of the heir's erasure", timeout_s=PATIENCE_S)
+        await asyncio.gather(*map(self.start_node, others))
+
+    def change_places(self, other: Regions) -> None:
+        """Exchange the nodes with those of another shard, to which the desk has moved."""
+        for name in ("nodes", "links", "shard", "_ports", "_ring"):
+            vars(self)[name], vars(other)[name] = vars(other)[name], vars(self)[name]
 
     def address(self, region: str) -> str:
         """Return where the clients of a region connect."""
@@ -77,6 +101,8 @@ class Regions(Cluster):
             "require_key": True,
             "admin_key_file": str(self._first_key),
         }
+        if self.shard is not None:
+            given["shards"] = {"file": str(self.shard[0]), "number": self.shard[1]}
         return given | {
             "http": http,
             "probes": {"listen": "127.0.0.1:0"},

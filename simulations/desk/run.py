@@ -36,12 +36,15 @@ from simulations.desk.holdings import NodeContents, all_tasks, read_contents
 from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.memory_trend import Sample, trend
 from simulations.desk.regions import PATIENCE_S, Regions
+from simulations.desk.shards import Shards
 from simulations.desk.staff import Staff
 from simulations.errors import LivenessViolation, SimulationError
 
 if TYPE_CHECKING:
     from simulations.desk.bridges import Bridges
 
+_WATCHED_NODE: Final = "simulations.desk.watched_node"
+_BEFORE_SPLIT_S: Final = 20.0
 _ROUND_S: Final = 180.0
 _IN_EVENTS: Final = "claim"
 """A text that each call and each result holds."""
@@ -71,6 +74,7 @@ class DeskRun:
     """One run, in a folder of its own. ``tell`` gets the lines that show its progress.
 
     ``postgres`` is the URL of an empty database, with which bridges then connect the desk.
+    ``shards`` runs it on three shards: see ``desk.shards``.
     """
 
     def __init__(
@@ -82,13 +86,18 @@ class DeskRun:
         rate: float,
         tell: Callable[[str], None],
         postgres: str = "",
+        shards: bool = False,
     ) -> None:
         self._seconds, self._seed, self._tell = minutes * 60, seed, tell
         self._chance = Random(seed)
         self._watched = self._chance.choice(REGIONS)
         self._ledger = Ledger()
         self._regions = Regions(folder, seed)
-        self._regions.nodes[self._watched].module = "simulations.desk.watched_node"
+        self._regions.nodes[self._watched].module = _WATCHED_NODE
+        self._shards = Shards(folder, self._regions, self._ledger, seed) if shards else None
+        if self._shards is not None:
+            self._shards.heirs[self._watched].module = _WATCHED_NODE
+        self._shard_findings: list[str] = []
         self._staff = Staff(self._regions, self._ledger, seed, rate)
         self._bridges: Bridges | None = None
         if postgres:
@@ -114,7 +123,7 @@ class DeskRun:
 
     async def play(self) -> dict[str, Any]:
         """Run the desk, and return the report. Raises ``CrdtmemError`` if it cannot be opened."""
-        async with self._regions:
+        async with self._shards.running() if self._shards else nullcontext(), self._regions:
             self._ledger.accidents += [
                 Accident("open", region, self._began_s, time.time() + _AFTERMATH_S)
                 for region in REGIONS
@@ -122,15 +131,41 @@ class DeskRun:
             await self._staff.start()
             self._began_s = time.time()
             watching = asyncio.create_task(self._watch())
+            counting = asyncio.create_task(
+                self._shards.count() if self._shards else asyncio.sleep(0)
+            )
             try:
                 async with self._bridges.running() if self._bridges else nullcontext():
                     await self._attempt("the accidents", self._rounds())
                     watching.cancel()
                     await self._close()
+                if self._shards is not None:
+                    await self._attempt(
+                        "the other shards", self._check_shards(self._shards, counting)
+                    )
             finally:
                 watching.cancel()
+                counting.cancel()
                 await self._staff.stop(at_once=True)
         return self._report()
+
+    async def _check_shards(self, shards: Shards, counting: Awaitable[None]) -> None:
+        shards.stop_counting()
+        await counting
+        customers = [text for mail in self._staff.customers for text in (mail, user_of(mail))]
+        self._shard_findings = await shards.check(customers)
+
+    async def _disturb_shards(self, shards: Shards, number: int) -> None:
+        """Move the desk before the first round, and kill another shard before each."""
+        if not number:
+            await asyncio.sleep(_BEFORE_SPLIT_S)
+            self._say("split")
+            await shards.split()
+            self._happened["split"] += 1
+            self._say(f"the desk is on shard 2: {shards.report}")
+        self._say("kill shard 1")
+        await shards.kill_shard()
+        self._happened["kill_shard"] += 1
 
     async def _attempt(self, what: str, work: Awaitable[Any]) -> bool:
         """Await a part of the run, and return whether it succeeded; its failure is a fault."""
@@ -154,6 +189,8 @@ class DeskRun:
         slot_s = min(_ROUND_S, self._seconds) / (len(NODE_ACCIDENTS) + 0.5)
         slots = count(0.4)
         for number in count():
+            if self._shards is not None:
+                await self._disturb_shards(self._shards, number)
             regions.backup.unlink(missing_ok=True)
             source = regions.nodes[self._chance.choice(REGIONS)].url
             await asyncio.sleep(slot_s / 4)
@@ -382,6 +419,8 @@ class DeskRun:
     def _report(self) -> dict[str, Any]:
         ledger, counts, memory = self._ledger, self._counts(), trend(self._samples)
         found = {"run": self._faults + self._coverage_findings(counts), **judge(ledger, self._held)}
+        if self._shards is not None:
+            found["shards"] = self._shard_findings
         if memory.verdict != "not judged":
             found["memory"] = [] if memory.verdict == "steady" else [memory.reason]
         faults = [{"check": name, "message": one} for name, some in found.items() for one in some]
@@ -397,6 +436,7 @@ class DeskRun:
             "counts": counts,
             "errors": dict(sorted(errors.items())),
             "packing": {held.region: held.packing for held in self._held},
+            **({} if self._shards is None else {"shards": self._shards.report}),
             "checks": list(found),
             "faults": faults,
             "memory": {"region": self._watched, **memory._asdict(), "samples": self._samples},

@@ -29,6 +29,7 @@ SUITES = (
     "streams",
     "tasks",
     "tenants",
+    "shards",
     "access",
     "replacement",
 )

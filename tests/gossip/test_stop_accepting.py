@@ -23,7 +23,8 @@ def test_connection_is_closed_whenever_the_listener_stops(turns: int) -> None:
                 await asyncio.sleep(0)
             stop_accepting(server)
             try:
-                assert await asyncio.wait_for(loop.sock_recv(client, 1), 60) == b""
+                async with asyncio.timeout(60):
+                    assert await loop.sock_recv(client, 1) == b""
             except ConnectionResetError:
                 assert turns < 3, "a reset means that the connection was never accepted"
 

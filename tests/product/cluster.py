@@ -13,10 +13,15 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from crdtmem import connect
+from crdtmem.cli.shards.split import SplitRun
 from crdtmem.crdt.codec import unpack
+from crdtmem.crdt.placement import Placement
+from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.version_vector import Context
 from crdtmem.node.http import faces_of
 from crdtmem.node.node import Node
+from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 from crdtmem.synchronous.shell import LoopThread
 from tests.integrations.postgres.server import Postgres
 from tests.node.inside import settings_of
@@ -33,7 +38,11 @@ _schemas = count()
 class Cluster:
     """The running nodes by region. Each has the folder ``nodes/REGION``."""
 
-    def __init__(self, folder: Path, server: Postgres | None = None) -> None:
+    def __init__(self, folder: Path, server: Postgres | None = None, shards: bool = False) -> None:
+        self.is_sharded, self.shard = shards, 0
+        self.others: list[Node] = []
+        """The nodes of the other shards, which own no space of the model."""
+        self._shard_file = folder / "shards.toml"
         self.folder = folder / "nodes"
         self.folder.mkdir()
         self.archive = folder / "archive"
@@ -45,6 +54,39 @@ class Cluster:
         """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
         self._loop = LoopThread()
+        if shards:
+            self._start_second_shard()
+
+    def _site(self, folder: Path, regions: tuple[str, ...] = REGIONS) -> Site:
+        return Site({region: (f"unix://{folder}/{region}/store.sock",) for region in regions})
+
+    def _start_second_shard(self) -> None:
+        home = self.folder.with_name("second")
+        sites = {0: self._site(self.folder), 1: self._site(home, REGIONS[:1])}
+        placement = Placement.from_value({"": [0], "stays": 0, "elsewhere": 1})
+        write_shard_file(self._shard_file, ShardFile(ShardMap(1, placement, sites)))
+        home.mkdir()
+        given = {"region": REGIONS[0], "control_socket": f"{home}/{REGIONS[0]}/store.sock"}
+        settings = settings_of(home, REGIONS[0], **given, **self._of_shard(1))
+        self.others.append(self.run(lambda: Node.start(settings, tune_gc=False)))
+
+    def _of_shard(self, number: int) -> dict[str, Any]:
+        given = {"shards__file": str(self._shard_file), "shards__number": number}
+        return given if self.is_sharded else {}
+
+    def split(self) -> None:
+        """Give all spaces of the model to a new shard, whose nodes become ``nodes``."""
+        content, home = read_shard_file(self._shard_file), self.folder.with_name("heirs")
+        placement = content.map.placement.after_split(0, 2, (), whole=True)
+        split = Split.of(content.map, placement, self._site(home))
+        write_shard_file(self._shard_file, content._replace(split=split))
+        home.mkdir()
+        self.others += self.nodes.values()
+        self.folder, self.shard, self.nodes, self._addresses, self.schemas = home, 2, {}, {}, {}
+        for region in REGIONS:
+            self.start(region)
+        command = SplitRun(self._shard_file, connect, lambda _: None, PATIENCE_MS)
+        self.run(lambda: command.finish(split))
 
     def run(self, call: Callable[[], Any]) -> Any:
         """Make a call on the loop of the nodes, and return its awaited result."""
@@ -82,6 +124,7 @@ class Cluster:
             http__listen="127.0.0.1:0",
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,
+            **self._of_shard(self.shard),
             **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )
         node = self.run(lambda: Node.start(settings, tune_gc=False, faces=faces_of(settings)))
@@ -152,4 +195,6 @@ class Cluster:
     def close(self) -> None:
         for region in list(self.nodes):
             self.stop(region)
+        for node in self.others:
+            self.run(node.stop)
         self._loop.close()

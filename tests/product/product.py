@@ -48,6 +48,8 @@ class Record:
     doors: Sequence[type[Door]] = DOORS
     server: Postgres | None = None
     """The server that keeps the store of one node, and the tables of bridges."""
+    shards: bool = False
+    """Whether the cluster is one of several shards, and is split by the rule ``split_shard``."""
     runs: int = 0
     rules: Counter[str] = field(default_factory=Counter)
     answers: Counter[str] = field(default_factory=Counter)
@@ -86,7 +88,7 @@ class Product:
         self._folder = tempfile.TemporaryDirectory(prefix="cm-", dir="/tmp")
         self.folder = Path(self._folder.name)
         self.record, self.model = record, Model()
-        self.cluster = Cluster(self.folder, record.server)
+        self.cluster = Cluster(self.folder, record.server, record.shards)
         self.trace: list[str] = []
         self.keys: list[Key] = []
         self.moments: list[Moment] = []

@@ -76,9 +76,19 @@ def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> 
     # Each rule takes its choices in turn, until it has used them all.
     names = [name for name in RULES if name not in COSTLY for _ in range(7)]
     play(record, [*names, *sorted(COSTLY)], labels=SHOP, key=None, turns=Counter())
+    play(Record(KNOWN_FAULTS, [Socket], shards=True), ["split_shard"])
     lacking = sorted(VERBS.keys() - verbs) + sorted(public_methods() - CALLED)
     assert not lacking, "add rules for these to tests/product/rules"
     assert "Recollection.instead_of" in record.fields.filled()
+
+
+@pytest.mark.slow
+def test_product_agrees_with_its_model_on_three_shards_before_and_after_a_split() -> None:
+    record = Record(KNOWN_FAULTS, shards=True)
+    rules = [name for name in tour(rounds=1) if name != "split_shard"]
+    cheap = [name for name in rules if name not in COSTLY]
+    play(record, [*cheap, "split_shard", *rules])
+    assert record.answers.keys() == {door.name for door in DOORS}
 
 
 @pytest.mark.slow

@@ -165,6 +165,9 @@ class SyncNode:
     def exclusions(self) -> int:
         return 0
 
+    def misplacement(self, hello: Hello) -> str:
+        return ""
+
     def excludes(self, hello: Hello) -> bool:
         return False
 

@@ -22,6 +22,7 @@ from crdtmem.api.facts.prompt import Assembled, Recalled, Recollection, about_to
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.datatypes.fact import FactType
@@ -382,7 +383,7 @@ class FactsRead:
 
     async def _changed_since(self, moment: Context) -> dict[str, None]:
         """Return the ids of the facts that were written after a moment."""
-        now = await self._backend.joined()
+        now = await (await backend_of(self._backend, self._space)).joined()
         changed: dict[str, None] = {}
         if moment.vector.dominates(now.vector):
             return changed

@@ -25,6 +25,7 @@ from crdtmem.api.files.records import (
     resolve,
 )
 from crdtmem.api.listing import keys_of
+from crdtmem.api.tenants import backend_of
 from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.api.texts.words import union
 from crdtmem.crdt.batch import SpaceName
@@ -95,7 +96,7 @@ class FileReader:
                 await self._backend.read(
                     self._space, REGISTER, "//", at_least=awaited, timeout_ms=_CATCH_UP_MS
                 )
-        return await self._backend.joined()
+        return await (await backend_of(self._backend, self._space)).joined()
 
     # ------------------------------------------------------------------ records
 

@@ -70,6 +70,7 @@ from crdtmem.api.importing.records import (
     value_in,
 )
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.tenants import tenant_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
@@ -353,7 +354,11 @@ class ImportPlanner:
                 part.planned += self._transactions_of(group)
                 group = []
                 continue
-            if group and (row.needs_own_transaction or group[-1].group != row.group):
+            if group and (
+                row.needs_own_transaction
+                or group[-1].group != row.group
+                or tenant_of(self._memory, group[-1].space) != tenant_of(self._memory, row.space)
+            ):
                 part.planned += self._transactions_of(group)
                 group = []
             group.append(row)

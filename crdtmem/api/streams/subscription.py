@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 from crdtmem.api.backend import Backend
 from crdtmem.api.places import page_size
 from crdtmem.api.streams.groups import StreamPlace, count_events
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
@@ -112,6 +113,8 @@ class Subscription:
         backend = self._backend
         if backend is None or 0 <= backend.now_us() - self._asked_us < _ERASURE_CHECK_US:
             return
+        if self._place is not None:
+            backend = await backend_of(backend, self._place.space)
         now_us, known = backend.now_us(), await backend.erasures_digest()
         if known != self._erasures:
             self._drop_prefetched()

@@ -17,7 +17,8 @@ from crdtmem.api.bridge_records import BRIDGES, is_record
 from crdtmem.api.files.records import is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
-from crdtmem.api.undo.find import Key, Progress, UndoBackend, find_keys
+from crdtmem.api.tenants import backends_of, tenant_of
+from crdtmem.api.undo.find import AuthorKeys, Key, Progress, UndoBackend, find_keys
 from crdtmem.api.undo.keys import KeyPlanner
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
@@ -25,6 +26,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.timestamps import Moment
 from crdtmem.errors import (
@@ -118,12 +120,26 @@ async def undo(
     since_us = moment_us(since)
     if since_us is None:
         raise InvalidValue("an undo has no moment", hint="pass since=, such as a datetime")
-    report = progress or _ignore
-    writes = AuthorWrites(author, since_us, await memory.joined())
-    found = await find_keys(memory, writes, space_name(space), report)
-    for name in found.cut:
-        (on_cut or _warn)(name)
-    run = _Run(memory, session, replace(writes, before=found.before), dry_run=dry_run)
+    report, named = progress or _ignore, space_name(space)
+    # Each shard has a history of its own. A gap in any of them leaves everything as it is.
+    searched: list[tuple[_Run, AuthorKeys]] = []
+    for shard in await backends_of(memory, named):
+        writes = AuthorWrites(author, since_us, await shard.joined())
+        found = await find_keys(shard, writes, named, report)
+        for name in found.cut:
+            (on_cut or _warn)(name)
+        writes = replace(writes, before=found.before)
+        searched.append((_Run(shard, session, writes, dry_run=dry_run), found))
+    undone: list[Undone] = []
+    for run, found in searched:
+        undone += await _undo_keys(run, found, report, memory.now_us)
+    return sorted(undone, key=lambda one: (one.space, one.key, one.datatype))
+
+
+async def _undo_keys(
+    run: _Run, found: AuthorKeys, report: Progress, now_us: Callable[[], int]
+) -> list[Undone]:
+    """Undo the keys in batches, whose size follows the time that they take."""
     # What lies under one name belongs together: a file has a record, and a document. Names stay in
     # the order of writing, since the log has those together that were written together.
     by_name: dict[tuple[SpaceName, str], list[Key]] = {}
@@ -133,13 +149,13 @@ async def undo(
     undone: list[Undone] = []
     done, count = 0, _FIRST_BATCH
     while done < len(names):
-        began_us = memory.now_us()
+        began_us = now_us()
         undone += await run.undo(names[done : done + count])
         done = min(done + count, len(names))
         report(done, len(names))
-        is_quick = memory.now_us() - began_us < _BATCH_US
+        is_quick = now_us() - began_us < _BATCH_US
         count = min(2 * count, _LARGEST_BATCH) if is_quick else max(count // 2, _FIRST_BATCH)
-    return sorted(undone, key=lambda one: (one.space, one.key, one.datatype))
+    return undone
 
 
 def _warn(space: SpaceName) -> None:
@@ -253,10 +269,13 @@ class _Run:
     def _transactions(self, steps: list[UndoStep]) -> Iterator[Transaction]:
         limits, by = self._memory.limits, self._session.options
         transaction, size = Transaction(), 0
+        tenant: SpaceName | None = None
         for operation, trust in steps:
+            policy = policy_space(operation.key) if operation.space == SYSTEM_SPACE else None
+            former, tenant = tenant, tenant_of(self._memory, policy or operation.space)
             size += len(pack(freeze(operation.arguments)))
             is_full = len(transaction.steps) >= _STEPS or 2 * size > limits.batch_bytes
-            if transaction.steps and (is_full or trust != transaction.trust):
+            if transaction.steps and (is_full or trust != transaction.trust or tenant != former):
                 yield transaction
                 transaction, size = Transaction(), 0
             if not transaction.steps:

@@ -306,7 +306,7 @@ class VerbReads(Backend):
         from crdtmem.crdt.subjects import subjects_of
 
         named = [encode_mention(place) for place in places]
-        body = subject, reason, requested_by, named, derived, subjects_of(replace)
+        body = subject, reason, requested_by, named, derived, subjects_of(replace), ""
         identity: str = await self._answer("erase", *body)
         return identity
 

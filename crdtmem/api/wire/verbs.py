@@ -58,6 +58,10 @@ class Access(Enum):
     """The role admin, for all spaces."""
 
 
+NAMING_A_SPACE: Final = (Access.PLACE, Access.SPACE, Access.LISTING, Access.INDEX)
+"""The verbs with such an access have a space, or nil for all, at the beginning of their bodies."""
+
+
 class Form(NamedTuple):
     """The form of a value on the wire: ``decode`` checks it, and raises ``MalformedFrame``."""
 
@@ -362,8 +366,9 @@ _DECLARED: Final = (
     Verb("wait", Access.ANY, Arg("context", AWAITED), _TIMEOUT, form=JOINED, answer="context"),
     Verb("subscribe", Access.LISTING, _ALL,
          Arg("limit", _number("the limit of a feed", 1, 100_000)), Arg("after", CONTEXT),
-         Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False), lengths=(3, 4, 5),
-         answer="events: parts of a feed"),
+         Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False),
+         Arg("map_version", NUMBER, 0), lengths=(3, 4, 5, 6),
+         answer="events: parts of a feed; refused if the shard was split after that version"),
     Verb("export", Access.LISTING, _ALL, Arg("about", TEXT, ""), Arg("history", FLAG, False),
          lengths=(1, 3), answer="events [record, …], then their number"),
     Verb("facts", Access.SPACE, *_FACTS, whole=True, form=Form(_decode_fact),
@@ -441,16 +446,22 @@ _DECLARED: Final = (
     Verb("rotate", Access.OPERATOR, Arg("action", TEXT), Arg("key"), _TIMEOUT,
          answer="the key ring, and the id of the key; the action is `install` (a key or nil), "
          "`use`, `remove`, `remove_compromised`, `revoke` (a key's id) or `exchange` (nil)"),
+    Verb("shards", Access.ANY, Arg("known", NUMBER),
+         answer="the map of shards; nil without shards, or unless it is newer than `known`"),
+    Verb("hand_over", Access.OPERATOR, Arg("map"), Arg("shard", NUMBER), Arg("heir", TEXT),
+         answer="events: the bytes of a store for a new shard, then their number"),
+    Verb("release", Access.OPERATOR, Arg("map_version", NUMBER),
+         answer="nil; the shard drops the tenants that its split has given away"),
     Verb("api_keys", Access.OPERATOR, answer="a list of maps"),
-    Verb("create_api_key", Access.OPERATOR, Arg("key"),
-         answer="a map; its `key` is the secret"),
+    Verb("create_api_key", Access.OPERATOR, Arg("key"), Arg("secret", TEXT, ""), lengths=(1, 2),
+         answer="a map; its `key` is the secret, which further shards are given"),
     Verb("revoke_api_key", Access.OPERATOR, Arg("id", TEXT), Arg("descendants", FLAG, False),
          lengths=(1, 2),
          answer="a map; `descendants` has the keys that were created with it"),
     Verb("erase", Access.OPERATOR, Arg("subject", TEXT), Arg("reason", TEXT),
          Arg("requested_by", TEXT), Arg("places"), Arg("derived", FLAG),
-         Arg("replace", NAMES),
-         answer="the id of the erasure"),
+         Arg("replace", NAMES), Arg("id", TEXT, ""), lengths=(6, 7),
+         answer="the id of the erasure, which is the same on all shards"),
     Verb("receipt", Access.OPERATOR, Arg("id", TEXT), Arg("subject", TEXT),
          answer="a map: what the members signed"),
     Verb("erasures", Access.OPERATOR, answer="a list of maps, the newest erasure first"),

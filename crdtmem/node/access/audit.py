@@ -130,6 +130,8 @@ AUDITED: Final[Mapping[str, tuple[str, Callable[[Any], str | None]]]] = {
     "evict": ("evict", _evicted_replica),
     "exclude": ("exclude", _evicted_replica),
     "invite": ("invite", _no_details),
+    "hand_over": ("hand over", _no_details),
+    "release": ("release", _no_details),
     "rejoin": ("rejoin", _no_details),
     "rescue": ("rescue", _no_details),
     "move_facts": ("move facts", _moved_space),

@@ -187,14 +187,21 @@ class KeyRecords:
         return any(record.is_valid(now_us) for record in self)
 
     async def create(
-        self, wanted: dict[str, Any], by: str, now_us: int, created_with: str = ""
+        self, wanted: dict[str, Any], by: str, now_us: int, created_with: str = "", token: str = ""
     ) -> tuple[str, KeyRecord]:
         """Create a key; return its text, which is not stored, and its record.
 
-        ``created_with`` is the id of the caller's key. Raises ``InvalidValue`` for wrong fields,
-        and ``LimitExceeded``.
+        ``created_with`` is the id of the caller's key. ``token`` is the text that another shard has
+        drawn for the same key. Raises ``InvalidValue`` for wrong fields, and ``LimitExceeded``.
         """
-        token = draw_token()
+        if token and (self._memory.engine.replica.shard is None or not id_of(token)):
+            raise InvalidValue("only a shard takes the API key of another", hint="leave it out")
+        token = token or draw_token()
+        if (known := self.find(id_of(token))) is not None:
+            # A repeated request; it must not revive or change a key.
+            if known.digest != digest_of(token):
+                raise InvalidValue("another API key has this id", hint="create the key again")
+            return token, known
         record = KeyRecord(
             key_id=id_of(token),
             digest=digest_of(token),

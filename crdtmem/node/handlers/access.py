@@ -42,12 +42,14 @@ class _AccessVerbs:
         records = sorted(self._records, key=lambda record: (record.created_us, record.key_id))
         request.set_result(list(map(self._records.shown, records)))
 
-    async def create_api_key(self, request: VerbRequest, wanted: Any) -> dict[str, Any]:
+    async def create_api_key(
+        self, request: VerbRequest, wanted: Any, secret: str
+    ) -> dict[str, Any]:
         require(type(wanted) is dict, "the description of an API key")
         grant = request.grant
         created_with = "" if grant is None else grant.key_id
         token, record = await self._records.create(
-            wanted, _author_of(grant), now_us(), created_with
+            wanted, _author_of(grant), now_us(), created_with, secret
         )
         if grant is not None and grant.has_ended():
             # The caller's key ended during this request, so the new key must not outlive it.

@@ -22,7 +22,7 @@ when the client has room.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from time import monotonic
@@ -58,7 +58,6 @@ from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCover
 from crdtmem.history.written_keys import AuthorWrites, Key
 from crdtmem.memory import Memory
 from crdtmem.node.access.covered_parts import CoveredParts
-from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
 from crdtmem.node.access.workers import check_task_writes
 from crdtmem.node.containers import MOST_CONTAINERS, check_msgpack
@@ -73,6 +72,7 @@ from crdtmem.node.handlers.request import (
     kept_alive,
 )
 from crdtmem.node.handlers.select import select_verbs
+from crdtmem.node.handlers.shard_guard import shown_spaces
 from crdtmem.node.handlers.single_puts import PutDecoder
 from crdtmem.node.handlers.tasks import task_verbs
 from crdtmem.replica.changes import Lagging
@@ -651,23 +651,23 @@ class _MemoryVerbs:
         return len(keys)
 
     def spaces(self, request: VerbRequest, body: Any) -> None:
-        grant = request.grant
+        shown = shown_spaces(self._memory, request.grant)
         if body == ():
-            request.run(self._covered_spaces(grant))
+            request.run(self._covered_spaces(shown))
             return
         if type(body) is tuple and len(body) == 2:
             after, limit = body
             require(type(limit) is int and 0 < limit <= _SPACES_PER_PAGE, "the limit of a page")
             users = self._memory.engine.replica.facts.users
             first = () if after is None else decode_space(after)
-            if grant is None:
+            if shown is None:
                 request.set_result(list(islice(users.shown(first, hidden=HIDDEN_SPACES), limit)))
             else:
-                request.run(self._covered_page(grant, first, limit))
+                request.run(self._covered_page(shown, first, limit))
             return
         if type(body) is tuple and len(body) == 3:
             require(body[1:] == (None, None), "the body of spaces")
-            request.run(self._covered_spaces(grant, decode_space(body[0])))
+            request.run(self._covered_spaces(shown, decode_space(body[0])))
             return
         require(type(body) is tuple and len(body) == 1, "the body of spaces")
         (requested,) = body
@@ -675,20 +675,23 @@ class _MemoryVerbs:
             type(requested) is tuple and len(requested) <= _MOST_SPACES_NAMED, "a list of spaces"
         )
         names = self._memory.engine.replica.names
-        named = [name for name in map(decode_space, requested) if may_see(grant, name)]
+        named = filter(shown, map(decode_space, requested))
         request.set_result([name for name in named if names.is_held(name)])
 
-    async def _covered_spaces(self, grant: Grant | None, prefix: SpaceName = ()) -> list[SpaceName]:
-        held = await self._memory.spaces(prefix=prefix)
-        return [name for name in held if may_see(grant, name)]
+    async def _covered_spaces(
+        self, shown: Callable[[SpaceName], bool] | None, prefix: SpaceName = ()
+    ) -> list[SpaceName]:
+        return list(filter(shown, await self._memory.spaces(prefix=prefix)))
 
-    async def _covered_page(self, grant: Grant, after: SpaceName, limit: int) -> list[SpaceName]:
-        """Return the next spaces that a grant covers; other requests are served in between."""
+    async def _covered_page(
+        self, shown: Callable[[SpaceName], bool], after: SpaceName, limit: int
+    ) -> list[SpaceName]:
+        """Return the next spaces that are ``shown``; other requests are served in between."""
         found: list[SpaceName] = []
         while len(found) < limit:
             users = self._memory.engine.replica.facts.users
             part = list(islice(users.shown(after, hidden=HIDDEN_SPACES), _SPACES_PER_SLICE))
-            found += filter(grant.sees, part)
+            found += filter(shown, part)
             if len(part) < _SPACES_PER_SLICE:
                 break
             after = part[-1]
@@ -712,7 +715,7 @@ class _MemoryVerbs:
         from crdtmem.api.wire.queries import encode_mention
         from crdtmem.replica.subjects.mentions import MentionQuery
 
-        among = None if request.grant is None else request.grant.sees
+        among = shown_spaces(self._memory, request.grant)
         query = MentionQuery(about, author, words, since_us, sources)
         found = await kept_alive(request, self._memory.mentions_among(query, space, among))
         for part in in_parts(map(encode_mention, found), _CONFLICTS_PER_EVENT):
@@ -728,14 +731,17 @@ class _MemoryVerbs:
         places: Any,
         derived: bool,
         replace: frozenset[str],
+        identity: str,
     ) -> Work:
         from crdtmem.api.wire.queries import decode_mention
+        from crdtmem.runtime.subjects.requests import erase_subject
 
         named = [*map(decode_mention, places)]
         request.is_walk = True
-        return self._memory.erase(
-            subject, reason=reason, requested_by=requested_by, places=named, derived=derived,
-            replace=replace,
+        return erase_subject(
+            self._memory.runtime, self._memory.turns, subject,
+            reason=reason, requested_by=requested_by, places=named, derived=derived,
+            replace=replace, identity=identity,
         )  # fmt: skip
 
     def receipt(self, _: VerbRequest, identity: str, subject: str) -> Work:
@@ -756,7 +762,7 @@ class _MemoryVerbs:
         """Stream all conflicts, and return their number; other requests are served in between."""
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
-        rows = replica.conflicts(name, now_us(), among=None if grant is None else grant.sees)
+        rows = replica.conflicts(name, now_us(), among=shown_spaces(self._memory, grant))
         found = (encode_conflict(Conflict(*row)) for row in rows)
         count = 0
         while part := await self._memory.turns.run(_next_part(found, _CONFLICTS_PER_EVENT)):
@@ -774,7 +780,7 @@ class _MemoryVerbs:
     ) -> ConflictPosition | None:
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
-        rows = replica.conflicts(name, now_us(), after, None if grant is None else grant.sees)
+        rows = replica.conflicts(name, now_us(), after, shown_spaces(self._memory, grant))
         found = map(encode_conflict, open_conflicts(Conflict(*row) for row in rows))
         # A part ends at the limit or at its size in bytes; a further conflict means another page.
         part = await self._memory.turns.run(_next_part(found, limit))
@@ -807,8 +813,10 @@ class _MemoryVerbs:
             for part in in_parts(keys, _KEYS_PER_EVENT):
                 await request.emit(part)
 
-        among = None if request.grant is None else request.grant.sees
-        written = AuthorWrites(space, author, since_us, after, limit, among)
+        among = shown_spaces(self._memory, request.grant)
+        written = AuthorWrites(
+            space, author, since_us, self._memory.of_this_shard(after), limit, among
+        )
         return encode_context(await self._memory.histories.written_keys(written, take))
 
     def wait(self, request: VerbRequest, context: Context | None, timeout_ms: int) -> Work:
@@ -826,7 +834,11 @@ class _MemoryVerbs:
         after: Context | None,
         prolonged: bool,
         redacted: bool,
+        map_version: int,
     ) -> None:
+        shard = self._memory.engine.replica.shard
+        if space is None and shard is not None and 0 < map_version < shard.map.version:
+            raise shard.outdated_map()
         opened_at = self._memory.engine.replica.context
         feed = await self._memory.changes(
             space, after=after, limit_batches=limit, prolonged=prolonged, redacted=redacted
@@ -850,7 +862,7 @@ class _MemoryVerbs:
     ) -> int:
         """Stream all records, and return their number; other requests are served in between."""
         replica, grant = self._memory.engine.replica, request.grant
-        among = None if grant is None else grant.sees
+        among = shown_spaces(self._memory, grant)
         if about or history:
             count, sender = 0, _RecordSender(request)
             async for some in self._memory.export_about(

@@ -68,7 +68,7 @@ async def node_status(
 
     Entries per space are limited to the spaces that ``grant`` covers.
     """
-    settings = node.settings
+    settings, shard = node.settings, node.shards.shard
     return {
         **node.readiness(),
         "node": settings.node_name,
@@ -81,4 +81,5 @@ async def node_status(
         **node.health.as_value(),
         "clients": len(node.service.connections),
         "admission": node.admission.status(),
+        **({} if shard is None else {"shard": node.shards.status(shard)}),
     }

@@ -15,6 +15,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
+from crdtmem.node.handlers.shard_guard import shown_spaces
 
 if TYPE_CHECKING:
     from crdtmem.replica.select.selection import Page, Query
@@ -36,7 +37,7 @@ class _SelectVerbs:
         request.run(self._select(_query(body), request.grant))
 
     async def _select(self, query: Query, grant: Grant | None) -> tuple[Page, Context]:
-        page = await self._memory.select_among(query, None if grant is None else grant.sees)
+        page = await self._memory.select_among(query, shown_spaces(self._memory, grant))
         return page, self._memory.engine.replica.context
 
     async def _pack(self, answer: tuple[Page, Context]) -> bytearray:
@@ -49,7 +50,7 @@ class _SelectVerbs:
         request.run(self._count(_query(body), request.grant))
 
     async def _count(self, query: Query, grant: Grant | None) -> tuple[int, Any]:
-        count = await self._memory.count_among(query, None if grant is None else grant.sees)
+        count = await self._memory.count_among(query, shown_spaces(self._memory, grant))
         return count, encode_context(self._memory.engine.replica.context)
 
 

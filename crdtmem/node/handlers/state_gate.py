@@ -32,7 +32,7 @@ from crdtmem.replica.wait_queue import not_a_member, not_covered
 
 _NEEDS_STATE: Final = READS | {
     "spaces", "moment", "backup", "api_keys", "create_api_key", "revoke_api_key", "audit",
-    "move_facts",
+    "move_facts", "hand_over", "release",
 }  # fmt: skip
 """The verbs that are refused: those whose answer would be wrong without the cluster's state."""
 
@@ -74,6 +74,16 @@ class StateGate:
         )
         self._changed()
         self._memory.runtime.subscriptions.append(self)
+
+    def change_verbs(self, handlers: Mapping[str, Handler], quick: Mapping[str, Quick]) -> None:
+        """Serve other functions for the same verbs from now on."""
+        former, self._plain = self._plain, (handlers, quick)
+        for verb in [verb for verb in handlers if self.handlers[verb] is former[0][verb]]:
+            self.handlers[verb] = handlers[verb]
+        for verb, answer in quick.items():
+            is_plain = self.quick[verb] is former[1][verb]
+            self.quick[verb] = answer if is_plain else partial(self._answer_quick_or_defer, answer)
+        self._changed()
 
     def _open(self) -> None:
         """Serve every verb, and begin the requests that wait."""
@@ -118,7 +128,11 @@ class StateGate:
         In that case writes and requests with a context wait until their timeout, other requests
         that need the data are refused, and the rest run at once.
         """
-        begin = partial(self._plain[0][verb], request, body)
+
+        def begin() -> None:
+            # The state may bring the record of a shard, and with it other handlers.
+            self._plain[0][verb](request, body)
+
         state_wait = self._memory.engine.membership.state_wait
         if not state_wait.is_waiting:
             begin()

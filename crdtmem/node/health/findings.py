@@ -59,6 +59,8 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "eviction": "members disagree about an eviction",
     "budget_stranded": "rights of budgets are stranded with a former member",
     "erasure_pending": "a member or the archive cannot erase the bytes of a person now",
+    "shard": "the file of shards is wrong, or the shard's record cannot be written",
+    "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "disk": "the disk of the store is nearly full",
     "shelf": "the disk for packed tables is full or fails, so they stay in memory",
     "memory": "the node is near its memory limit, or refuses writes because of it",
@@ -78,6 +80,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from _version_findings(node)
     yield from budget_findings(node.memory.engine)
     yield from erasure_findings(node.runtime)
+    yield from node.shards.findings()
     yield from _clock_findings(node)
     yield from _machine_findings(node)
 

@@ -95,6 +95,14 @@ class _NodeCollector(Collector):
             "node": settings.node_name, "replica": f"{node.memory.replica_id:016x}",
         }  # fmt: skip
         yield _gauge("crdtmem_node_info", "The node; always 1.", [(labels, 1)])
+        shard = node.shards.shard
+        yield _gauge(
+            "crdtmem_shard_map_version",
+            "The newest version of the file of shards that the node goes by; none without shards.",
+            []
+            if shard is None
+            else [({"shard": str(shard.number)}, node.shards.map(shard).version)],
+        )
         alarms = [alarm.finding for alarm in node.health.board.standing.values()]
         yield _gauge(
             "crdtmem_alarm",

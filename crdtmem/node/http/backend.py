@@ -22,6 +22,7 @@ from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.replica.facts.index import HeldScope
@@ -49,6 +50,11 @@ class RequestBackend(VerbReads):
     def replica_id(self) -> int:
         """The node's replica id."""
         return self._memory.replica_id
+
+    @property
+    def _placement(self) -> Placement | None:
+        shard = self._memory.engine.replica.shard
+        return None if shard is None else shard.map.placement
 
     def now_us(self) -> int:
         """Return the current time in microseconds."""

@@ -44,6 +44,7 @@ from crdtmem.node.access.grant import Grant, forbidden_space
 from crdtmem.node.access.rules import admit, salted_operation_id
 from crdtmem.node.containers import check_json, check_msgpack
 from crdtmem.node.handlers.request import Handler
+from crdtmem.node.handlers.shard_guard import require_owned
 from crdtmem.node.http.connection import HttpConnection
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.node.http.negotiation import (
@@ -528,6 +529,7 @@ class HttpExchange:
         self.face.node.memory.engine.membership.state_wait.require_caught_up()
         if self.grant is not None:
             self.face.node.gate.require_read(self.grant, verb, body)
+        require_owned(self.face.node.memory, body[0] if body else None)
 
     @contextmanager
     def reporting_partial_writes(self) -> Iterator[None]:

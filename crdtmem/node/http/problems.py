@@ -49,6 +49,7 @@ STATUSES: Final[Mapping[str, int]] = {
     "quota_exceeded": 429,
     "durability_timeout": 202,
     "lease_lost": 409,
+    "wrong_shard": 421,
     "closed": 503,
     "unauthenticated": 401,
     "forbidden": 403,

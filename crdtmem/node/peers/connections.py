@@ -275,7 +275,7 @@ class PeerConnections:
         self._connections: dict[int, PeerConnection] = {}
         self._admitted: set[PeerConnection] = set()
         self._last_number = 0
-        self._server: asyncio.AbstractServer | None = None
+        self._server: asyncio.Server | None = None
         self._configured_targets = [_Target(address) for address in settings.peers]
         self._mesh_targets: dict[int, _Target] = {}
         self._routes = dict(route.split("=", 1) for route in settings.mesh.routes)

@@ -140,6 +140,12 @@ class PutGroup(Transaction):
             flight.local.append(pending)
         return rest
 
+    def dissolve(self, deadline_us: int) -> list[Pending]:
+        """Return all writes as separate pending transactions, and stage none."""
+        singles = self._rest_as_transactions(0, deadline_us)
+        self.tickets, self.puts = [], []
+        return singles
+
     def _rest_as_transactions(self, done: int, deadline_us: int) -> list[Pending]:
         """Return each write after the first ``done`` ones as a separate pending transaction."""
         singles: list[Pending] = []

@@ -110,6 +110,8 @@ class ErasedSubjects:
         """Whether any erasure gives an author a pseudonym."""
         self.secrets: list[bytes] = []
         """The keys of the hashes in the erasures, without repetition."""
+        self.drops: list[Erasure] = []
+        """The erasures that take the tenants which a split has given to another shard."""
         # The erasures for which this replica has queued its seen record.
         self._seen_queued: set[str] = set()
         # By erasure and replica: the sequence of the seen record.
@@ -201,6 +203,8 @@ class ErasedSubjects:
                 places = self._by_place.setdefault(erasure.secret, {}) if erasure.places else {}
                 for place in erasure.places:
                     places[place] = (*places.get(place, ()), erasure)
+                if erasure.keeps is not None and held is None:
+                    self.drops.append(erasure)
                 if erasure.secret not in self.secrets:
                     self.secrets.append(erasure.secret)
                 subjects = self._by_subject.setdefault(erasure.secret, {})
@@ -215,7 +219,7 @@ class ErasedSubjects:
         """Return a copy for another thread."""
         other = ErasedSubjects(self._own, self._limits)
         other.erasures = dict(self.erasures)
-        other.secrets = list(self.secrets)
+        other.secrets, other.drops = list(self.secrets), list(self.drops)
         if self.has_authors:
             other._choose_pseudonyms()
         other._by_subject = {secret: dict(named) for secret, named in self._by_subject.items()}
@@ -398,14 +402,21 @@ class ErasedSubjects:
     @property
     def has_places(self) -> bool:
         """Whether any erasure names places."""
-        return bool(self._by_place)
+        return bool(self._by_place or self.drops)
+
+    def drop_of(self, space: SpaceName) -> Erasure | None:
+        """Return an erasure that takes a whole space, since it has gone to another shard."""
+        for erasure in self.drops:
+            if erasure.keeps is not None and erasure.keeps[0].owner(space) != erasure.keeps[1]:
+                return None if space in HIDDEN_SPACES else erasure
+        return None
 
     def names_key(self, space: SpaceName, datatype: int, key: str) -> bool:
         """Return whether any erasure names a key as a whole, whenever it was written."""
         for secret, places in self._by_place.items():
             if place_hash(secret, space, datatype, key) in places:
                 return True
-        return False
+        return self.drop_of(space) is not None
 
     def erasure_by_place(
         self, space: SpaceName, datatype: int, key: str, field: Field | None, dot: int
@@ -421,6 +432,8 @@ class ErasedSubjects:
         self, space: SpaceName, datatype: int, key: str, field: Field | None, dot: int
     ) -> Erasure | None:
         """Return an erasure that concerns a write by its place, or by its whole key."""
+        if self.drops and (drop := self.drop_of(space)) is not None:
+            return drop
         replica = dot >> SEQUENCE_BITS
         latest = self._last_concerned.get(replica)
         if latest is None:
@@ -533,7 +546,9 @@ class ErasedSubjects:
     def _sieve(self, table: Table, packed: Packed) -> Iterator[bool]:
         """Yield for each chunk whether an erasure names one of its subjects or places."""
         yield from subject_sieve(lambda name: bool(self._erasures_of(name)))(table, packed)
-        for columns in packed.columns() if self.has_places else ():
+        if self.drop_of(table.space) is not None:
+            yield True
+        for columns in packed.columns() if self._by_place else ():
             names = {*columns.places(), *[(key, None) for key in columns.keys]}
             yield any(
                 place_hash(secret, table.space, table.datatype, key, field) in places

@@ -76,7 +76,8 @@ class SubjectEraser:
     def _removals(self, state: State) -> Generator[list[Operation], None, None]:
         """Yield the operations that remove the erased entries, a slice at a time."""
         erasures = list(self._erased.erasures.values())
-        if not any(one.places or one.authors for one in erasures if one.id not in self.swept):
+        new = [one for one in erasures if one.id not in self.swept]
+        if not any(one.places or one.authors or one.keeps for one in new):
             state = yield from pausing(self._index.about_erased(erasures), list[Operation]())
         yield from self._erased.removals(state)
 

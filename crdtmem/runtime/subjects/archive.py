@@ -70,6 +70,8 @@ class ArchiveErasure:
     ) -> Procedure[None]:
         executor, archive = self._executor, self._executor.archive
         erased, known = copy(engine.replica.erased), engine.state.vector.copy()
+        # The shards of a split share the archive: the slices of a tenant that has left still count.
+        erased.drops = []
         if archive.storage is None:
             name = engine.epoch.name_of(engine.replica_id) or "the member that cuts streams"
             raise ConfigError(f"{name} has no archive", hint=ARCHIVE_NEEDED_HINT)

@@ -19,10 +19,12 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
+from crdtmem.api.shard_answers import BY_SHARD, merged_receipt
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.stream import BEGIN, StreamType
 from crdtmem.crdt.entries import SEQUENCE_BITS, as_siblings
+from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.subjects import BACKUPS, Erasure
 from crdtmem.engine import Engine
@@ -71,7 +73,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
 
     ``own_wait_reason`` is why this replica cannot erase bytes now.
     """
-    erased, epoch = engine.replica.erased, engine.epoch
+    erased, epoch, shard = engine.replica.erased, engine.epoch, engine.replica.shard
     erasure = erased.erasures.get(identity)
     if erasure is None:
         raise UnknownName(f"no erasure has the id {identity!r:.60}", hint=LIST_ERASURES_HINT)
@@ -89,7 +91,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         for replica, report in sorted(done.items())
     ]
     signed = {row["replica"] for row in rows}
-    former = epoch.records.keys() - epoch.members
+    former = [one for one in epoch.records.keys() - epoch.members if _is_of_shard(engine, one)]
     copies = _reasons_copies_remain(engine, waits).get(identity)
     return {
         "receipt": VERSION,
@@ -124,7 +126,14 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
             ],
         },
         "issuer": f"{engine.replica_id:016x}",
+        **({} if shard is None else {"shard": shard.number, "shards": list(shard.map.sites)}),
     }
+
+
+def _is_of_shard(engine: Engine, replica: int) -> bool:
+    """Return whether a replica is no member of the shard from which this one was split off."""
+    shard = engine.replica.shard
+    return shard is None or shard_of_replica(replica) == shard.number
 
 
 def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any]]:
@@ -218,7 +227,9 @@ def _reports(engine: Engine, identity: str, waits: Mapping[int, ErasureBlocker])
     return {
         replica: report
         for replica, report in engine.replica.erased.done.get(identity, {}).items()
-        if is_erasure_report(report) and identity not in waits.get(replica, ErasureBlocker()).again
+        if is_erasure_report(report)
+        and identity not in waits.get(replica, ErasureBlocker()).again
+        and _is_of_shard(engine, replica)
     }
 
 
@@ -294,11 +305,25 @@ def faults_of(receipt: Any, keys: Mapping[str, str] | None = None, mark: str = "
     replica, or their fingerprint as ``mark``.
     """
     try:
-        return list(_faults(receipt, keys, mark))
+        check = _faults_of_shards if BY_SHARD in receipt else _faults
+        return list(check(receipt, keys, mark))
     except KeyError as error:
         return [f"this is no receipt: it lacks {error}"]
     except (TypeError, ValueError, AttributeError):
         return ["this is no receipt: `crdtmem receipt ID --json` prints one"]
+
+
+def _faults_of_shards(receipt: Any, keys: Mapping[str, str] | None, mark: str) -> Iterable[str]:
+    """Check the receipt of each shard, and that the whole is made of exactly these."""
+    parts = receipt[BY_SHARD]
+    for part in parts:
+        yield from (f"shard {part['shard']}: {fault}" for fault in _faults(part, keys, ""))
+    if not parts or receipt != merged_receipt(parts) or len({one["id"] for one in parts}) > 1:
+        yield "the receipt was changed after it was signed"
+    elif missing := receipt["waits"].get("shards"):
+        yield missing
+    if mark and (found := fingerprint(keys_in(receipt))) != mark:
+        yield f"the keys have the fingerprint {found}, not {mark}"
 
 
 def _faults(receipt: Any, keys: Mapping[str, str] | None, mark: str) -> Iterable[str]:

@@ -8,6 +8,7 @@ removes the entries that only it holds: see ``replica.subjects.eraser``.
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Generator, Iterable
 from functools import partial
@@ -31,6 +32,7 @@ from crdtmem.crdt.subjects import (
     SUBJECT_ERASURE,
     SUBJECTS,
     author_token,
+    new_erasure_id,
     place_hash,
     pseudonym_of,
     record_value,
@@ -41,6 +43,7 @@ from crdtmem.crdt.user_spaces import home_of
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, NotCaughtUp, UnknownName
 from crdtmem.replica.effects import Alarm
+from crdtmem.replica.shard import Shard
 from crdtmem.replica.subjects.erased import Found, erase_operations, erasure_transactions, search
 from crdtmem.replica.subjects.mentions import (
     EventSearch,
@@ -62,6 +65,7 @@ from crdtmem.runtime.turns import Turns
 from crdtmem.store.streams.archive import ARCHIVE_NEEDED_HINT, Archive, extent_of
 from crdtmem.store.streams.table import EventTable
 
+_ERASURE_ID: Final = re.compile("[0-9a-f]{1,16}-[0-9a-f]{8}")
 _MOST_BACKUPS: Final = 100
 _PLACES_PER_RECORD: Final = 10_000
 _POLL_S: Final = 0.5
@@ -224,12 +228,14 @@ async def erase_subject(
     places: Iterable[Mention] = (),
     derived: bool = False,
     replace: Iterable[str] = (),
+    identity: str = "",
 ) -> str:
     """Erase a subject, and the places of some mentions; return the id of the erasure.
 
     With ``derived``, facts that name an erased entry as their evidence are erased too,
     transitively. The names in ``replace`` become pseudonyms in the entries that stay: as authors,
-    keys, fields and elements of sets.
+    keys, fields and elements of sets. ``identity`` is the id of the same erasure on other shards;
+    nothing is done if this one has it already.
 
     Raises ``ConditionFailed`` while a member runs a version that cannot carry out erasures.
     """
@@ -238,6 +244,10 @@ async def erase_subject(
     if type(reason) is not str or type(requested_by) is not str:
         raise InvalidValue("reason and requested_by are texts", hint="pass two texts")
     replaced = subjects_of(replace)
+    if identity and not _ERASURE_ID.fullmatch(identity):
+        raise InvalidValue(f"{identity!r:.60} is no id of an erasure", hint="leave it out")
+    if identity in runtime.engine.replica.erased.erasures:
+        return identity
     found = await places_about(runtime, turns, name)
     places = list(places)
     if derived:
@@ -269,7 +279,7 @@ async def erase_subject(
         named += places_of_names
     hashes = _hashes_of(secret, named)
     value = record_value(secret, name, hashes, reason, requested_by, now_us, replaced)
-    identity = await _submit(runtime, value, [*found, *named], writes)
+    identity = await _submit(runtime, value, [*found, *named], writes, identity)
     if replaced:
         await turns.run(_pseudonymize_authors(runtime.engine))
     return identity
@@ -313,6 +323,15 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
     return further
 
 
+async def drop_other_tenants(runtime: Runtime, shard: Shard) -> None:
+    """Erase all that a shard does not own after a split, with its history, on every member."""
+    secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
+    reason = f"tenants that are not those of shard {shard.number} since a split"
+    value = record_value(secret, unused_subject, (), reason, "crdtmem", runtime.now_us())
+    value["keeps"] = shard.map.placement.as_value(), shard.number
+    await _submit(runtime, value, (), identity=shard.drop_id)
+
+
 def _hashing_secret(engine: Engine) -> bytes:
     """Return the key for hashing names. All erasures share it, so each place is hashed once."""
     known = engine.replica.erased.erasures.values()
@@ -324,10 +343,11 @@ async def _submit(
     value: dict[str, Any],
     places: Iterable[Found],
     writes: Iterable[Transaction] = (),
+    identity: str = "",
 ) -> str:
     """Commit the record of an erasure, with writes and the removal of places; return its id."""
     now_us = value["at_us"]
-    identity = f"{now_us // 1_000_000:x}-{secrets.token_hex(4)}"
+    identity = identity or new_erasure_id(now_us, secrets.randbits(32))
     record = Transaction()
     record.add(Operation(ERASURES_SPACE, REGISTER, ERASURE + identity, "set", (value,)))
     record.seal(runtime.engine.limits)

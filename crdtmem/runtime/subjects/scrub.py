@@ -199,8 +199,10 @@ class _Survey:
                 elif erases or all(map(self.gone.__contains__, superseded)):
                     # The removal names the place too.
                     self._add(segment.space, (dot, *superseded))
-                    covered = self.removals.setdefault(place[0], VersionVector())
-                    covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+                    # No feed shows a space that has gone to another shard, so none misses this.
+                    if self._erased.drop_of(place[0]) is None:
+                        covered = self.removals.setdefault(place[0], VersionVector())
+                        covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
 
     def _stays_in_log(self, dot: int) -> bool:
         """Return whether an entry survives redaction, so that the log still shows its key."""
@@ -336,7 +338,8 @@ class SubjectScrub:
         replica id has changed.
         """
         served, through, owner = self._last_pass
-        is_served = all(one.dot in served for one in erased.erasures.values() if one.places)
+        of_places = [one for one in erased.erasures.values() if one.places or one.keeps]
+        is_served = all(one.dot in served for one in of_places)
         return through if is_served and owner == replica else 0
 
     @property

@@ -71,6 +71,26 @@ clients:
   #    crdtmem keys generate key && kubectl create secret generic crdtmem-admin --from-file=key
   adminKeySecret: ""
 
+# Shards: see ../../../docs/scale.md. All values above describe the shard `number`.
+shards:
+  # -- The content of the file of shards, the same in all regions: --set-file shards.file=shards.toml.
+  #    Clients reach a shard at https://RELEASE.NAMESPACE.svc:PORT, and one of `more` at RELEASE-sN.
+  file: ""
+  number: 0
+  # -- The further shards that run in this region, each as a StatefulSet RELEASE-sN. Each needs a ring
+  #    and nodes to join of its own, and may set found, cluster, replicas, memoryMiB, cpu, storage and mesh.
+  more: []
+  #  - {number: 1, existingSecret: ring-1, join: ["memory-s1-0.memory-s1-mesh:7420"], found: true}
+
+# HAProxy in front of all shards, for clients of HTTP, as the Service RELEASE-proxy. The certificate of
+# clients.tlsSecret has to name that Service, and those of all shards.
+proxy:
+  enabled: false
+  image: haproxy:2.6
+  replicas: 2
+  # -- The key in clients.tlsSecret with the authority of the nodes' certificates. Empty for the image's.
+  ca: ca.crt
+
 networkPolicy:
   enabled: true
   # -- Peers that may reach port 7420, in the words of a NetworkPolicy. Empty for all: what nodes say is

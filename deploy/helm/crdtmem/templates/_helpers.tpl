@@ -39,6 +39,10 @@ advertise: {{ .Values.mesh.advertise | default (printf "$(POD_NAME).%s-mesh.%s.s
 join: {{ join "," .Values.join | quote }}
 probes.listen: 0.0.0.0:7430
 admission.memory_bytes: {{ div (mul .Values.memoryMiB 9) 10 }} MiB
+{{- if .Values.shards.file }}
+shards.file: /etc/crdtmem/shards/shards.toml
+shards.number: {{ .Values.shards.number }}
+{{- end }}
 {{- with .Values.clients }}
 {{- if .httpPort }}
 http.listen: {{ ternary "0.0.0.0" "127.0.0.1" (ne .tlsSecret "") }}:{{ .httpPort }}
@@ -50,5 +54,24 @@ http.tls.key: /etc/crdtmem/tls/tls.key
 {{- if .adminKeySecret }}
 http.admin_key_file: /etc/crdtmem/admin/key
 {{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Renders a template for the release's own shard, and for each of shards.more as if that were a release. */}}
+{{- define "crdtmem.eachShard" -}}
+{{- $root := index . 0 -}}
+{{- $template := index . 1 -}}
+{{- $context := dict "Chart" $root.Chart "Release" $root.Release "Values" $root.Values "ShardFile" (printf "%s-shards" $root.Release.Name) -}}
+{{ include $template $context }}
+{{- range $root.Values.shards.more }}
+{{- if not $root.Values.shards.file }}{{ fail "shards.more needs shards.file" }}{{ end }}
+{{- $values := deepCopy $root.Values }}
+{{- $_ := set $values "found" false }}
+{{- $_ := set $values.clients "sidecars" list }}
+{{- $_ := set $values.shards "number" .number }}
+{{- $_ := set $values "cluster" (printf "%s-s%d" $values.cluster (int .number)) }}
+{{- $release := dict "Name" (printf "%s-s%d" $root.Release.Name (int .number)) "Namespace" $root.Release.Namespace "Service" $root.Release.Service }}
+---
+{{ include $template (merge (dict "Values" (mergeOverwrite $values (omit . "number")) "Release" $release) (pick $context "Chart" "ShardFile")) }}
 {{- end }}
 {{- end -}}

@@ -1,3 +1,5 @@
+{{- include "crdtmem.eachShard" (list . "crdtmem.policies") }}
+{{- define "crdtmem.policies" }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -43,4 +45,5 @@ spec:
         {{- else }}
         - namespaceSelector: {}
         {{- end }}
+{{- end }}
 {{- end }}

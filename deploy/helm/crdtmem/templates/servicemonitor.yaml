@@ -1,3 +1,5 @@
+{{- include "crdtmem.eachShard" (list . "crdtmem.servicemonitor") }}
+{{- define "crdtmem.servicemonitor" }}
 {{- if .Values.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -18,4 +20,5 @@ spec:
         # All regions of a cluster are one job: see the alert rules.
         - {targetLabel: job, replacement: crdtmem-{{ .Values.cluster }}}
         - {targetLabel: region, replacement: {{ .Values.region | quote }}}
+{{- end }}
 {{- end }}

@@ -1,4 +1,6 @@
-{{- $name := include "crdtmem.name" . -}}
+{{- include "crdtmem.eachShard" (list . "crdtmem.services") }}
+{{- define "crdtmem.services" }}
+{{- $name := include "crdtmem.name" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -45,5 +47,6 @@ spec:
   ports:
     - {name: mesh, port: 7420, targetPort: mesh, protocol: TCP}
     - {name: mesh-udp, port: 7420, targetPort: mesh-udp, protocol: UDP}
+{{- end }}
 {{- end }}
 {{- end }}

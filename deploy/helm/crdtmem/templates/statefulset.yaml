@@ -1,4 +1,6 @@
-{{- $name := include "crdtmem.name" . -}}
+{{- include "crdtmem.eachShard" (list . "crdtmem.statefulset") }}
+{{- define "crdtmem.statefulset" }}
+{{- $name := include "crdtmem.name" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -96,6 +98,9 @@ spec:
             {{- if .Values.clients.tlsSecret }}
             - {name: tls, mountPath: /etc/crdtmem/tls, readOnly: true}
             {{- end }}
+            {{- if .Values.shards.file }}
+            - {name: shards, mountPath: /etc/crdtmem/shards, readOnly: true}
+            {{- end }}
             {{- if .Values.clients.adminKeySecret }}
             - {name: admin-key, mountPath: /etc/crdtmem/admin, readOnly: true}
             {{- end }}
@@ -138,6 +143,10 @@ spec:
         - name: admin-key
           secret: {secretName: {{ . | quote }}, defaultMode: 0440}
         {{- end }}
+        {{- if .Values.shards.file }}
+        - name: shards
+          configMap: {name: {{ .ShardFile }}}
+        {{- end }}
         # These two hold nothing that a restart may not lose.
         - {name: socket, emptyDir: {}}
         - {name: temporary, emptyDir: {}}
@@ -170,3 +179,4 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
+{{- end }}

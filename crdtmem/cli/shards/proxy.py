@@ -1,0 +1,144 @@
+"""Writes the configuration with which HAProxy sends each HTTP request to the shard of its space.
+
+The proxy hashes the bytes of a label as they come, so a name with decomposed accents may reach
+another shard. That shard refuses it, and names the right one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from crdtmem.crdt.placement import HELPER_LABELS, SLOTS, Placement, slot_ranges
+from crdtmem.crdt.shard_map import ShardMap, Site
+from crdtmem.errors import ConfigError
+from crdtmem.node.settings import is_loopback, parse_address
+
+SPACE_ROUTES: Final = ("v1/spaces", "conflicts", "events", "facts", "mem0", "recall", "streams")
+"""The beginnings of the paths whose next part is a space."""
+
+_PLAIN: Final = re.compile(r"[\w./:@\[\]+-]+", re.ASCII)
+_DEFAULTS: Final = """\
+defaults
+    mode http
+    timeout connect 5s
+    timeout http-request 30s
+    # Reads may wait for ten minutes, and feeds never end.
+    timeout client 1h
+    timeout server 1h
+    timeout tunnel 1h
+    option redispatch
+    default-server check inter 2s init-addr libc,none"""
+
+
+class Proxy(NamedTuple):
+    """The proxy of a region. ``certificate`` is its own, and ``ca`` signs those of the nodes."""
+
+    region: str
+    listen: str
+    certificate: str = ""
+    ca: str = ""
+
+
+def proxy_config(known: ShardMap, proxy: Proxy) -> str:
+    """Return the configuration for a map. Raises ``ConfigError``."""
+    try:
+        host, _ = parse_address(proxy.listen)
+    except ValueError as error:
+        raise ConfigError(f"--listen: {error}", hint="write HOST:PORT") from error
+    if not (proxy.certificate or is_loopback(host)):
+        raise ConfigError(
+            f"other machines can reach {proxy.listen}, and API keys would travel unsealed",
+            hint="give --certificate",
+        )
+    tls = f" ssl crt {_plain(proxy.certificate)}" if proxy.certificate else ""
+    lines = [f"# Version {known.version} of the file of shards, for {_plain(proxy.region)}."]
+    lines += ["global", "    ssl-load-extra-del-ext", _DEFAULTS, "frontend crdtmem"]
+    first = next((at for at, site in known.sites.items() if site.is_open_to(proxy.region)), None)
+    routes = [
+        f"bind {_plain(proxy.listen)}{tls}",
+        *_variables(known.placement),
+        *[f"use_backend shard-{at} if {{ path_beg /shard/{at}/ }}" for at in known.sites],
+        *_rules(known.placement),
+        f"default_backend shard-{min(known.sites) if first is None else first}",
+    ]
+    lines += [f"    {line}" for line in routes]
+    for number, site in known.sites.items():
+        lines += [
+            f"backend shard-{number}",
+            *(f"    {one}" for one in _backend(number, site, proxy)),
+        ]
+    return "\n".join(lines) + "\n"
+
+
+def _plain(text: str) -> str:
+    if not _PLAIN.fullmatch(text):
+        raise ConfigError(f"{text!r:.100} cannot stand in HAProxy's file", hint="use a plain name")
+    return text
+
+
+def _variables(placement: Placement) -> Iterator[str]:
+    """Yield the lines that take the labels of a space from the path, with the slot of each."""
+    pattern = f"^/({'|'.join(SPACE_ROUTES)})/([^/]+).*"
+    yield (
+        f'http-request set-var(txn.space) \'path,regsub("{pattern}","\\2")\' '
+        f"if {{ path_reg '{pattern}' }}"
+    )
+    for at in range(1, max(map(len, placement.rules)) + 2):
+        label = f'var(txn.space),field({at},","),url_dec'
+        yield f"http-request set-var(txn.label{at}) '{label},hex'"
+        yield f"http-request set-var(txn.slot{at}) '{label},crc32,mod({SLOTS})'"
+
+
+def _hex(label: str) -> str:
+    return label.encode("utf-8", "surrogatepass").hex().upper()
+
+
+def _rules(placement: Placement) -> Iterator[str]:
+    """Yield the choice of a backend for each rule, the longest prefix first."""
+    helpers = " ".join(sorted(_hex(label) for label in HELPER_LABELS if label))
+    for prefix, rule in sorted(placement.rules.items(), key=lambda item: -len(item[0])):
+        labels = [
+            f"{{ var(txn.label{at}) -m str {_hex(one)} }}" for at, one in enumerate(prefix, 1)
+        ]
+        below, at = " ".join(labels) or "{ var(txn.space) -m found }", len(prefix) + 1
+        if isinstance(rule, int):
+            yield f"use_backend shard-{rule} if {below}"
+            continue
+        if prefix:
+            is_helper = f"{{ var(txn.label{at}) -m str {helpers} }}"
+            yield f"use_backend shard-{rule[0]} if {below} {is_helper}"
+        for first, last, shard in slot_ranges(rule):
+            slots = f"{{ var(txn.slot{at}) -m int {first}:{last} }}"
+            yield f"use_backend shard-{shard} if {below} {slots}"
+        yield f"use_backend shard-{rule[0]} if {below}"
+
+
+def _backend(number: int, site: Site, proxy: Proxy) -> Iterator[str]:
+    """Yield the servers of a shard. Those of other regions are used only if none here answers."""
+    if not site.is_open_to(proxy.region):
+        words = f"shard {number} is not open to this region"
+        body = json.dumps({"status": 403, "code": "forbidden", "detail": words})
+        refusal = "status 403 content-type application/problem+json"
+        yield f"http-request return {refusal} string '{body}'"
+        return
+    # One node takes all requests of a region, so that a client reads its own writes.
+    yield f"http-request replace-path ^/shard/{number}(/.*) \\1"
+    urls = [
+        urlsplit(url if "://" in url else f"http://{url}") for url in site.addresses(proxy.region)
+    ]
+    servers = [url for url in urls if url.scheme in ("http", "https") and url.hostname]
+    if not servers:
+        raise ConfigError(
+            f"shard {number} has no address of HTTP",
+            hint="set http.listen, and list it in the file",
+        )
+    for at, url in enumerate(servers):
+        host, port = _plain(url.hostname or ""), url.port or (443 if url.scheme == "https" else 80)
+        ca = _plain(proxy.ca) if proxy.ca else "@system-ca"
+        tls = f" ssl verify required ca-file {ca} verifyhost {host} sni str({host})"
+        options = (tls if url.scheme == "https" else "") + (" backup" if at else "")
+        yield f"server node-{at} {f'[{host}]' if ':' in host else host}:{port}{options}"

@@ -1,0 +1,96 @@
+"""Leads a split from its beginning in the file of shards to its end there.
+
+The nodes do the work: see ``node.shards``. Each step here waits for a state, or repeats a request
+that counts once, and the file says which split is under way. So the command can be ended anywhere,
+and be run again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from crdtmem.cli.shards.survey import Connect, NodeState, problems_of, survey
+from crdtmem.errors import ConditionFailed, NotCovered, Unreachable
+from crdtmem.node.shards.shard_file import ShardFile, Split, write_shard_file
+
+_POLL_S: Final = 0.25
+
+Pending = Callable[[Sequence[NodeState]], str]
+"""Says what the nodes of a shard have yet to do; empty once they are done."""
+
+
+class SplitRun:
+    """One run of the command. ``tell`` gets a line whenever the split waits for something new."""
+
+    def __init__(
+        self, path: Path, connect: Connect, tell: Callable[[str], None], wait_ms: int
+    ) -> None:
+        self._path, self._connect, self._tell, self._wait_ms = path, connect, tell, wait_ms
+
+    async def begin(self, before: ShardFile, split: Split) -> None:
+        """Note a split in the file. Raises ``ConditionFailed`` unless the source is sound."""
+        states = await survey(before.map, self._connect, split.source)
+        for words, remedy in problems_of(states):
+            raise ConditionFailed(f"a split needs every node of its shard: {words}", hint=remedy)
+        for shard in [state.status["shard"] for state in states]:
+            if not shard["recorded"]:
+                words = f"shard {split.source} has no record yet"
+                raise ConditionFailed(words, hint="`crdtmem doctor` names the node to upgrade")
+            if shard["version"] > before.map.version or (shard["split"] or {}).get("heir"):
+                words = f"shard {split.source} was split with another file than {self._path}"
+                raise ConditionFailed(words, hint="use that file")
+        write_shard_file(self._path, ShardFile(before.map, split))
+
+    async def finish(self, split: Split) -> dict[str, Any]:
+        """Wait for the new shard, let the source drop its tenants, and publish the new map."""
+        after = split.after
+
+        def has_begun(states: Sequence[NodeState]) -> str:
+            serving = [one for one in states if not one.problem]
+            if not serving:
+                return f"start the first node of shard {split.target}, with this file"
+            if not any(one.status["shard"]["split"]["dropped"] for one in serving):
+                return f"shard {split.target} serves, and erases the tenants that stay"
+            late = [one for one in states if one.problem]
+            return "".join(f"let the node at {one.address} join it" for one in late[:1])
+
+        def has_dropped(states: Sequence[NodeState]) -> str:
+            shards = [one.status["shard"] for one in states if not one.problem]
+            is_done = any(shard["split"] and shard["split"]["dropped"] for shard in shards)
+            return "" if is_done else f"shard {split.source} erases the tenants that have left"
+
+        heirs = await self._until(split, split.target, has_begun)
+        try:
+            async with self._connect(after.sites[split.source].addresses("")) as source:
+                await source.call("release", (after.version,))
+        except Unreachable as error:
+            error.hint = f"start shard {split.source}, and repeat this command"
+            raise
+        sources = await self._until(split, split.source, has_dropped)
+        write_shard_file(self._path, ShardFile(after))
+        source_row = next(one for one in sources if not one.problem).as_value()
+        heir_row = heirs[0].as_value()
+        return {
+            "from": split.source,
+            "to": split.target,
+            "version": after.version,
+            "kept_keys": source_row["keys"],
+            "moved_keys": heir_row["keys"],
+            "paused_ms": heir_row["split"]["paused_ms"],
+        }
+
+    async def _until(self, split: Split, number: int, pending: Pending) -> list[NodeState]:
+        clock, said = asyncio.get_running_loop().time, ""
+        until_s = clock() + self._wait_ms / 1_000
+        while True:
+            states = await survey(split.after, self._connect, number)
+            if not (waits := pending(states)):
+                return states
+            if waits != said:
+                self._tell(said := waits)
+            if clock() > until_s:
+                raise NotCovered(f"the split still waits: {waits}", hint="repeat this command")
+            await asyncio.sleep(_POLL_S)

@@ -1,0 +1,88 @@
+"""Asks the nodes of all shards for their state, each at its own address."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from itertools import permutations
+from typing import Any, NamedTuple
+
+from crdtmem.api.opening import Opening
+from crdtmem.client.client import Client
+from crdtmem.crdt.placement import Placement
+from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.errors import CrdtmemError
+
+Connect = Callable[[Sequence[str]], Opening[Client]]
+"""Connects to the first of some nodes that answers, with the key and certificates of a command."""
+
+
+class NodeState(NamedTuple):
+    """The brief status of the node at one address of a shard, or the ``error`` in its place."""
+
+    shard: int
+    region: str
+    address: str
+    status: dict[str, Any]
+    error: str = ""
+
+    @property
+    def problem(self) -> str:
+        """Why the node does not serve its shard; empty if it does."""
+        if self.error:
+            return self.error
+        found = self.status.get("shard", {}).get("number")
+        if found != self.shard:
+            return "it has no setting shards.file" if found is None else f"it is of shard {found}"
+        return "; ".join(self.status["reasons"])
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the row that ``crdtmem shards status --json`` prints."""
+        return {
+            "shard": self.shard,
+            "region": self.region,
+            "address": self.address,
+            "ready": not self.problem,
+            "problem": self.problem,
+            "keys": self.status["keys"] - self.status["system_keys"] if self.status else None,
+            "version": self.status.get("shard", {}).get("version"),
+            "split": self.status.get("shard", {}).get("split"),
+        }
+
+
+async def survey(known: ShardMap, connect: Connect, *shards: int) -> list[NodeState]:
+    """Return the state of each node of some shards, by default of all."""
+
+    async def state(number: int, region: str, address: str) -> NodeState:
+        try:
+            async with connect([address]) as client:
+                return NodeState(number, region, address, await client.call("status", (True,)))
+        except CrdtmemError as error:
+            return NodeState(number, region, address, {}, error.message)
+
+    asked = [
+        state(number, region, address)
+        for number in shards or known.sites
+        for region, addresses in known.sites[number].nodes.items()
+        for address in addresses
+    ]
+    return list(await asyncio.gather(*asked))
+
+
+def problems_of(states: Sequence[NodeState]) -> Iterator[tuple[str, str]]:
+    """Yield each problem of a memory's shards, with its remedy."""
+    for state in states:
+        if state.problem:
+            words = f"shard {state.shard} in {state.region}, at {state.address}: {state.problem}"
+            yield words, "start that node, or correct its address in the file of shards"
+    recorded = {
+        state.shard: Placement.from_value(state.status["shard"]["place"])
+        for state in states
+        if not state.problem
+    }
+    for one, other in permutations(recorded, 2):
+        if one < other and (one, other) in recorded[one].changes_to(recorded[other]):
+            yield (
+                f"shards {one} and {other} both claim some tenants",
+                "stop the shard that was started with an edited file, export it, and split instead",
+            )

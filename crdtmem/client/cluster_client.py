@@ -1,0 +1,372 @@
+"""``ClusterClient``: the calls of a ``Client`` at the nodes of one cluster.
+
+Requests are pipelined over a Unix socket or a WebSocket. After a lost connection the client
+reconnects, to the same node or the next one of its list, and repeats unanswered calls within their
+deadline (``client.failover``). Each commit has an ``operation_id``, replicated with it, so that a
+repeated commit counts once; its outcome then says ``repeated`` and has no results.
+"""
+
+# Methods without a docstring inherit that of the protocol.
+# ruff: noqa: D102
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.places import AnySpace, listed, space_name
+from crdtmem.api.session import MemoryBase
+from crdtmem.api.span_summary import READS, summary_of
+from crdtmem.api.wire.values import (
+    decode_committed,
+    decode_context,
+    decode_space,
+    encode_context,
+    encode_transaction,
+    encode_write_options,
+)
+from crdtmem.api.wire.verb_reads import VerbReads
+from crdtmem.api.wire.verbs import VERBS
+from crdtmem.client.connection import NodeConnection
+from crdtmem.client.failover import Calls, Nodes
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
+from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
+from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.user_spaces import FACTS_PER_USER
+from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.errors import (
+    Closed,
+    ConditionFailed,
+    CrdtmemError,
+    DurabilityTimeout,
+    MalformedFrame,
+    Unreachable,
+    WrongShard,
+)
+from crdtmem.replica.read_results import Reading
+from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
+from crdtmem.telemetry import memory_span, parent_of, tracer, traces_reads
+from crdtmem.wall_clock import now_us
+
+# Imported by the methods that need them, so that programs which only read and write start faster.
+if TYPE_CHECKING:
+    from crdtmem.api.moved_facts import MovedFacts, MoveProgress
+    from crdtmem.api.select import Selected
+    from crdtmem.client.change_feed import ClientFeed
+    from crdtmem.replica.select.selection import Query
+
+_KEYS_PER_GET: Final = 10_000
+
+
+class ClusterClient(Calls, VerbReads, MemoryBase):
+    """The memory of one cluster, which may be one shard of several."""
+
+    _map_version = 1
+
+    def __init__(self, nodes: Nodes, *, retry: bool) -> None:
+        Calls.__init__(self, nodes, timeout_ms=nodes.timeout_ms, retry=retry)
+        MemoryBase.__init__(self, WriteOptions())
+        self._feeds: set[ClientFeed] = set()
+
+    # ------------------------------------------------------------------ opening and closing
+
+    async def open(self) -> None:
+        """Make the first connection, as ``connect`` does. Raises ``Unreachable``."""
+        await self.nodes.open()
+        connection = self.nodes.current
+        if connection is not None and connection.author:
+            # A claim is compared with the earlier claims of its author.
+            self.options = replace(self.options, author=connection.author)
+
+    async def close(self) -> None:
+        """Close the connection and all feeds; calls under way raise ``Closed``.
+
+        Closing the client again does nothing.
+        """
+        if await self.nodes.close_elsewhere(self.close):
+            return
+        await self.nodes.close()
+        for feed in list(self._feeds):
+            await feed.close()
+        error = Closed("this client was closed", hint="connect again")
+        for events in self._separate_answers:
+            await events.end(error)
+        self._separate_answers.clear()
+
+    # ------------------------------------------------------------------ Backend
+
+    @property
+    def limits(self) -> Limits:
+        return self.nodes.limits
+
+    @property
+    def region(self) -> str:
+        return self.nodes.region
+
+    @property
+    def replica_id(self) -> int:
+        return self.nodes.replica_id
+
+    def now_us(self) -> int:
+        return now_us()
+
+    def draw_number(self) -> int:
+        return secrets.randbits(64)
+
+    def _commit(
+        self, transaction: Transaction, options: WriteOptions
+    ) -> Coroutine[Any, Any, Committed]:
+        """Send a transaction, in a span if the program traces."""
+        tracing = tracer()
+        if tracing is None:
+            return self._send(transaction, options)
+        return self._send_traced(tracing, transaction, options)
+
+    async def _send_traced(
+        self, tracing: Any, transaction: Transaction, options: WriteOptions
+    ) -> Committed:
+        with memory_span(tracing, *summary_of(transaction)) as span:
+            return await self._send(transaction, options, parent_of(span))
+
+    async def _send(
+        self, transaction: Transaction, options: WriteOptions, parent: str = ""
+    ) -> Committed:
+        """Send a transaction, and repeat it after a lost connection.
+
+        Raises the node's error. If a lost node may have committed the write, another node's refusal
+        becomes ``Unreachable``.
+        """
+        transaction.seal(self.nodes.limits)
+        if transaction.operation_id is None and self.retry:
+            transaction.operation_id = timed_operation_id(now_us(), os.urandom(RANDOM_BYTES))
+        written, sent = encode_write_options(options), encode_transaction(transaction)
+
+        def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
+            if FACTS_PER_USER in transaction.features:
+                _require_user_spaces(connection)
+            written[1] = left_ms
+            # Nodes that do not trace refuse a third field.
+            traced = (parent,) if parent and connection.greeting.get("traces") else ()
+            return connection.call("commit", (written, sent, *traced), deadline_s)
+
+        in_doubt: set[int] = set()
+        try:
+            answer = await self._ask(ask, wait_ms=options.timeout_ms, in_doubt=in_doubt)
+        except Unreachable as error:
+            error.details.setdefault("operation_id", transaction.operation_id)
+            raise
+        except DurabilityTimeout as error:
+            # The write is durable at this node, so the client has seen it.
+            if "context" in error.details:
+                self.nodes.saw(Context.parse(error.details["context"]))
+            raise
+        except CrdtmemError as error:
+            # The shard that has the tenant now knows whether the lost attempt was committed.
+            if not in_doubt or isinstance(error, WrongShard):
+                raise
+            # The lost node may have committed the write, so the refusal does not prove a failure.
+            raise Unreachable(
+                f"the connection was lost during this write, and another attempt was refused: "
+                f"{error.message}",
+                hint=error.hint,
+                operation_id=transaction.operation_id,
+                refusal=error.code,
+            ) from error
+        committed = decode_committed(answer)
+        self.nodes.saw(committed.context)
+        return committed
+
+    async def _answer(self, verb: str, *values: Any) -> Any:
+        """Ask the node, and add the context of its answer to ``seen``: see ``VerbReads``."""
+        declared = VERBS[verb]
+        body, at = declared.pack(*values), declared.timeout_at
+        wait_ms = 0 if at is None else values[at]
+
+        def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
+            sent = body
+            if at is not None and left_ms != wait_ms:
+                sent = (*body[:at], left_ms, *body[at + 1 :])
+            return connection.call(verb, sent, deadline_s)
+
+        answer = declared.form.decode(await self._ask(ask, wait_ms=wait_ms))
+        if isinstance(answer, Reading):
+            self.nodes.saw(answer.context)
+        elif isinstance(answer, Context):
+            self.nodes.saw(answer)
+        return answer
+
+    async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
+        declared = VERBS[verb]
+        return await self._gather_page(
+            verb, declared.pack(*values), declared.form.decode, seen_at=declared.context_at
+        )
+
+    async def _connected(self) -> NodeConnection:
+        """Return a live connection, within the client's time-out."""
+        now_s = self.nodes.check_owner().time()
+        return self.nodes.current or await self.nodes.live(now_s + self._timeout_ms / 1_000)
+
+    def _default_wait_ms(self) -> int:
+        return self._timeout_ms
+
+    @traces_reads(*READS["get_many"])
+    async def get_many(
+        self,
+        space: AnySpace,
+        keys: Sequence[str],
+        *,
+        at_least: AnyContext | None = None,
+        timeout_ms: int = 10_000,
+    ) -> list[Any]:
+        space = space_name(space)
+        keys = listed(keys, "keys")
+        found: list[Any] = []
+        wait_ms = 0 if at_least is None else timeout_ms
+        for start in range(0, len(keys), _KEYS_PER_GET):
+            part = tuple(keys[start : start + _KEYS_PER_GET])
+
+            async def ask(
+                connection: NodeConnection, deadline_s: float, left_ms: int, part: Any = part
+            ) -> Any:
+                body = (space, part, encode_context(at_least), left_ms)
+                context = ("context", (), deadline_s)
+                if at_least is None:
+                    # Both requests leave in one write and are answered in order, so the context
+                    # covers the values.
+                    values, flat = await asyncio.gather(
+                        connection.call("get", body, deadline_s), connection.call(*context)
+                    )
+                else:
+                    values = await connection.call("get", body, deadline_s)
+                    flat = await connection.call(*context)
+                self._saw(flat)
+                return values
+
+            found += thaw(await self._ask(ask, wait_ms=wait_ms))
+        return found
+
+    async def _select(self, query: Query) -> Selected:
+        from crdtmem.api.select import decode_page, encode_query
+
+        selected, context = decode_page(await self.call("select", encode_query(query)))
+        self._saw(context)
+        return selected
+
+    async def _count(self, query: Query) -> int:
+        from crdtmem.api.select import encode_query
+
+        count, context = await self.call("count", encode_query(query))
+        self._saw(context)
+        return int(count)
+
+    async def spaces(self, *, prefix: AnySpace = (), system: bool = False) -> list[SpaceName]:
+        prefix = space_name(prefix)
+
+        async def ask(connection: NodeConnection, deadline_s: float, _: int) -> list[SpaceName]:
+            try:
+                names = await connection.call(
+                    "spaces", (prefix, None, None) if prefix else (), deadline_s
+                )
+            except MalformedFrame:
+                # An older node lists all spaces only.
+                names = await connection.call("spaces", (), deadline_s)
+            self._saw(await connection.call("context", (), deadline_s))
+            return [decode_space(labels) for labels in names]
+
+        held = await self._ask(ask)
+        if system:
+            from crdtmem.api.listing import system_spaces
+
+            held = sorted([*held, *await system_spaces(self)])
+        if not prefix:
+            return held
+        return [name for name in held if composed(name[: len(prefix)]) == composed(prefix)]
+
+    async def changes(
+        self,
+        space: AnySpace | None = None,
+        *,
+        after: AnyContext | None = None,
+        limit_batches: int = 10_000,
+        prolonged: bool = False,
+        redacted: bool = False,
+    ) -> ChangeFeed:
+        from crdtmem.client.change_feed import ClientFeed
+
+        terms = space_name(space), limit_batches, prolonged, redacted
+        feed = ClientFeed(self, *terms, map_version=self._map_version)
+        return await self._open_feed(feed, None if after is None else Context.of(after))
+
+    async def _open_feed(self, feed: ClientFeed, begin: Context | None) -> ClientFeed:
+        """Open a feed that ends with this client."""
+        self._feeds.add(feed)
+        try:
+            await feed.open(begin)
+        except BaseException:
+            await feed.close()
+            raise
+        return feed
+
+    def feed_closed(self, feed: ClientFeed) -> None:
+        """Forget a feed that was closed. Internal: the feed calls it."""
+        self._feeds.discard(feed)
+
+    async def move_facts(
+        self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
+    ) -> MovedFacts:
+        from crdtmem.api.moved_facts import MovedFacts
+
+        body = VERBS["move_facts"].pack(space_name(space), dry_run)
+        # On its own connection: closing that ends the move at the node.
+        async with await self.events("move_facts", body, apart=True) as events:
+            async for moved, total, waiting_for in events:
+                if progress is not None:
+                    progress(moved, total, waiting_for)
+        return MovedFacts(**{name: events.result[name] for name in MovedFacts.__slots__})
+
+    async def export(
+        self, space: AnySpace | None = None, *, about: str = "", history: bool = False
+    ) -> AsyncIterator[dict[str, Any]]:
+        body = VERBS["export"].pack(space_name(space), about, history)
+        events, part = await self._first_part("export", body)
+        async with events:
+            while part is not None:
+                for record in part:
+                    yield thaw(record)
+                part = await anext(events, None)
+            deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+            context = decode_context(await events.connection.call("context", (), deadline_s))
+            if context is not None:
+                self.nodes.saw_elsewhere(context, events.connection.replica_id)
+
+
+def _require_user_spaces(connection: NodeConnection) -> None:
+    """Raise ``ConditionFailed`` for a node that would store a policy without ``facts_per_user``."""
+    if FACTS_PER_USER not in connection.greeting.get("features", ()):
+        raise ConditionFailed(
+            f"the node at {connection.shown} is of a version before 0.4.0: no facts_per_user",
+            hint="upgrade all nodes, and set the policy again",
+        )
+
+
+class ShardClient(ClusterClient):
+    """The client of one shard, whose requests a router may send directly."""
+
+    send = ClusterClient._send
+    answer = ClusterClient._answer
+    items = ClusterClient._items
+    page = ClusterClient._select
+    counted = ClusterClient._count
+    connected = ClusterClient._connected
+    open_feed = ClusterClient._open_feed
+
+    def note_map(self, version: int) -> None:
+        """Note the version of the router's map: a later split ends this client's feeds."""
+        self._map_version = version

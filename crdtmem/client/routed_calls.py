@@ -1,0 +1,411 @@
+"""Decides for each call which shards it needs, and merges what they answer.
+
+A verb whose body begins with a space goes to that space's shard. Listings go to all shards that may
+have something to list, and erasures and API keys to all. A verb about a node or its cluster, such
+as ``status``, goes to the node that the user has named.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any
+
+from crdtmem.api.backend import NO_ERASURES
+from crdtmem.api.shard_answers import (
+    LACKING,
+    merged_erasures,
+    merged_keys,
+    merged_receipt,
+    own_parts,
+)
+from crdtmem.api.wire.verbs import NAMING_A_SPACE, VERBS, Access
+from crdtmem.client.cluster_client import ShardClient
+from crdtmem.client.routed_feed import RoutedFeed, Subscribe
+from crdtmem.client.router import Choice, Router, Work
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import SEQUENCE_BITS, parse_dot
+from crdtmem.crdt.placement import shard_of_replica
+from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
+from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.crdt.subjects import new_erasure_id
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import (
+    ConditionFailed,
+    CrdtmemError,
+    InvalidValue,
+    NotCovered,
+    UnknownName,
+    Unreachable,
+)
+from crdtmem.replica.read_results import Reading
+from crdtmem.replica.shard import require_one_tenant, written_spaces
+from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
+from crdtmem.wall_clock import now_us
+
+if TYPE_CHECKING:
+    from crdtmem.api.select import Selected
+    from crdtmem.replica.select.selection import Query
+
+
+def _all(known: ShardMap) -> Iterable[int]:
+    return known.sites
+
+
+def named_space(verb: str, body: Any) -> SpaceName | None:
+    """Return the space with which the body of a verb begins, if it names a well-formed one."""
+    declared = VERBS.get(verb)
+    if declared is None or not (declared.access in NAMING_A_SPACE or verb == "move_facts"):
+        return None
+    labels = body[0] if isinstance(body, tuple | list) and body else None
+    is_name = isinstance(labels, tuple | list) and all(isinstance(one, str) for one in labels)
+    return tuple(labels) if is_name and labels else None
+
+
+class RoutedCalls(Router):
+    """The calls of a client whose memory has shards."""
+
+    def _at_home(self, work: Work[Any]) -> Awaitable[Any]:
+        return self.on(self.home_number, work)
+
+    def _every(self) -> Choice:
+        """Choose all shards, and refuse if one is closed to this region: nothing may be missed."""
+        covered = self.below((), closed=True)
+
+        def choose(known: ShardMap) -> list[int]:
+            numbers = list(covered(known))
+            for number in numbers:
+                self.require_open(number)
+            return numbers
+
+        return choose
+
+    async def connected_clients(self, space: SpaceName | None) -> list[ShardClient]:
+        """Return the client of a space's shard, or for ``None`` those of all shards."""
+        if space is not None:
+            return [await self.owner(space)]
+        return [self.client(at) for at in await self.each(self._every(), ShardClient.connected)]
+
+    async def client_for(self, verb: str, body: Any) -> ShardClient:
+        """Return the client of the shard whose space a request names, else the one at home."""
+        space = named_space(verb, body)
+        is_own = space is None or space in HIDDEN_SPACES
+        return self.client(self.home_number) if is_own else await self.owner(space or ())
+
+    # ------------------------------------------------------------------ writes
+
+    async def send(self, transaction: Transaction, options: WriteOptions, parent: str) -> Committed:
+        """Commit at the shard of a transaction's tenant; a policy goes to all that it concerns."""
+        placement = (self.map or await self.current_map()).placement
+        transaction.seal(self._home.limits)
+        require_one_tenant(placement, transaction)
+        written = list(written_spaces(transaction.steps))
+
+        def send(client: ShardClient) -> Awaitable[Committed]:
+            return client.send(transaction, options, parent)
+
+        if not written:
+            committed: Committed = await self._at_home(send)
+            return committed
+        space, is_policy = written[0]
+        committed = await self.at(space, send, closed=is_policy)
+        for step in transaction.steps:
+            if step.space == SYSTEM_SPACE and isinstance(step, Operation):
+                await self._spread_policy(step, transaction, options)
+        return committed
+
+    async def _spread_policy(self, step: Operation, of: Transaction, options: WriteOptions) -> None:
+        """Give a policy to the other shards with spaces below its own, without its conditions."""
+        space = policy_space(step.key) or ()
+
+        def others(known: ShardMap) -> set[int]:
+            below = known.sites if space in HIDDEN_SPACES else known.placement.owners_below(space)
+            return set(below) - {known.placement.owner(space)}
+
+        def send(client: ShardClient) -> Awaitable[Committed]:
+            copy = Transaction(author=of.author, trust=of.trust, metadata=dict(of.metadata))
+            copy.add(replace(step, options=None))
+            return client.send(copy, options)
+
+        await self.each(others, send)
+
+    # ------------------------------------------------------------------ by the table of verbs
+
+    async def answer(self, verb: str, values: tuple[Any, ...]) -> Any:
+        """Return the decoded answer to a verb: see ``VerbReads``."""
+        space = named_space(verb, values)
+
+        def ask(client: ShardClient) -> Awaitable[Any]:
+            return client.answer(verb, *values)
+
+        if space in HIDDEN_SPACES:
+            return await self._own_record(verb, values, ask)
+        if space is not None:
+            return await self.at(space, ask)
+        merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_answer_{verb}", None)
+        return await (self._at_home(ask) if merged is None else merged(*values))
+
+    async def items(self, verb: str, values: tuple[Any, ...]) -> tuple[list[Any], Any]:
+        """Return the items of an answer in parts, and the result at its end."""
+        space = named_space(verb, values)
+
+        def ask(client: ShardClient) -> Awaitable[tuple[list[Any], Any]]:
+            return client.items(verb, *values)
+
+        if space is not None and space not in HIDDEN_SPACES:
+            return await self.at(space, ask)
+        answers = await self.each(self._every() if verb == "mentions" else self.below(()), ask)
+        found = [item for items, _ in answers.values() for item in items]
+        if verb == "keys":
+            _, _, _, limit, _, reverse = values
+            found = sorted(set(found), reverse=reverse)[:limit]
+        elif verb in ("conflicts", "mentions"):
+            # The entries of a search come before its events.
+            found.sort(key=lambda one: (verb == "mentions" and one.datatype == "stream", one.space))
+        return found, None
+
+    async def call(self, verb: str, body: Any, **more: Any) -> Any:
+        """Return the plain answer to a request: see ``Calls.call``."""
+        space = named_space(verb, body)
+
+        def ask(client: ShardClient) -> Awaitable[Any]:
+            return client.call(verb, body, **more)
+
+        if space is not None and space not in HIDDEN_SPACES:
+            return await self.at(space, ask)
+        merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_call_{verb}", None)
+        return await (self._at_home(ask) if merged is None else merged(ask, *body))
+
+    # ------------------------------------------------------------------ crdtmem's own spaces
+
+    async def _own_record(self, verb: str, values: tuple[Any, ...], ask: Work[Any]) -> Any:
+        """Read a policy at the shard of its space, and any other record where it is the latest."""
+        key = values[2] if VERBS[verb].access is Access.PLACE else None
+        if values[0] == SYSTEM_SPACE and type(key) is str:
+            governed = policy_space(key)
+            return await (self.at(governed, ask, closed=True) if governed else self._at_home(ask))
+        if verb != "read":
+            return await self._at_home(ask)
+        readings: dict[int, Reading] = await self.each(self.below(()), ask)
+        return max(
+            readings.values(),
+            key=lambda one: max([stamp.order for _, _, stamp in one.entries], default=0),
+        )
+
+    async def get_many(self, space: SpaceName, ask: Work[list[Any]]) -> list[Any]:
+        """Return the values of registers; of crdtmem's own, the first that any shard has."""
+        if space not in HIDDEN_SPACES:
+            return await self.at(space, ask)
+        answers = await self.each(self.below(()), ask)
+        columns = zip(*answers.values(), strict=True)
+        return [next((one for one in column if one is not None), None) for column in columns]
+
+    # ------------------------------------------------------------------ listings
+
+    async def spaces(self, prefix: SpaceName, *, system: bool) -> list[SpaceName]:
+        """Return the sorted spaces of all shards."""
+        listed = await self.each(
+            self.below(prefix), lambda client: client.spaces(prefix=prefix, system=system)
+        )
+        return sorted({name for names in listed.values() for name in names})
+
+    async def select(self, query: Query) -> Selected:
+        """Return a page of the items of all shards."""
+        from crdtmem.client.routed_select import select
+
+        return await select(self, query)
+
+    async def count(self, query: Query) -> int:
+        """Return the number of items on all shards."""
+        counts = await self.each(self.below(query.prefix), lambda client: client.counted(query))
+        return sum(counts.values())
+
+    async def changes(
+        self, space: SpaceName | None, subscribe: Subscribe, after: Context | None
+    ) -> RoutedFeed:
+        """Open a feed of a space, or of all."""
+        feed = RoutedFeed(self, space, subscribe)
+        try:
+            await feed.open(after)
+        except BaseException:
+            await feed.close()
+            raise
+        return feed
+
+    async def _call_spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
+        if len(body) == 1:
+            # Each name is shown only to its own shard.
+            asked = [(tuple(name), methodcaller("call", "spaces", ([name],))) for name in body[0]]
+            held = [await self.at(*one) for one in asked]
+            return [name for names in held for name in names]
+        listed = await self.each(self.below(tuple(body[0]) if len(body) == 3 else ()), ask)
+        names = sorted({name for names in listed.values() for name in names})
+        return names[: body[1]] if len(body) == 2 else names
+
+    async def export(
+        self, space: SpaceName | None, about: str, *, history: bool
+    ) -> AsyncIterator[dict[str, Any]]:
+        """Yield the records of one shard after the other.
+
+        Raises ``ConditionFailed`` if a split may have taken records away meanwhile.
+        """
+        if space is None:
+            await self.each(self._every(), ShardClient.connected)
+        else:
+            await self.at(space, lambda client: client.usage(space))
+        known = await self.current_map()
+        numbers = self._every()(known) if space is None else [known.placement.owner(space)]
+        for number in numbers:
+            records = self.client(number).export(space, about=about, history=history)
+            try:
+                while record := await self.on(number, lambda _, it=records: anext(it, None)):  # type: ignore[misc]
+                    yield record
+            finally:
+                await records.aclose()  # type: ignore[attr-defined]
+            await self.refresh(number)
+            moves = known.placement.changes_to((await self.current_map()).placement)
+            if any(source == number for source, _ in moves):
+                words = f"shard {number} was split during the export, which may lack records"
+                raise ConditionFailed(words, hint="export again")
+
+    # ------------------------------------------------------------------ contexts
+
+    async def _answer_context(self) -> Context:
+        return own_parts(await self.each(self.below(()), ShardClient.joined))
+
+    async def _answer_wait(self, wanted: Any, timeout_ms: int) -> Context:
+        context = Context.of(wanted)
+        named = set(map(shard_of_replica, context.vector))
+        if not named <= (await self.current_map()).sites.keys():
+            await self._answer_context()  # It fetches the newest map.
+        known = await self.current_map()
+        if unknown := named - known.sites.keys():
+            words = f"the context is of a shard {min(unknown)}, which this memory does not have"
+            raise NotCovered(words, hint="is it the context of another memory?")
+        waits = [
+            self.on(number, lambda client: client.wait_for(context, timeout_ms=timeout_ms))
+            for number in named.intersection(self.below(())(known))
+        ]
+        for joined in await asyncio.gather(*waits):
+            context = context.merge(joined)
+        return context
+
+    async def _answer_moment(self, at_us: int | None, region: str | None, dot: Any) -> Context:
+        async def moment(client: ShardClient) -> Context:
+            assert self.map is not None
+            runs_there = region in self.map.sites[client.nodes.shard or 0].nodes
+            is_unknown = not any(region in site.nodes for site in self.map.sites.values())
+            named = region if runs_there or is_unknown else None
+            found: Context = await client.answer("moment", at_us, named, dot)
+            return found
+
+        if dot is None:
+            return own_parts(await self.each(self.below(()), moment))
+        number = shard_of_replica((parse_dot(dot) or 1 << SEQUENCE_BITS) >> SEQUENCE_BITS)
+        if number not in (await self.current_map()).sites:
+            await self._answer_context()
+        known = number in (await self.current_map()).sites
+        return await self.on(number if known else self.home_number, moment)
+
+    # ------------------------------------------------------------------ erasures
+
+    async def _answer_erasures_digest(self) -> int:
+        digests = await self.each(self.below(()), ShardClient.erasures_digest)
+        return NO_ERASURES | sum(digests.values()) % NO_ERASURES
+
+    async def _answer_erasures(self) -> list[dict[str, Any]]:
+        return merged_erasures(await self.each(_all, ShardClient.erasures))
+
+    async def _answer_receipt(self, identity: str, subject: str) -> dict[str, Any]:
+        asked = methodcaller("receipt", identity, subject=subject)
+        return merged_receipt(await self._where_known(asked))
+
+    async def _where_known(self, ask: Work[Any]) -> list[Any]:
+        """Return the answers of all shards that know a name; raise ``UnknownName`` if none does."""
+        unknown: list[UnknownName] = []
+
+        async def answer(client: ShardClient) -> Any:
+            try:
+                return await ask(client)
+            except UnknownName as error:
+                unknown.append(error)
+                return None
+
+        if answers := list(filter(None, (await self.each(_all, answer)).values())):
+            return answers
+        raise unknown[0]
+
+    async def _answer_erase(self, subject: str, *values: Any) -> str:
+        """Erase at every shard that answers, and finish earlier erasures of the same person."""
+        identity = new_erasure_id(now_us(), secrets.randbits(32))
+        try:
+            await self._erase_everywhere(identity, subject, *values[:-1])
+        except Unreachable as error:
+            raise Unreachable(
+                f"the erasure {identity} has not reached every shard: {error.message}",
+                hint="erase the person again once all shards are back",
+                **error.details,
+            ) from error
+        for earlier in await self._answer_erasures():
+            with suppress(UnknownName):  # It is that of another person.
+                if LACKING in earlier and await self._answer_receipt(earlier["id"], subject):
+                    said = earlier["reason"], earlier["requested_by"]
+                    await self._erase_everywhere(earlier["id"], subject, *said, [], False, ())
+        return identity
+
+    async def _erase_everywhere(self, identity: str, subject: str, *values: Any) -> None:
+        reason, by, places, derived, replaced = values
+
+        def erase(client: ShardClient) -> Awaitable[Any]:
+            assert self.map is not None
+            owner = self.map.placement.owner
+            own = [place for place in places if owner(tuple(place[0])) == client.nodes.shard]
+            return client.answer("erase", subject, reason, by, own, derived, replaced, identity)
+
+        await self.each(_all, erase)
+
+    # ------------------------------------------------------------------ API keys and the audit log
+
+    async def _call_api_keys(self, ask: Work[Any]) -> list[dict[str, Any]]:
+        return merged_keys((await self.each(_all, ask)).values())
+
+    async def _call_audit(self, ask: Work[Any], limit: int, *_: Any) -> list[dict[str, Any]]:
+        listed = await self.each(self.below(()), ask)
+        rows = [{**row, "shard": number} for number, some in listed.items() for row in some]
+        return sorted(rows, key=lambda row: -row["time_us"])[:limit]
+
+    async def _call_create_api_key(self, ask: Work[Any], wanted: Any) -> dict[str, Any]:
+        """Create a key at all shards, but those in regions that may not store its spaces' names."""
+        given = wanted.get("spaces") if isinstance(wanted, dict) else None
+        try:
+            spaces = [tuple(map(str, space)) for space in given or [()]]
+        except TypeError as error:
+            raise InvalidValue("the spaces of a key are no list of spaces") from error
+
+        def holders(known: ShardMap) -> list[int]:
+            owners = {one for space in spaces for one in known.placement.owners_below(space)}
+            regions = {region for number in owners for region in known.sites[number].nodes}
+            return [number for number, site in known.sites.items() if site.nodes.keys() <= regions]
+
+        made: dict[str, Any] = await self.on(holders(await self.current_map())[0], ask)
+        try:
+            await self.each(holders, lambda one: one.call("create_api_key", (wanted, made["key"])))
+        except CrdtmemError as error:
+            error.hint = f"{error.hint}; revoke the key {made['id']}, which only some shards have"
+            raise
+        return made
+
+    async def _call_revoke_api_key(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
+        try:
+            revoked = await self._where_known(ask)
+        except Unreachable as error:
+            raise Unreachable(
+                f"the key is still valid where the revocation did not arrive: {error.message}",
+                hint="revoke it again once all shards are back",
+                **error.details,
+            ) from error
+        return {**revoked[0], "descendants": merged_keys(one["descendants"] for one in revoked)}

@@ -1,0 +1,234 @@
+"""Sends each call to the shard that owns its space, and follows a split.
+
+The router has a client for each shard, which connects at its first use, to a node of the router's
+own region if there is one. It fetches the map from the node that the user has named, and a newer
+one from any node that refuses a call with ``WrongShard``. A call is repeated at the new owner until
+the client's time-out, and a repeated write counts once, since the new shard knows the operation ids
+of the shard that it came from.
+
+An answer that several shards give together counts only if none of them was split meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from crdtmem.api.shard_answers import own_parts
+from crdtmem.client.address import check_key, parse_addresses
+from crdtmem.client.cluster_client import ShardClient
+from crdtmem.client.failover import Backoff, Nodes
+from crdtmem.client.tls import ClientTls, client_tls
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import Closed, Forbidden, Unreachable, WrongShard
+
+T = TypeVar("T")
+Work = Callable[[ShardClient], Awaitable[T]]
+Choice = Callable[[ShardMap], Iterable[int]]
+"""Chooses the shards that a call needs."""
+
+
+class Router:
+    """The shards of one client. ``home`` are the nodes that the user has named, of one shard."""
+
+    def __init__(self, home: Nodes, *, retry: bool, tls_files: Mapping[str, Any]) -> None:
+        assert home.shard is not None
+        self._home, self._retry, self._tls_files = home, retry, tls_files
+        self.home_number = home.shard
+        self.clients = {self.home_number: ShardClient(home, retry=retry)}
+        self.map: ShardMap | None = None
+        # The shards that did not answer: the file may have other addresses for them by now.
+        self._silent: set[int] = set()
+
+    async def close(self) -> None:
+        """Close the connections to all shards."""
+        await asyncio.gather(*[client.close() for client in self.clients.values()])
+
+    @property
+    def seen(self) -> Context:
+        """What the clients of all shards have read and written."""
+        seen = Context()
+        for client in self.clients.values():
+            seen = seen.merge(client.nodes.seen)
+        return seen
+
+    def saw(self, context: Context) -> None:
+        """Add the context of an answer to what each shard's client has seen of that shard."""
+        for number, client in self.clients.items():
+            client.nodes.saw(own_parts({number: context}))
+
+    # ------------------------------------------------------------------ the map
+
+    async def current_map(self) -> ShardMap:
+        """Return the newest map that is known. Raises the errors of a call."""
+        if self.map is None:
+            await self.refresh(self.home_number)
+        assert self.map is not None
+        return self.map
+
+    async def refresh(self, number: int, *, addresses: bool = False) -> bool:
+        """Take a shard's map if that is newer, and return whether it was.
+
+        With ``addresses`` one of the same version is taken too.
+        """
+        version = 0 if self.map is None else self.map.version
+        known = max(0, version - addresses)
+        value = await self.on(number, lambda client: client.call("shards", (known,)))
+        if value is None:
+            return False
+        found = ShardMap.from_value(value)
+        if self.map is None or found.version >= self.map.version:
+            self.map = found
+        return found.version > version
+
+    def is_open(self, number: int) -> bool:
+        """Return whether the clients of this region may use a shard."""
+        assert self.map is not None
+        return self.map.sites[number].is_open_to(self._home.region)
+
+    def require_open(self, number: int) -> None:
+        """Raise ``Forbidden`` for a shard that does not answer the clients of this region."""
+        if not self.is_open(number):
+            assert self.map is not None
+            regions = ", ".join(self.map.sites[number].nodes)
+            raise Forbidden(
+                f"shard {number} is stored in {regions}, and is not open to {self._home.region}",
+                hint="connect to a node in its regions, or add this one to its open_to",
+                shard=number,
+            )
+
+    def below(self, prefix: SpaceName, *, closed: bool = False) -> Choice:
+        """Return the choice of the shards with spaces below a prefix, that the API key may see.
+
+        Shards that are not open to this region are left out, unless ``closed`` asks for them.
+        """
+
+        def choose(known: ShardMap) -> list[int]:
+            owners = known.placement.owners_below
+            covered = {number for space in self._home.covered or [()] for number in owners(space)}
+            wanted = [number for number in owners(prefix) if closed or self.is_open(number)]
+            if not wanted:
+                self.require_open(known.placement.owner(prefix))
+            # One shard is asked even if the key covers none: it refuses the key.
+            return [number for number in wanted if number in covered] or wanted[:1]
+
+        return choose
+
+    # ------------------------------------------------------------------ calls
+
+    def client(self, number: int) -> ShardClient:
+        """Return the client of a shard; it may not be connected yet."""
+        client = self.clients.get(number)
+        if client is None:
+            if self._home.closed:
+                raise Closed("this client was closed", hint="connect again")
+            home = self._home
+            addresses, tls = self._addresses(number)
+            nodes = Nodes(
+                addresses, timeout_ms=home.timeout_ms, seen=self.seen, key=home.key, tls=tls
+            )
+            nodes.shard = number
+            client = self.clients[number] = ShardClient(nodes, retry=self._retry)
+        if self.map is not None:
+            client.note_map(self.map.version)
+        return client
+
+    def _addresses(self, number: int) -> tuple[Any, ClientTls | None]:
+        assert self.map is not None
+        addresses = parse_addresses(self.map.sites[number].addresses(self._home.region))
+        if self._home.key is not None:
+            check_key(self._home.key, addresses)
+        return addresses, self._home.tls or client_tls(addresses, **self._tls_files)
+
+    async def on(self, number: int, work: Work[T]) -> T:
+        """Make a call at one shard. ``Unreachable`` names the shard."""
+        if number in self._silent:
+            self._silent.discard(number)
+            if self._home.current is not None:
+                with suppress(Unreachable):  # The addresses that are known may still be right.
+                    await self.refresh(self.home_number, addresses=True)
+                self.client(number).nodes.change_addresses(*self._addresses(number))
+        try:
+            return await work(self.client(number))
+        except Unreachable as error:
+            if number != self.home_number:
+                self._silent.add(number)
+            details = {**error.details, "shards": [number]}
+            words = f"shard {number}: {error.message}"
+            raise Unreachable(words, hint=error.hint, **details) from error
+
+    async def at(self, space: SpaceName, work: Work[T], *, closed: bool = False) -> T:
+        """Make a call at the shard that owns a space; with ``closed`` in any region."""
+        pauses: Backoff | None = None
+        while True:
+            number = (self.map or await self.current_map()).placement.owner(space)
+            if not closed:
+                self.require_open(number)
+            try:
+                return await self.on(number, work)
+            except WrongShard as error:
+                pauses = pauses or self._backoff()
+                await self.refresh(number)
+                if (await self.current_map()).placement.owner(space) == number:
+                    await self._pause(pauses, error)
+
+    async def _pause(self, pauses: Backoff, refusal: WrongShard) -> None:
+        """Wait before a call is repeated. At its deadline, an earlier attempt may have counted."""
+        await pauses.after(Unreachable(refusal.message, hint="retry", **refusal.details))
+
+    def _backoff(self) -> Backoff:
+        return Backoff(asyncio.get_running_loop().time() + self._home.timeout_ms / 1_000)
+
+    async def owner(self, space: SpaceName) -> ShardClient:
+        """Return the connected client of the shard that owns a space."""
+
+        async def connected(client: ShardClient) -> ShardClient:
+            await client.connected()
+            assert self.map is not None
+            if client.nodes.map_version > self.map.version:
+                raise WrongShard("the shard has a newer map")
+            return client
+
+        return await self.at(space, connected)
+
+    async def each(self, choose: Choice, work: Work[T]) -> dict[int, T]:
+        """Make a call at several shards at once, and return their answers by shard.
+
+        Raises ``Unreachable``, which names all shards that are away, once the others have answered.
+        """
+        pauses = self._backoff()
+        while True:
+            known = await self.current_map()
+            numbers = list(choose(known))
+            calls = [self._checked(number, work) for number in numbers]
+            answers = await asyncio.gather(*calls, return_exceptions=True)
+            errors = [one for one in answers if isinstance(one, BaseException)]
+            if self.map is not None and self.map.version > known.version:
+                continue
+            if not errors:
+                return dict(zip(numbers, answers, strict=True))  # type: ignore[arg-type]
+            if not all(isinstance(one, WrongShard) for one in errors):
+                raise _one_error(errors)
+            await self._pause(pauses, errors[0])  # type: ignore[arg-type]
+
+    async def _checked(self, number: int, work: Work[T]) -> T:
+        """Make a call at a shard, and then ask whether it was split."""
+        try:
+            answer = await self.on(number, work)
+        except WrongShard:
+            await self.refresh(number)
+            raise
+        await self.refresh(number)
+        return answer
+
+
+def _one_error(errors: list[BaseException]) -> BaseException:
+    away = [one for one in errors if isinstance(one, Unreachable) and "shards" in one.details]
+    if len(away) < len(errors) or len(away) == 1:
+        return next((one for one in errors if one not in away), errors[0])
+    shards = [number for one in away for number in one.details["shards"]]
+    return Unreachable("; ".join(one.message for one in away), hint=away[0].hint, shards=shards)

@@ -1,0 +1,93 @@
+{{- if .Values.shards.file }}
+{{- $name := include "crdtmem.name" . -}}
+# Nodes read the file again when it changes, so a split restarts none of them.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-shards
+  labels: {{- include "crdtmem.labels" . | nindent 4 }}
+data:
+  shards.toml: {{ .Values.shards.file | quote }}
+{{- if .Values.proxy.enabled }}
+{{- if not (and .Values.clients.tlsSecret .Values.clients.httpPort) }}
+{{- fail "the proxy needs clients.httpPort and clients.tlsSecret" }}
+{{- end }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-proxy
+  labels: {{- include "crdtmem.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.proxy.replicas }}
+  selector:
+    matchLabels: &proxy
+      app.kubernetes.io/name: crdtmem-proxy
+      app.kubernetes.io/instance: {{ $name }}
+  template:
+    metadata:
+      labels: *proxy
+      annotations:
+        checksum/shards: {{ sha256sum .Values.shards.file }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: config
+          image: {{ include "crdtmem.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - sh
+            - -ec
+            - >-
+              crdtmem shards proxy --file /etc/crdtmem/shards/shards.toml --region {{ .Values.region }}
+              --listen 0.0.0.0:{{ .Values.clients.httpPort }} --certificate /etc/crdtmem/tls/tls.crt
+              {{- with .Values.proxy.ca }} --ca /etc/crdtmem/tls/{{ . }}{{ end }} > /run/haproxy/haproxy.cfg
+          securityContext: &restricted
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: shards, mountPath: /etc/crdtmem/shards, readOnly: true}
+            - {name: config, mountPath: /run/haproxy}
+      containers:
+        - name: haproxy
+          image: {{ .Values.proxy.image }}
+          command: [haproxy, -db, -f, /run/haproxy/haproxy.cfg]
+          ports:
+            - {name: https, containerPort: {{ .Values.clients.httpPort }}, protocol: TCP}
+          readinessProbe:
+            tcpSocket: {port: https}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 512Mi}
+          securityContext: *restricted
+          volumeMounts:
+            - {name: config, mountPath: /run/haproxy, readOnly: true}
+            - {name: tls, mountPath: /etc/crdtmem/tls, readOnly: true}
+      volumes:
+        - {name: config, emptyDir: {}}
+        - name: shards
+          configMap: {name: {{ $name }}-shards}
+        - name: tls
+          secret: {secretName: {{ .Values.clients.tlsSecret | quote }}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-proxy
+  labels: {{- include "crdtmem.labels" . | nindent 4 }}
+spec:
+  selector:
+    app.kubernetes.io/name: crdtmem-proxy
+    app.kubernetes.io/instance: {{ $name }}
+  ports:
+    - {name: https, port: {{ .Values.clients.httpPort }}, targetPort: https, protocol: TCP}
+{{- end }}
+{{- end }}

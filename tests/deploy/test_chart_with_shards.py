@@ -1,0 +1,165 @@
+"""A real API server accepts the chart with shards, and HAProxy its configuration. No pod runs."""
+
+from __future__ import annotations
+
+import json
+import os
+import ssl
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+import pytest
+
+from tests.deploy.test_chart import CHART, VALUES, helm, rendered
+from tests.node.cluster import free_ports
+from tests.servers import Server, program
+
+FILE = """
+[place]
+"" = [0, 1]
+"europe" = [2]
+[shard.0]
+nodes = { eu-west = "https://memory.agents.svc:7480", us-east = "https://us.example.com:7480" }
+[shard.1]
+nodes = { eu-west = "https://memory-s1.agents.svc:7480", us-east = "https://us.example.com:7481" }
+[shard.2]
+nodes = { eu-west = "https://memory-s2.agents.svc:7480" }
+"""
+MORE = [
+    {"number": 1, "existingSecret": "ring-1", "join": ["one:7420"], "replicas": 3},
+    {"number": 2, "existingSecret": "ring-2", "join": ["two:7420"], "found": True},
+]
+SHARDED: dict[str, Any] = {
+    "shards": {"file": FILE, "more": MORE},
+    "proxy": {"enabled": True},
+    "clients": VALUES["clients"] | {"tlsSecret": "tls", "adminKeySecret": "admin"},
+}
+
+
+def test_each_shard_has_a_stateful_set_with_its_own_number_ring_and_pods() -> None:
+    objects, selectors = rendered(json.dumps(SHARDED)), []
+    expected = {"memory": (2, "ring"), "memory-s1": (3, "ring-1"), "memory-s2": (2, "ring-2")}
+    for number, (name, (replicas, ring)) in enumerate(expected.items()):
+        spec = objects[f"StatefulSet {name}"]["spec"]
+        pod = spec["template"]["spec"]
+        variables = {one["name"]: one.get("value") for one in pod["containers"][0]["env"]}
+        volumes = {one["name"]: one for one in pod["volumes"]}
+        assert (spec["replicas"], volumes["ring"]["secret"]["secretName"]) == (replicas, ring)
+        assert variables["CRDTMEM_SHARDS__NUMBER"] == str(number)
+        assert volumes["shards"]["configMap"]["name"] == "memory-shards"
+        assert ("command" in pod["containers"][0]) == (number == 2)
+        assert objects[f"Service {name}"]["spec"]["selector"] == spec["selector"]["matchLabels"]
+        selectors.append(str(spec["selector"]))
+    assert len(set(selectors)) == 3
+    assert objects["ConfigMap memory-shards"]["data"]["shards.toml"] == FILE
+    # A release that gets shards keeps the fields that Kubernetes never lets change.
+    plain = rendered()["StatefulSet memory"]["spec"]
+    for field in ("selector", "serviceName", "volumeClaimTemplates"):
+        assert objects["StatefulSet memory"]["spec"][field] == plain[field]
+
+
+def _certificate(folder: Path) -> None:
+    subprocess.run(
+        [program("openssl"), "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test",
+         "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "tls.key", "-out", "tls.crt"],
+        cwd=folder, check=True, capture_output=True,
+    )  # fmt: skip
+
+
+@pytest.mark.slow
+def test_haproxy_accepts_what_the_pod_of_the_proxy_writes(tmp_path: Path) -> None:
+    pod = rendered(json.dumps(SHARDED))["Deployment memory-proxy"]["spec"]["template"]["spec"]
+    script = pod["initContainers"][0]["command"][-1].replace("ca.crt", "tls.crt")
+    for mounted in ("/etc/crdtmem/shards", "/etc/crdtmem/tls", "/run/haproxy"):
+        script = script.replace(mounted, str(tmp_path))
+    (tmp_path / "shards.toml").write_text(FILE)
+    _certificate(tmp_path)
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    subprocess.run(["sh", "-ec", script], env=os.environ | {"PATH": path}, check=True)
+    config = tmp_path / "haproxy.cfg"
+    # The check would ask a name server for each host.
+    config.write_text(config.read_text().replace("init-addr libc,none", "init-addr none"))
+    done = subprocess.run(
+        [program("haproxy"), "-c", "-f", config], capture_output=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+class Etcd(Server):
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.url, self._peers = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+
+    def command(self) -> Sequence[str]:
+        return (
+            program("etcd"), "--data-dir=data", "--unsafe-no-fsync",
+            f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}",
+            f"--listen-peer-urls={self._peers}", f"--initial-advertise-peer-urls={self._peers}",
+            f"--initial-cluster=default={self._peers}",
+        )  # fmt: skip
+
+    def answers(self) -> bool:
+        return _answers(f"{self.url}/health")
+
+
+class ApiServer(Server):
+    """Kubernetes' API server alone: it validates and stores objects, and schedules nothing."""
+
+    def __init__(self, folder: Path, etcd: Etcd) -> None:
+        super().__init__(folder)
+        self._etcd, (self._port,) = etcd, free_ports(1)
+        self.url = f"https://127.0.0.1:{self._port}"
+        _certificate(folder)
+        (folder / "tokens.csv").write_text("secret,admin,admin,system:masters\n")
+        self.options = (
+            f"--kube-apiserver={self.url}", "--kube-token=secret",
+            f"--kube-ca-file={folder}/tls.crt",
+        )  # fmt: skip
+
+    def command(self) -> Sequence[str]:
+        return (
+            program("kube-apiserver"), f"--etcd-servers={self._etcd.url}", "--cert-dir=.",
+            "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none", f"--secure-port={self._port}",
+            "--tls-cert-file=tls.crt", "--tls-private-key-file=tls.key",
+            "--token-auth-file=tokens.csv", "--service-cluster-ip-range=10.96.0.0/24",
+            "--service-account-key-file=tls.key", "--service-account-signing-key-file=tls.key",
+            f"--service-account-issuer={self.url}",
+        )  # fmt: skip
+
+    def answers(self) -> bool:
+        trusted = ssl.create_default_context(cafile=self.folder / "tls.crt")
+        return _answers(f"{self.url}/readyz", context=trusted)
+
+
+def _answers(url: str, **options: Any) -> bool:
+    try:
+        with urlopen(
+            Request(url, headers={"Authorization": "Bearer secret"}), timeout=5, **options
+        ):
+            return True
+    except OSError as error:
+        getattr(error, "close", lambda: None)()
+        return False
+
+
+@pytest.mark.slow
+def test_api_server_accepts_a_release_and_its_upgrade_to_shards(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
+    for name in ("etcd", "api"):
+        (tmp_path / name).mkdir()
+    # The objects of the Prometheus operator need its definitions.
+    plain = VALUES | {"serviceMonitor": {"enabled": False}, "alerts": {"enabled": False}}
+    with Etcd(tmp_path / "etcd") as etcd, ApiServer(tmp_path / "api", etcd) as api:
+        release = "upgrade", "--install", "memory", CHART, "--namespace=default", *api.options
+        for values in (plain, plain | SHARDED):
+            done = helm(*release, values=values)
+            assert done.returncode == 0, done.stderr
+        refused = helm(*release, values=plain | SHARDED | {"cpu": "plenty"})
+        assert refused.returncode != 0
