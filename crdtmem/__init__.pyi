@@ -103,6 +103,7 @@ from crdtmem.errors import Undecided as Undecided
 from crdtmem.errors import UnknownName as UnknownName
 from crdtmem.errors import Unreachable as Unreachable
 from crdtmem.errors import WrongCluster as WrongCluster
+from crdtmem.errors import WrongShard as WrongShard
 from crdtmem.hosting.attach import attach as attach
 from crdtmem.memory import Memory as Memory
 from crdtmem.replica.changes import Change as Change

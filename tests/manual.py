@@ -54,6 +54,7 @@ _FEATURES: Final = {
     "subject-erasure": ("0.3.0", "carries out erasures, and reads the subjects of events"),
     "facts-per-user": ("0.4.0", "reads the facts in users' spaces as those of the space above"),
     "marked-copies": ("0.4.0", "marks its copies of an entry with the subjects of that entry"),
+    "shards": ("0.4.0", "obeys the record of its shard, and drops the tenants of a split"),
     "space-buckets": ("0.4.0", "compares only the spaces whose digests differ"),
     "task-scheduling": ("0.4.0", "keeps due times, priorities, keys and cancellations of tasks"),
     "rule-formats": ("0.4.0", "checks `format` in the rules of streams"),

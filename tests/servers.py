@@ -268,5 +268,5 @@ class Redis(Server):
 
 if __name__ == "__main__":
     print(*map(installed, ("postgres", "oldest/postgres", "rclone")), sep="\n")
-    print(*map(program, ("helm", "redis-server")), sep="\n")
+    print(*map(program, ("helm", "redis-server", "etcd", "kube-apiserver")), sep="\n")
     print(kafka_jars(), schema_registry_jar(), mcp_memory_script(), sep="\n")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy, policy_keys
@@ -26,6 +27,8 @@ async def find_policy(backend: Backend, space: SpaceName, **when: Any) -> tuple[
     reading = await backend.read(SYSTEM_SPACE, REGISTER, own, **when)
     if reading.exists:
         return Policy.from_stored(reading.value), reading
+    # The space's shard has all policies above it, whichever shards own those spaces.
+    backend = await backend_of(backend, space)
     for key in above:
         found = await backend.read(SYSTEM_SPACE, REGISTER, key, **when)
         if found.exists and (policy := Policy.from_stored(found.value)).below:

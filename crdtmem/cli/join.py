@@ -42,6 +42,7 @@ from crdtmem.cli.exit_codes import print_json, print_result
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.crdt.counted import counted
+from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.errors import ConfigError, NotCaughtUp, Unreachable
 
 if TYPE_CHECKING:
@@ -276,6 +277,9 @@ def _write_settings(
     place, reached = welcome.place, welcome.reached
     document["region"], document["node_name"] = place.region, place.name
     document["cluster"] = welcome.cluster_name
+    # The id of a cluster is that of its founder.
+    if (shard := shard_of_replica(invitation.cluster)) or "shards" in document:
+        document["shards"] = {"number": shard}
     document["join"] = [reached, *(one for one in invitation.addresses if one != reached)]
     document.pop("peers", None)
     if "listen" not in document:

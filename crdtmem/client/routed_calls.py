@@ -12,6 +12,8 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
+from heapq import merge
+from itertools import chain
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
@@ -159,14 +161,16 @@ class RoutedCalls(Router):
         if space is not None and space not in HIDDEN_SPACES:
             return await self.at(space, ask)
         answers = await self.each(self._every() if verb == "mentions" else self.below(()), ask)
-        found = [item for items, _ in answers.values() for item in items]
+        lists = [items for items, _ in answers.values()]
         if verb == "keys":
             _, _, _, limit, _, reverse = values
-            found = sorted(set(found), reverse=reverse)[:limit]
-        elif verb in ("conflicts", "mentions"):
-            # The entries of a search come before its events.
-            found.sort(key=lambda one: (verb == "mentions" and one.datatype == "stream", one.space))
-        return found, None
+            return sorted(set(chain(*lists)), reverse=reverse)[:limit], None
+        if verb == "written_keys":
+            return [*chain(*lists)], None
+        # Each shard's order stays. The entries of a search come before its events.
+        is_search = verb == "mentions"
+        found = merge(*lists, key=lambda one: (is_search and one.datatype == "stream", one.space))
+        return list(found), None
 
     async def call(self, verb: str, body: Any, **more: Any) -> Any:
         """Return the plain answer to a request: see ``Calls.call``."""

@@ -151,6 +151,8 @@ class RoutedFeed(ChangeReader):
             if one.reading is None:
                 work = self._router.on(number, lambda _, feed=one.feed: feed.following())  # type: ignore[misc]
                 one.reading = asyncio.create_task(work)
+                # A reader that has stopped reading need not learn that the client was closed.
+                one.reading.add_done_callback(lambda done: done.cancelled() or done.exception())
         waiting = {one.reading: number for number, one in self._feeds.items() if one.reading}
         done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         number = next(number for reading, number in waiting.items() if reading in done)

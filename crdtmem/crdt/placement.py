@@ -3,7 +3,7 @@
 A rule names a prefix of spaces, and the longest prefix of a space counts. A rule either gives its
 whole prefix to one shard, as one *tenant*, or divides it by the next label: then each label is a
 tenant, and its hash chooses one of ``SLOTS`` slots, each of which belongs to a shard. The hash is
-CRC-32 of the label in form NFC, because HAProxy computes that one.
+made of CRC-32, because HAProxy computes that one.
 """
 
 from __future__ import annotations
@@ -19,6 +19,10 @@ from crdtmem.crdt.spelling import composed
 from crdtmem.errors import ConfigError, InvalidValue
 
 SLOTS: Final = 1_024
+SPREAD: Final = 1_640_531_527
+"""Multiplies the checksum (Fibonacci hashing). CRC-32 alone is linear: some of its bits are the
+same for all of ``tenant-0`` to ``tenant-99``, which would put them on one shard."""
+
 MOST_SHARDS: Final = 256
 MOST_RULES: Final = 1_000
 
@@ -46,7 +50,7 @@ def id_in_shard(drawn: int, shard: int) -> int:
 
 def slot_of(label: str) -> int:
     """Return the slot of a label in form NFC."""
-    return crc32(label.encode("utf-8", "surrogatepass")) % SLOTS
+    return crc32(label.encode("utf-8", "surrogatepass")) * SPREAD % 2**32 // (2**32 // SLOTS)
 
 
 class Placement:

@@ -101,6 +101,7 @@ nav:
   - Operation:
       - operation.md
       - access.md
+      - scale.md
       - upgrade.md
       - deploy/index.md
       - deploy/runbook.md

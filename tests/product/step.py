@@ -33,6 +33,9 @@ RULES: dict[str, Rule] = {}
 COSTLY: set[str] = set()
 """The rules that take seconds, so that a run of the machine plays each at most once."""
 
+_OF_ALL_SHARDS = frozenset(
+    {"call", "joined", "moment", "wait_for", "erase", "erasures", "erasures_digest", "receipt"}
+)
 _ATTEMPTS = 20
 _PACKING = 0.15
 """The share of the calls before which a node, mostly that of the step, packs all its tables."""
@@ -201,12 +204,18 @@ class Step:
     def _opened(self, call: Call) -> Iterator[Door]:
         # Lists over all spaces show a key less than they show the owner, whom the model knows.
         key = self.key if parts_of(call).space else None
-        return (self.product.door(kind, self.region, key) for kind in self.doors)
+        kinds = [kind for kind in self.doors if kind.routes or not self._needs_all_shards(call)]
+        return (self.product.door(kind, self.region, key) for kind in kinds)
+
+    def _needs_all_shards(self, call: Call) -> bool:
+        """Return whether a door that reaches only one shard would do or answer something else."""
+        return self.cluster.is_sharded and links_of(call)[0].name in _OF_ALL_SHARDS
 
     def _reference(self, call: Call) -> tuple[Any, Any]:
         """Return the context of the node, and then its answer to an embedded caller."""
         context = self.cluster.context(self.region)
-        kind = Socket if links_of(call)[0].name in ("call", "events") else Embedded
+        is_verb = links_of(call)[0].name in ("call", "events")
+        kind = Socket if is_verb or self._needs_all_shards(call) else Embedded
         try:
             return context, self.product.door(kind, self.region).perform(call)
         except CrdtmemError as error:

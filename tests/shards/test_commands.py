@@ -23,6 +23,8 @@ from crdtmem.cli.shards.proxy import SPACE_ROUTES, Proxy, proxy_config
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.node.http.route_table import ROUTES
+from crdtmem.node.http.routes.durable_streams import DURABLE_ROUTES
+from crdtmem.node.http.routes.mem0 import MEM0_ROUTES
 from crdtmem.node.shards.shard_file import ShardFile, read_shard_file, write_shard_file
 from tests.capabilities import needs
 from tests.compatibility.released_node import unpacked
@@ -103,8 +105,9 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
         said("export", str(folder / "all.jsonl"), node)
         copy = (folder / "all.jsonl").read_text().replace("user-", "copy-")
         (folder / "copy.jsonl").write_text(copy)
-        assert said("import", str(folder / "copy.jsonl"), node)["events"] == len(USERS)
-        assert said("import", str(folder / "copy.jsonl"), node)["repeated"] == len(USERS)
+        for count in ("events", "repeated"):
+            (file_report,) = said("import", str(folder / "copy.jsonl"), node)["files"]
+            assert file_report[count] == len(USERS)
         assert memory.count("app") == 2 * len(USERS)
         checks = json.loads(crdtmem("doctor", "--json", node).stdout)["checks"]
         assert [one["ok"] for one in checks if one["name"] == "shards"] == [True]
@@ -143,9 +146,8 @@ def test_store_and_client_of_0_3_0_work_with_shards(folder: Path) -> None:
 
 
 def test_proxy_knows_every_route_with_a_space() -> None:
-    beginnings = {
-        route.path.partition("/{space}")[0] for route in ROUTES if "{space}" in route.path
-    }
+    paths = [route.path for route in (*ROUTES, *MEM0_ROUTES, *DURABLE_ROUTES)]
+    beginnings = {path.partition("/{space}")[0] for path in paths if "{space}" in path}
     assert beginnings == {f"/{name}" for name in SPACE_ROUTES}
 
 

@@ -45,6 +45,12 @@ def test_longest_prefix_places_a_space(space, tenant, shard) -> None:
     assert PLACE.place(space) == (tenant, shard)
 
 
+@pytest.mark.parametrize("pattern", ["tenant-{}", "user-{}", "u{}", "{:06}"])
+def test_numbered_names_are_spread_over_the_shards(pattern: str) -> None:
+    owner = Placement.from_value({"": [0, 1]}).owner
+    assert 35 <= sum(owner((pattern.format(number),)) for number in range(100)) <= 65
+
+
 @given(spaces)
 def test_helper_spaces_and_other_spellings_stay_with_their_space(space) -> None:
     decomposed = tuple(unicodedata.normalize("NFD", label) for label in space)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from crdtmem.crdt.placement import HELPER_LABELS, SLOTS, Placement, slot_ranges
+from crdtmem.crdt.placement import HELPER_LABELS, SLOTS, SPREAD, Placement, slot_ranges
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.errors import ConfigError
 from crdtmem.node.settings import is_loopback, parse_address
@@ -20,6 +20,7 @@ from crdtmem.node.settings import is_loopback, parse_address
 SPACE_ROUTES: Final = ("v1/spaces", "conflicts", "events", "facts", "mem0", "recall", "streams")
 """The beginnings of the paths whose next part is a space."""
 
+_SLOT: Final = f"crc32,mul({SPREAD}),mod({2**32}),div({2**32 // SLOTS})"
 _PLAIN: Final = re.compile(r"[\w./:@\[\]+-]+", re.ASCII)
 _DEFAULTS: Final = """\
 defaults
@@ -90,7 +91,7 @@ def _variables(placement: Placement) -> Iterator[str]:
     for at in range(1, max(map(len, placement.rules)) + 2):
         label = f'var(txn.space),field({at},","),url_dec'
         yield f"http-request set-var(txn.label{at}) '{label},hex'"
-        yield f"http-request set-var(txn.slot{at}) '{label},crc32,mod({SLOTS})'"
+        yield f"http-request set-var(txn.slot{at}) '{label},{_SLOT}'"
 
 
 def _hex(label: str) -> str:

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Sequence
+from itertools import groupby
 from typing import Any, Final
 
 from crdtmem.api.bridge_records import BRIDGES
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.tenants import tenant_of
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.space_names import space_text
@@ -73,12 +75,13 @@ async def publish_refusals(
         len(refused), refused[0].reason, where, REJECTED,
     )  # fmt: skip
     try:
-        async with memory.transaction() as transaction:
-            for (space, datatype, key), dot, reason in refused:
-                value = {"reason": reason, "type": datatype, "key": key, "dot": dot}
-                place = (*space, BRIDGES), StreamType.code, REJECTED
-                operation = Operation(*place, "publish", (value, "refused"))
-                marks = persons.get(((space, datatype, key), dot), ())
-                transaction.transaction.add(with_added_subjects(operation, marks))
+        for _, of_tenant in groupby(refused, lambda one: tenant_of(memory, one.place[0])):
+            async with memory.transaction() as transaction:
+                for (space, datatype, key), dot, reason in of_tenant:
+                    value = {"reason": reason, "type": datatype, "key": key, "dot": dot}
+                    place = (*space, BRIDGES), StreamType.code, REJECTED
+                    operation = Operation(*place, "publish", (value, "refused"))
+                    marks = persons.get(((space, datatype, key), dot), ())
+                    transaction.transaction.add(with_added_subjects(operation, marks))
     except (Forbidden, InvalidValue, LimitExceeded) as error:
         _logger.warning("they are not listed there: %s", error)

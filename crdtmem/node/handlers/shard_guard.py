@@ -13,6 +13,7 @@ from typing import Any, Final
 from crdtmem.api.wire.values import decode_space
 from crdtmem.api.wire.verbs import NAMING_A_SPACE, VERBS
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.request import Handler, Quick, VerbRequest
@@ -64,6 +65,8 @@ class ShardGuard:
     def _handle(self, handler: Handler, may_wait: bool, request: VerbRequest, body: Any) -> None:
         labels = _first(body)
         require_owned(self._memory, labels)
+        if labels == SYSTEM_SPACE and len(body) > 2 and type(body[2]) is str:
+            self._require_governing(policy_space(body[2]))
         handler(request, body)
         # An HTTP request awaits its work itself, and is never marked as done.
         if may_wait and hasattr(request, "forget"):
@@ -71,6 +74,12 @@ class ShardGuard:
                 self._waiting = {one: at for one, at in self._waiting.items() if not one.done()}
                 self._sweep_at = max(_LEAST_SWEPT, 2 * len(self._waiting))
             self._waiting[request] = labels
+
+    def _require_governing(self, space: SpaceName | None) -> None:
+        """Raise ``WrongShard`` for a read of a policy that only other shards have."""
+        shard = self._memory.engine.replica.shard
+        if shard is not None and space and not shard.governs(decode_space(space)):
+            raise shard.wrong_shard(space)
 
     def _answer(self, answer: Quick, bodies: Sequence[Any]) -> Sequence[Any]:
         known = None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -41,13 +40,8 @@ class _ShardVerbs:
             path = await kept_alive(request, hand_over.copy_store(memory))
             return await hand_over.send_file(path, request.emit)
         finally:
-            # Behind a copy that is still being written for a client that has left.
-            removal = memory.runtime.in_store(lambda: hand_over.copy_path(memory).unlink(True))
-            removal.add_done_callback(self._end_handover)
-
-    def _end_handover(self, removal: asyncio.Future[None]) -> None:
-        self._is_handing_over = False
-        removal.result()
+            self._is_handing_over = False
+            hand_over.remove_copy(memory)
 
     def release(self, _: VerbRequest, version: int) -> Work:
         return hand_over.release(self._memory, version)

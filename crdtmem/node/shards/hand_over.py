@@ -127,11 +127,19 @@ async def _record_until_stable(memory: Memory, shard: Shard) -> None:
 
 
 async def copy_store(memory: Memory) -> Path:
-    """Copy the store to ``copy_path``. The caller deletes the copy."""
+    """Copy the store to ``copy_path``. The caller calls ``remove_copy``."""
     path, runtime = copy_path(memory), memory.runtime
-    path.unlink(missing_ok=True)
+    await runtime.in_store(partial(path.unlink, missing_ok=True))
     await runtime.in_store(partial(runtime.store.backup, str(path)))
     return path
+
+
+def remove_copy(memory: Memory) -> None:
+    """Delete the copy; one that is still being written for a client that has left, afterwards."""
+    remove = partial(copy_path(memory).unlink, missing_ok=True)
+    remove()
+    if not memory.runtime.closed:
+        memory.runtime.in_store(remove)
 
 
 async def send_file(path: Path, emit: Callable[[bytes], Awaitable[None]]) -> int:

@@ -31,6 +31,8 @@ class Door:
 
     name: ClassVar[str]
     takes_keys: ClassVar[bool] = True
+    routes: ClassVar[bool] = True
+    """Whether the door reaches all shards, and not only that of its node."""
 
     def __init__(self, cluster: Cluster, region: str, key: str | None) -> None:
         self.cluster, self.region, self.key = cluster, region, key

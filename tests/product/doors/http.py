@@ -20,7 +20,7 @@ _ONLY_IN_PYTHON = {"call", "events", "undo", "disagreements", "work", "done_and_
 
 
 class Http(AsyncDoor):
-    name = "http"
+    name, routes = "http", False
 
     async def open(self) -> HttpMemory:
         own = self.node.memory

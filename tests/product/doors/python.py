@@ -45,7 +45,7 @@ class AsyncDoor(Door):
 
 
 class Embedded(AsyncDoor):
-    name, takes_keys = "embedded", False
+    name, takes_keys, routes = "embedded", False, False
 
     def open(self) -> Any:
         return self.node.memory
@@ -55,7 +55,7 @@ class Embedded(AsyncDoor):
 
 
 class Attached(AsyncDoor):
-    name, takes_keys = "attached", False
+    name, takes_keys, routes = "attached", False, False
 
     def open(self) -> Any:
         if self.region in self.cluster.schemas:

@@ -211,7 +211,9 @@ def join_with_memories(step: Step) -> None:
     folder = step.product.folder / "laptop"
     folder.mkdir()
     store, settings = folder / "memory.db", folder / "crdtmem.toml"
-    settings.write_text(f'store = "sqlite:///{store}"\nregion = "laptop"\n')
+    # A shard admits nodes of its own regions only.
+    region = step.region if step.cluster.is_sharded else "laptop"
+    settings.write_text(f'store = "sqlite:///{store}"\nregion = "{region}"\n')
     fact, value, event = (step.text(f"joined {kind}") for kind in ("fact", "value", "event"))
     with SyncMemory.open(store) as alone:
         space = alone.session(author=step.author, about=step.user).space(*step.labels)
