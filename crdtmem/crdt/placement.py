@@ -20,8 +20,8 @@ from crdtmem.errors import ConfigError, InvalidValue
 
 SLOTS: Final = 1_024
 SPREAD: Final = 1_640_531_527
-"""Multiplies the checksum (Fibonacci hashing). CRC-32 alone is linear: some of its bits are the
-same for all of ``tenant-0`` to ``tenant-99``, which would put them on one shard."""
+"""Multiplies the checksum (Fibonacci hashing). CRC-32 alone spreads numbered names badly: it
+puts ``tenant-0`` to ``tenant-255`` on two shards as 90 and 166."""
 
 MOST_SHARDS: Final = 256
 MOST_RULES: Final = 1_000
@@ -133,11 +133,13 @@ class Placement:
         """Return the placement in which ``target`` has half of the source's slots of a prefix.
 
         With ``whole`` it has all of them. Without a prefix, the rule in which the source has most
-        slots is divided. Raises ``InvalidValue`` if that would move nothing.
+        slots is divided, and of several such rules the one with the longest prefix. Raises
+        ``InvalidValue`` if that would move nothing.
         """
         if prefix is None:
-            divided = {name: rule for name, rule in self.rules.items() if isinstance(rule, tuple)}
-            prefix = max(divided, key=lambda name: divided[name].count(source), default=())
+            rules = self.rules.items()
+            sizes = {name: rule.count(source) for name, rule in rules if isinstance(rule, tuple)}
+            prefix = max(sizes, key=lambda name: (sizes[name], len(name)), default=())
         prefix = _prefix_of(space_text(prefix))
         slots = list(self._slots(prefix))
         own = [slot for slot, shard in enumerate(slots) if shard == source]

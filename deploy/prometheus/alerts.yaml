@@ -30,14 +30,6 @@ groups:
           summary: "A split of {{ $labels.job }} is not finished, and its tenants may pause"
           runbook_url: deploy/runbook.md#split-a-shard
 
-      - alert: CrdtmemShardFile
-        expr: crdtmem_alarm{name="shard"} == 1
-        for: 5m
-        labels: {severity: warn}
-        annotations:
-          summary: "{{ $labels.instance }} cannot use its file of shards, or record its shard"
-          runbook_url: deploy/runbook.md#split-a-shard
-
       - alert: CrdtmemNotAdmitted
         expr: crdtmem_alarm{name="not_admitted"} == 1
         for: 5m
@@ -107,6 +99,14 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} was stopped and not started again"
           runbook_url: deploy/runbook.md#replace-a-lost-node
+
+      - alert: CrdtmemShardFile
+        expr: crdtmem_alarm{name="shard"} == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its file of shards, or record its shard"
+          runbook_url: deploy/runbook.md#split-a-shard
 
       - alert: CrdtmemMemberReplaced
         expr: max by (job, subject) (crdtmem_alarm{name="member_replaced"}) == 1

@@ -1,8 +1,8 @@
 """Updates and reads of a memory with 1, 2, 4 and 16 shards on this machine, and a split under load.
 
 The load generators are processes with one client each. They write transactions of registers to
-random tenants, and then read registers in batches. Processor times are those of the kernel's
-accounting, so the figures per update hold also where the shards outnumber the cores.
+random tenants, and then read registers in batches. They keep as many requests open for each shard,
+whatever the number of shards. Processor times are those of the kernel's accounting.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _processor_s(nodes: list[dict[str, Any]]) -> float:
     return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
 
 
-def _generate(url: str, seconds: float, reads: bool, seed: int) -> tuple[int, float]:
+def _generate(url: str, shards: int, seconds: float, reads: bool, seed: int) -> tuple[int, float]:
     """Write or read for some time; return the number of keys, and the processor time taken."""
     chance, done = Random(seed), 0
     batches = [[f"key-{at + n}" for n in range(_BATCH)] for at in range(0, _KEYS, _BATCH)]
@@ -84,7 +84,7 @@ def _generate(url: str, seconds: float, reads: bool, seed: int) -> tuple[int, fl
     async def main() -> None:
         async with connect(url, timeout_ms=60_000) as memory:
             until_s = time.monotonic() + seconds
-            await asyncio.gather(*[work(memory, until_s) for _ in range(_IN_FLIGHT)])
+            await asyncio.gather(*[work(memory, until_s) for _ in range(_IN_FLIGHT * shards)])
 
     began_s = time.process_time()
     asyncio.run(main())
@@ -94,7 +94,8 @@ def _generate(url: str, seconds: float, reads: bool, seed: int) -> tuple[int, fl
 def _phase(pool: Any, nodes: list[dict[str, Any]], plan: Plan, *, reads: bool) -> tuple[float, ...]:
     """Return keys a second, microseconds of the nodes per key, and cores of the generators."""
     before_s, began_s = _processor_s(nodes), time.monotonic()
-    asked = [pool.submit(_generate, nodes[0]["control"], plan.seconds, reads, n) for n in range(2)]
+    load = nodes[0]["control"], len(nodes), plan.seconds, reads
+    asked = [pool.submit(_generate, *load, seed) for seed in range(2)]
     keys, own_s = map(sum, zip(*[one.result() for one in asked], strict=True))
     took_s = time.monotonic() - began_s
     return keys / took_s, (_processor_s(nodes) - before_s) / keys * 1e6, own_s / took_s

@@ -67,7 +67,8 @@ def test_each_alarm_of_a_node_answers_one_check() -> None:
 def test_healthy_node_has_no_problem(ask: Run, run: Run, node: NodeProcess) -> None:
     wait_until(lambda: run("status", "--check", "--node", node.url).code == 0, "readiness")
     lines = ask("doctor").out.splitlines()
-    assert [line.split(maxsplit=1) for line in lines] == [["ok", name] for name in CHECKS]
+    checks = [name for name in CHECKS if name != "shards"]  # The node has no file of shards.
+    assert [line.split(maxsplit=1) for line in lines] == [["ok", name] for name in checks]
 
 
 def test_node_that_is_not_ready_has_a_problem_before_its_alarm(run: Run, tmp_path: Path) -> None:

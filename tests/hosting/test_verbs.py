@@ -19,7 +19,7 @@ async def _verbs() -> set[str]:
 
 def test_host_has_every_verb_that_a_client_sends() -> None:
     sent: set[str] = set()
-    for name in ("client/client.py", "client/change_feed.py", "api/wire/verb_reads.py"):
+    for name in ("client/cluster_client.py", "client/change_feed.py", "api/wire/verb_reads.py"):
         source = (ROOT / "crdtmem" / name).read_text(encoding="utf-8")
         sent |= set(re.findall(rf'\b(?:{_SENDERS})\(\s*"(\w+)"', source))
     assert {"commit", "read", "subscribe", "recall"} <= sent

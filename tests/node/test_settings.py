@@ -295,7 +295,7 @@ def test_http_accepts_loopback_addresses(address: str) -> None:
 
 def test_setting_names_end_in_their_unit() -> None:
     for name, value in ((row.name, row.value) for row in explain(Settings())):
-        if type(value) is int:
+        if type(value) is int and name != "shards.number":  # That one names a shard.
             assert name.endswith(
                 (
                     *("_bytes", "_ms", "_days", "deltas", "siblings", "_per_peer", "members"),

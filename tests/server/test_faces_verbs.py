@@ -67,8 +67,17 @@ _NO_ROUTE: Final = {
     "task_home": "as `tasks`",
     "await_task": "as `tasks`",
     "updates": "a document's siblings are its updates",
+    "shards": "only the router of a client needs it",
+    "hand_over": "only the first node of a new shard needs it",
+    "release": "only `crdtmem shards split` needs it",
 }
 """Verbs that HTTP has no route of, and why."""
+
+_TWO_SHARDS: Final = {
+    "version": 2,
+    "place": {"": [0, 1]},
+    "shard": {number: {"nodes": {"local": f"https://shard-{number}:1"}} for number in "01"},
+}
 
 # ---------------------------------------------------------------------- what is asked
 
@@ -513,6 +522,9 @@ def _cases_of_subjects() -> list[Case]:
         Case("written_keys", (_TEAM, "ann", 0, (), 10), _finds_keys_of_ann, _lists),
         Case("streams_with_key", (_TEAM, "run"), _finds_streams_of_run, _result),
         Case("erasures_digest", (), _tells_no_erasure, _result),
+        Case("shards", (0,), None),
+        Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="condition_failed"),
+        Case("release", (2,), None, refused="condition_failed"),
         Case("erasures", (), _asks("GET", "/v1/admin/erasures", part="erasures"), _lists),
         Case("receipt", ("none", ""), _asks("POST", "/v1/admin/receipt", {"id": "none"}),
              refused="unknown_name"),
@@ -611,9 +623,10 @@ def test_every_verb_gives_equal_answers_through_every_interface(tmp_path: Path) 
                 "handler": await outcome(by_handler(handlers[case.verb], case), case),
                 "socket": await outcome(by_client(socket, case), case),
                 "websocket": await outcome(by_client(websocket, case), case),
-                "http": await outcome(case.over_http(plain), case),
-                "msgpack": await outcome(case.over_http(packed), case),
             }
+            if case.over_http is not None:
+                outcomes["http"] = await outcome(case.over_http(plain), case)
+                outcomes["msgpack"] = await outcome(case.over_http(packed), case)
             code, _ = outcomes["handler"]
             alike = all(outcome == outcomes["handler"] for outcome in outcomes.values())
             if code != case.refused or not alike:

@@ -103,6 +103,8 @@ def test_every_verb_has_a_route(tmp_path: Path) -> None:
         verbs -= {"erasures_digest", "written_keys", "streams_with_key"}
         # The routes of tasks ask these through ``space.tasks``.
         verbs -= {"await_task", "task_counts", "task_home", "tasks"}
+        # Only the router of a client, and the node of a new shard, ask these.
+        verbs -= {"shards", "hand_over", "release"}
         assert verbs
         assert {verb for verb in verbs if f'"{verb}", ' not in source} == set()
 

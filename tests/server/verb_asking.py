@@ -26,7 +26,7 @@ class Case(NamedTuple):
 
     verb: str
     body: Any
-    over_http: Asked
+    over_http: Asked | None
     compared: Callable[[Answer], Any] = lambda answer: answer
     refused: str = ""
 

@@ -36,8 +36,8 @@ spaces = st.lists(labels, min_size=1, max_size=4).map(tuple)
     [
         (("notes", "x"), ("notes",), 0),
         (("app",), ("app",), 0),
-        (("app", "ada", "x"), ("app", "ada"), 1),
-        (("app", "big", "ada"), ("app", "big", "ada"), 2),
+        (("app", "bob", "x"), ("app", "bob"), 1),
+        (("app", "big", "bob"), ("app", "big", "bob"), 2),
         (("eu", "a", "b"), ("eu",), 3),
     ],
 )
@@ -69,6 +69,11 @@ def test_split_moves_tenants_from_the_source_to_the_target_only(space, source, p
     assert (PLACE.owner(space), after.owner(space)) in {(source, 9), (PLACE.owner(space),) * 2}
     assert after.owner(space) in after.owners_below(space[:1])
     assert Placement.from_value(after.as_value()) == after
+
+
+def test_split_without_a_prefix_divides_the_longest_of_equal_rules() -> None:
+    after = Placement.from_value({"": [0], "app": [0]}).after_split(0, 1)
+    assert after.as_value() == {"": [0], "app": [0, 1]}
 
 
 @given(st.integers(0, (1 << 62) - 1), st.integers(0, 255))
