@@ -25,6 +25,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
 from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -383,7 +384,10 @@ class Epoch:
         own = self.records.get(self.own)
         if own is not None:
             return own.cluster_id
-        return min((member.cluster_id for member in self.records.values()), default=None)
+        # The state of a shard also has the members of the shard from which it was split off.
+        shard = shard_of_replica(self.own)
+        known = {member.cluster_id for member in self.records.values()}
+        return min(known, key=lambda one: (shard_of_replica(one) != shard, one), default=None)
 
     def lowest_live_member(self) -> int | None:
         """Return the lowest id among the members that this replica does not evict.

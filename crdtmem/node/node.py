@@ -201,6 +201,8 @@ class Node:
             store.close()
             raise
         engine = _recover(store, settings, "" if key is None else key.public.hex())
+        # Clients can arrive before ``engine.start`` has decided whether this replica may write.
+        engine.replica.writable = False
         runtime = Runtime(engine, store, tune_gc=tune_gc)
         runtime.checkpointer = Checkpointer(
             runtime,

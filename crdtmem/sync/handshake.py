@@ -145,7 +145,7 @@ def _is_foreign(host: SyncHost, hello: Hello) -> bool:
 
 def _other_founder(host: SyncHost, hello: Hello) -> WrongCluster:
     theirs, ours = f"{hello.cluster_id:016x}", f"{host.cluster_id:016x}"
-    return _wrong_cluster(f"{hello.cluster!r} founded by {theirs}", f"by {ours}")
+    return _wrong_cluster(f"{hello.cluster!r} founded by {theirs}", f"one founded by {ours}")
 
 
 class ClusterCheck:

@@ -46,7 +46,11 @@ def _receipt(signed: tuple[int, ...] = _MEMBERS) -> dict[str, Any]:
     )
     state = State(SHAPES)
     engine: Any = SimpleNamespace(
-        replica=SimpleNamespace(erased=erased, shard=None), epoch=epoch, state=state, cluster_id=9, replica_id=1
+        replica=SimpleNamespace(erased=erased, shard=None),
+        epoch=epoch,
+        state=state,
+        cluster_id=9,
+        replica_id=1,
     )
     receipt = receipt_of(engine, "one")
     return _sealed(receipt, signers[1])

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem import ConditionFailed, ConfigError, Context, NotCovered, Part, Policy, WrongShard
+from crdtmem.node.peers.gossip_mesh import MeshMember
 from crdtmem.node.shards import hand_over
 from tests.node.inside import run
 from tests.shards.fleet import PATIENCE_MS, Fleet, changes_until, fleet_of
@@ -274,5 +275,36 @@ def test_client_with_an_old_map_finds_a_tenant_after_two_splits() -> None:
                 return all(one["complete"] for one in await memory.erasures())
 
             await eventually_answered(are_complete, "complete erasures")
+
+    run(play)
+
+
+def test_restored_node_of_a_new_shard_writes_nothing_before_it_is_admitted(monkeypatch) -> None:
+    opening, early = MeshMember.open, []
+
+    async def play() -> None:
+        async with fleet_of(ONE, ("eu", "us")) as fleet:
+            await fleet.split(0, 1, ("app",))
+            space, folder = fleet.tenant_on(1), fleet.folder / "us-1"
+            await (await fleet.client(1, "us")).call("backup", (f"{fleet.folder}/backup",))
+            await fleet.stop(1, "us")
+            for path in folder.glob("store.db*"):
+                if path.suffix not in (".keys", ".identity"):
+                    path.unlink()
+            (fleet.folder / "backup").rename(folder / "store.db")
+
+            async def open_after_a_write(meshing: MeshMember) -> None:
+                client = await fleet.client(1, "us")
+                early.append(asyncio.ensure_future(client.space(*space).counter("n").increment()))
+                await asyncio.wait(early, timeout=0.5)
+                assert not early[0].done()
+                await opening(meshing)
+
+            monkeypatch.setattr(MeshMember, "open", open_after_a_write)
+            restored = (await fleet.start(1, "us")).memory
+            assert restored.engine.cluster_id == fleet.nodes[1, "eu"].memory.engine.cluster_id
+            await early[0]
+            assert restored.engine.epoch.is_member
+            assert await restored.space(*space).counter("n").get() == 1
 
     run(play)
