@@ -153,14 +153,17 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
 
 async def _problems_of_shards(client: Client, where: dict[str, Any]) -> list[dict[str, Any]]:
     """Return what is wrong with the nodes of all shards, in the form of alarms."""
+    from crdtmem.api.shard_answers import LACKING
     from crdtmem.cli.shards.survey import problems_of, survey
     from crdtmem.crdt.shard_map import ShardMap
 
     known = ShardMap.from_value(await client.call("shards", (0,)))
     states = await survey(known, connector(where["timeout_ms"], where["config_path"]))
-    found = [
-        {"name": "shard", "message": words, "remedy": how} for words, how in problems_of(states)
-    ]
+    problems = list(problems_of(states))
+    for erasure in [] if problems else await client.erasures():
+        words = f"the erasure {erasure['id']} has not reached shard"
+        problems += [(f"{words} {at}", "erase the person again") for at in erasure.get(LACKING, ())]
+    found = [{"name": "shard", "message": words, "remedy": how} for words, how in problems]
     return found + [
         {**alarm, "name": "shard", "message": f"shard {state.shard}: {alarm['message']}"}
         for state in states

@@ -26,7 +26,7 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.times import local_time
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.space_names import space_text
-from crdtmem.errors import ConditionFailed, InvalidValue, Unreachable
+from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, Unreachable
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -187,7 +187,17 @@ def erase_command(
         raise click.UsageError("name the person, and a --reason")
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise click.UsageError("an erasure is for good: list it with --dry-run, then add --yes")
-    found = ask(lambda client: _entries_about(client, name, words), **where)
+    is_listed = True
+    try:
+        found = ask(lambda client: _entries_about(client, name, words), **where)
+    except (Forbidden, Unreachable) as error:
+        if not {"shard", "shards"} & error.details.keys():
+            raise
+        if words or dry_run or not yes:
+            error.hint += "; nothing was erased: --yes without --find erases without a listing"
+            raise
+        # A shard that is away or closed must not keep the erasure from the others.
+        found, is_listed = [], False
     if not derived:
         found = [one for one in found if one.matched != ("evidence",)]
     if dry_run or not yes:
@@ -222,10 +232,11 @@ def erase_command(
         )
 
     erasure = ask(erase, **where)
-    text = f"erased {counted(len(found), 'entry')}; the receipt: crdtmem receipt {erasure['id']}"
+    entries = counted(len(found), "entry") if is_listed else "the entries, which were not counted"
+    text = f"erased {entries}; the receipt: crdtmem receipt {erasure['id']}"
     if waiting := _not_yet_erased(erasure):
         text += f"\nbytes are still to be erased on {', '.join(waiting)} ({_UNTIL_ERASED})"
-    print_result({**erasure, "entries": len(found)}, text, as_json=as_json)
+    print_result({**erasure, "entries": len(found) if is_listed else None}, text, as_json=as_json)
 
 
 def _not_yet_erased(erasure: dict[str, Any]) -> dict[str, str]:

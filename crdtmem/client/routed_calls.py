@@ -133,7 +133,14 @@ class RoutedCalls(Router):
             copy.add(replace(step, options=None))
             return client.send(copy, options)
 
-        await self.each(others, send)
+        try:
+            await self.each(others, send)
+        except Unreachable as error:
+            raise Unreachable(
+                f"the policy has reached only some shards: {error.message}",
+                hint="set it again once all shards are back",
+                **error.details,
+            ) from error
 
     # ------------------------------------------------------------------ by the table of verbs
 
@@ -242,13 +249,20 @@ class RoutedCalls(Router):
 
     async def _call_spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
         if len(body) == 1:
-            # Each name is shown only to its own shard.
-            asked = [(tuple(name), methodcaller("call", "spaces", ([name],))) for name in body[0]]
-            held = [await self.at(*one) for one in asked]
-            return [name for names in held for name in names]
+            return [held for name in body[0] for held in await self._held(tuple(name))]
         listed = await self.each(self.below(tuple(body[0]) if len(body) == 3 else ()), ask)
         names = sorted({name for names in listed.values() for name in names})
         return names[: body[1]] if len(body) == 2 else names
+
+    async def _held(self, name: SpaceName) -> list[Any]:
+        """Return a list with the space if it exists. Only the space's own shard sees its name."""
+
+        def owner(known: ShardMap) -> list[int]:
+            self.require_open(number := known.placement.owner(name))
+            return [number]
+
+        answers = await self.each(owner, methodcaller("call", "spaces", ([name],)))
+        return [*chain(*answers.values())]
 
     async def export(
         self, space: SpaceName | None, about: str, *, history: bool

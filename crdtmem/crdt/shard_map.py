@@ -78,11 +78,11 @@ class ShardMap(NamedTuple):
         placement = Placement.from_value(value.get("place"))
         tables = listed.items() if isinstance(listed, Mapping) else ()
         numbered = {shard_number(name): table for name, table in tables}
-        if odd := sorted(numbered.keys() ^ set(placement.owners_below(()))):
-            raise ConfigError(
-                f"shard {odd[0]} is only in one of [place] and [shard.{odd[0]}]",
-                hint="each shard needs both tenants and nodes",
-            )
+        placed, hint = set(placement.owners_below(())), "each shard needs both tenants and nodes"
+        for number in sorted(placed - numbered.keys()):
+            raise ConfigError(f"shard {number} of [place] has no [shard.{number}]", hint=hint)
+        for number in sorted(numbered.keys() - placed):
+            raise ConfigError(f"[place] gives shard {number} no tenants", hint=hint)
         sites = {number: Site.from_value(number, numbered[number]) for number in sorted(numbered)}
         return cls(version, placement, sites)
 

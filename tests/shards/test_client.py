@@ -21,8 +21,10 @@ from crdtmem import (
 )
 from crdtmem.client.cluster_client import ClusterClient
 from crdtmem.crdt.placement import shard_of_replica
+from crdtmem.node.health.shards import shard_findings
 from crdtmem.runtime.subjects.receipts import faults_of
 from tests.node.inside import run
+from tests.node.processes import crdtmem
 from tests.shards.fleet import Fleet, changes_until, fleet_of
 from tests.waiting import eventually, eventually_answered
 
@@ -260,6 +262,9 @@ def test_closed_shard_refuses_clients_and_nodes_of_other_regions() -> None:
                 assert isinstance(error, Forbidden)
                 assert "shard 1 is stored in eu" in error.message
             assert await far.spaces() == []
+            erase = "erase", "ada", "--reason=asked", "--yes", f"--node={fleet.url(0, 'us')}"
+            assert "not counted" in (await asyncio.to_thread(crdtmem, *erase)).stdout
+            assert fleet.nodes[1, "eu"].memory.engine.replica.erased.erasures
             with pytest.raises(ConfigError, match="stored in eu only"):
                 await fleet.start(1, "us")
             # Without the file, the members refuse it by their record.
@@ -283,7 +288,8 @@ def test_edited_file_moves_no_tenant() -> None:
             fleet.write_file({"": [0], "app": [1, 0]}, fleet.map.sites)
             for node in fleet.nodes.values():
                 node.shards.read_file()
-                assert [one.name for one in node.shards.findings()] == ["shard"]
+                found = shard_findings(node.shards, node.memory.engine.epoch)
+                assert [one.name for one in found] == ["shard"]
             await (await fleet.client(1)).space(*space).put("k", 1)
             assert await fleet.nodes[0, "eu"].memory.spaces() == [space]
             await fleet.stop(1)

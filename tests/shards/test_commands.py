@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -96,6 +97,8 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
         report = said("shards", "split", "1", "2", file)
         assert report["kept_keys"] + report["moved_keys"] == before[1]["keys"]
         assert said("shards", "split", "1", "2", file) == {"to": 2, "version": 2}
+        for source, target in ("00", "22", "10", "02"):
+            assert "exists" in crdtmem("shards", "split", source, target, file).stderr
         after = said("shards", "status", node)["nodes"]
         assert [row["keys"] > 0 for row in after] == [True] * 3
         assert sum(row["keys"] for row in after) == len(USERS)
@@ -114,6 +117,28 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
     assert running.process.returncode == 0
     assert "has 3 shards" in crdtmem("shards", "run", str(folder), "--count=2").stderr
     assert not any(row["ready"] for row in said("shards", "status", file, code=6)["nodes"])
+
+
+@pytest.mark.slow
+def test_erase_reaches_the_other_shards_and_doctor_names_the_one_it_missed(folder: Path) -> None:
+    with Running(folder, 2, "--count=2", "--prefix=app") as ready:
+        node = f"--node={ready[0]['control']}"
+        with connect_sync(ready[0]["control"], timeout_ms=60_000) as memory:
+            for user in USERS:
+                memory.session(about="ada").space("app", user).put("name", user)
+        erase = "erase", "ada", "--reason=asked", "--yes", node
+        os.kill(ready[1]["pid"], signal.SIGSTOP)
+        try:
+            assert "nothing was erased" in crdtmem(*erase, "--find=x", "--timeout-ms=2s").stderr
+            assert "not reached every shard" in crdtmem(*erase, "--timeout-ms=2s").stderr
+            policy = "policy", "app", "--events-days=30", node, "--timeout-ms=2s"
+            assert "only some shards" in crdtmem(*policy).stderr
+        finally:
+            os.kill(ready[1]["pid"], signal.SIGCONT)
+        assert 0 < len(said("subject", "ada", node)["entries"]) < len(USERS)
+        assert "has not reached shard 1" in crdtmem("doctor", node).stdout
+        said(*erase)
+        assert "has not reached" not in crdtmem("doctor", node).stdout
 
 
 @pytest.mark.slow
@@ -171,6 +196,7 @@ def test_haproxy_sends_each_request_to_the_shard_of_its_space(folder: Path) -> N
 
     options = f"--file={folder}/shards.toml", f"--listen=127.0.0.1:{port}"
     with Running(folder, 3):
+        assert len(said("shards", "status", options[0])["nodes"]) == 3
         with HaProxy(
             folder, said("shards", "proxy", *options, "--region=here")["config"], port
         ) as at:

@@ -8,10 +8,21 @@ from typing import Any
 
 import pytest
 
-from crdtmem import ConditionFailed, ConfigError, Context, NotCovered, Part, Policy, WrongShard
+from crdtmem import (
+    ConditionFailed,
+    ConfigError,
+    Context,
+    Memory,
+    NotCovered,
+    Part,
+    Policy,
+    WrongShard,
+)
 from crdtmem.node.peers.gossip_mesh import MeshMember
 from crdtmem.node.shards import hand_over
+from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from tests.node.inside import run
+from tests.node.processes import crdtmem
 from tests.shards.fleet import PATIENCE_MS, Fleet, changes_until, fleet_of
 from tests.waiting import eventually, eventually_answered
 
@@ -266,6 +277,7 @@ def test_client_with_an_old_map_finds_a_tenant_after_two_splits() -> None:
             late = fleet.tenant_on(3)
             await (await fleet.client(3)).space(*late).put("late", 1)
             assert await (await fleet.client(0)).space(*late).get("late") == 1
+            assert await (await fleet.client(0)).call("spaces", ([late],)) == [late]
             assert await memory.spaces() == sorted({*TENANTS, late})
             assert [await memory.space(*name).get("k") for name in TENANTS] == [
                 name[1] for name in TENANTS
@@ -294,10 +306,11 @@ def test_restored_node_of_a_new_shard_writes_nothing_before_it_is_admitted(monke
             (fleet.folder / "backup").rename(folder / "store.db")
 
             async def open_after_a_write(meshing: MeshMember) -> None:
-                client = await fleet.client(1, "us")
-                early.append(asyncio.ensure_future(client.space(*space).counter("n").increment()))
+                counter = Memory(meshing._runtime).space(*space).counter("n")
+                early.append(asyncio.ensure_future(counter.increment()))
                 await asyncio.wait(early, timeout=0.5)
-                assert not early[0].done()
+                engine = meshing._runtime.engine
+                assert engine.replica_id not in engine.state.vector
                 await opening(meshing)
 
             monkeypatch.setattr(MeshMember, "open", open_after_a_write)
@@ -306,5 +319,26 @@ def test_restored_node_of_a_new_shard_writes_nothing_before_it_is_admitted(monke
             await early[0]
             assert restored.engine.epoch.is_member
             assert await restored.space(*space).counter("n").get() == 1
+
+    run(play)
+
+
+def test_tenants_move_to_another_region_through_a_node_that_leaves() -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0]}, ("us",)) as fleet:
+            memory = await fleet.client(0, "us")
+            await memory.space("europe", "a").put("city", "Geheimstadt")
+            await fleet.split(0, 1, ("europe",), whole=True, regions=("us", "eu"))
+            await (await fleet.client(1, "us")).call("leave", (False, PATIENCE_MS))
+            await fleet.stop(1, "us")
+            evict = "evict", "us/us-1", "--force", "--yes", f"--node={fleet.url(1)}"
+            done = await asyncio.to_thread(crdtmem, *evict)
+            assert done.returncode == 0, done.stderr
+            sites = {**fleet.map.sites, 1: fleet.site(1, ["eu"])}
+            write_shard_file(fleet.file, ShardFile(fleet.map._replace(sites=sites)))
+            keeper = fleet.nodes[1, "eu"].shards
+            await eventually(lambda: keeper.shard.map.sites == sites, "the record without us")
+            assert await memory.space("europe", "a").get("city") == "Geheimstadt"
+            assert fleet.files_with("Geheimstadt", "us-0") == []
 
     run(play)

@@ -54,10 +54,11 @@ def shards_command() -> None:
 def status_command(path: Path | None, as_json: bool, **where: Any) -> None:
     """Show what each shard owns, and the state of each of its nodes.
 
-    Exits with 6 if a node does not serve its shard.
+    Exits with 6 if a node does not serve its shard, or --file has an unfinished split.
     """
+    split = None
     if path is not None:
-        known = read_shard_file(path).map
+        known, split = read_shard_file(path)
     elif value := ask(lambda client: client.call("shards", (0,)), **where):
         known = ShardMap.from_value(value)
     else:
@@ -65,6 +66,9 @@ def status_command(path: Path | None, as_json: bool, **where: Any) -> None:
         return
     states = asyncio.run(survey(known, connector(where["timeout_ms"], where["config_path"])))
     rows, problems = [state.as_value() for state in states], list(problems_of(states))
+    if split is not None:
+        command = f"crdtmem shards split {split.source} {split.target}"
+        problems.append((f"the split to shard {split.target} is not finished", f"run {command}"))
     if as_json:
         print_json({**known.as_value(), "nodes": rows, "problems": [one for one, _ in problems]})
     else:
@@ -72,11 +76,11 @@ def status_command(path: Path | None, as_json: bool, **where: Any) -> None:
             (
                 str(row["shard"]), row["region"], "ready" if row["ready"] else "away",
                 "" if row["keys"] is None else f"{row['keys']:,}",
-                _owned(known.placement, row["shard"]),
+                _owned(known.placement, row["shard"]), one_line(row["address"]),
             )
             for row in rows
         ]  # fmt: skip
-        click.echo(draw_table(cells, ("shard", "region", "node", "keys", "tenants")))
+        click.echo(draw_table(cells, ("shard", "region", "node", "keys", "tenants", "address")))
         click.echo(f"version {known.version}")
         for words, remedy in problems:
             click.echo(one_line(f"problem: {words} ({remedy})"))
@@ -210,18 +214,19 @@ def split_command(
     with _locked(path):
         content = read_shard_file(path)
         known, split = content
+        if source not in known.sites:
+            raise ConfigError(f"{path} has no shard {source}", hint="name one that it has")
         if split is None and target in known.sites:
-            words = f"shard {target} exists; if a split to it was begun, that is finished"
+            asyncio.run(run.require_finished(known, source, target))
+            words = f"the split of shard {source} to shard {target} is finished"
             print_result({"to": target, "version": known.version}, words, as_json=as_json)
             return
         if split is None:
-            if source not in known.sites:
-                raise ConfigError(f"{path} has no shard {source}", hint="name one that it has")
             below = None if prefix is None else parse_space(prefix) if prefix else ()
             placement = known.placement.after_split(source, target, below, whole=whole)
             site = _new_site(path, known, target, addresses)
-            regions = known.sites[source].open_to if open_to is None else open_to.split(",")
-            site = site._replace(open_to=regions and tuple(filter(None, regions)))
+            given = None if open_to is None else tuple(filter(None, open_to.split(",")))
+            site = site._replace(open_to=known.sites[source].open_to if given is None else given)
             split = Split.of(known, placement, site)
             asyncio.run(run.begin(content, split))
         elif (split.source, split.target) != (source, target):

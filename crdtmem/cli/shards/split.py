@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.cli.shards.survey import Connect, NodeState, problems_of, survey
+from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import ConditionFailed, NotCovered, Unreachable
 from crdtmem.node.shards.shard_file import ShardFile, Split, write_shard_file
 
@@ -43,6 +44,16 @@ class SplitRun:
                 words = f"shard {split.source} was split with another file than {self._path}"
                 raise ConditionFailed(words, hint="use that file")
         write_shard_file(self._path, ShardFile(before.map, split))
+
+    async def require_finished(self, known: ShardMap, source: int, target: int) -> None:
+        """Raise ``ConditionFailed`` unless the source's latest split made the existing target."""
+        states = await survey(known, self._connect, source)
+        splits = [state.as_value()["split"] or {} for state in states]
+        if source == target or not any(split.get("to") == target for split in splits):
+            raise ConditionFailed(
+                f"shard {target} exists, and no node of shard {source} knows of a split to it",
+                hint=f"a split makes a new shard, such as {max(known.sites) + 1}",
+            )
 
     async def finish(self, split: Split) -> dict[str, Any]:
         """Wait for the new shard, let the source drop its tenants, and publish the new map."""

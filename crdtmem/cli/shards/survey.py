@@ -11,7 +11,7 @@ from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap
-from crdtmem.errors import CrdtmemError
+from crdtmem.errors import CrdtmemError, Forbidden
 
 Connect = Callable[[Sequence[str]], Opening[Client]]
 """Connects to the first of some nodes that answers, with the key and certificates of a command."""
@@ -51,12 +51,17 @@ class NodeState(NamedTuple):
 
 
 async def survey(known: ShardMap, connect: Connect, *shards: int) -> list[NodeState]:
-    """Return the state of each node of some shards, by default of all."""
+    """Return the state of each node of some shards, by default of all.
+
+    A node that answers at several addresses is returned once. Raises ``Forbidden``.
+    """
 
     async def state(number: int, region: str, address: str) -> NodeState:
         try:
             async with connect([address]) as client:
                 return NodeState(number, region, address, await client.call("status", (True,)))
+        except Forbidden:
+            raise
         except CrdtmemError as error:
             return NodeState(number, region, address, {}, error.message)
 
@@ -66,7 +71,10 @@ async def survey(known: ShardMap, connect: Connect, *shards: int) -> list[NodeSt
         for region, addresses in known.sites[number].nodes.items()
         for address in addresses
     ]
-    return list(await asyncio.gather(*asked))
+    states: dict[tuple[int, str], NodeState] = {}
+    for found in await asyncio.gather(*asked):
+        states.setdefault((found.shard, found.status.get("replica", found.address)), found)
+    return list(states.values())
 
 
 def problems_of(states: Sequence[NodeState]) -> Iterator[tuple[str, str]]:

@@ -22,6 +22,7 @@ from crdtmem.node.health.machine import (
     shelf_findings,
     writing_findings,
 )
+from crdtmem.node.health.shards import shard_findings
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.node.peers.keyring import node_key_path
 from crdtmem.wall_clock import elapsed_us, now_us
@@ -80,7 +81,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from _version_findings(node)
     yield from budget_findings(node.memory.engine)
     yield from erasure_findings(node.runtime)
-    yield from node.shards.findings()
+    yield from shard_findings(node.shards, node.memory.engine.epoch)
     yield from _clock_findings(node)
     yield from _machine_findings(node)
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -22,7 +21,6 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import ConfigError, CrdtmemError
 from crdtmem.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
-from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.settings import Settings
 from crdtmem.node.shards.copy_source import is_founder, node_name
 from crdtmem.node.shards.hand_over import copy_path
@@ -36,7 +34,6 @@ from crdtmem.wall_clock import now_us
 
 _BUSY_S: Final = 0.05
 _IDLE_S: Final = 1.0
-_SLOW_SPLIT_US: Final = 120_000_000
 _POLICIES_AT_ONCE: Final = 100
 _log = logging.getLogger("crdtmem.shards")
 
@@ -62,8 +59,8 @@ class ShardKeeper:
     def __init__(self, memory: Memory, settings: Settings) -> None:
         self._memory, self._settings = memory, settings
         self._in_file: ShardMap | None = None
-        self._file_problem: ConfigError | None = None
-        self._failure: CrdtmemError | None = None
+        self.file_problem: ConfigError | None = None
+        self.failure: CrdtmemError | None = None
         self._is_running = False
 
     @property
@@ -122,9 +119,9 @@ class ShardKeeper:
             found, shard = map_in_file(self._settings), self.shard
             if found is not None and shard is not None and found.version >= shard.map.version:
                 self._require_same_tenants(shard, found)
-            self._in_file, self._file_problem = found, None
+            self._in_file, self.file_problem = found, None
         except ConfigError as error:
-            self._file_problem = error
+            self.file_problem = error
 
     def _require_same_tenants(self, shard: Shard, found: ShardMap) -> None:
         moves = shard.map.placement.changes_to(found.placement)
@@ -161,24 +158,6 @@ class ShardKeeper:
             "split": split,
         }
 
-    def findings(self) -> Iterator[Finding]:
-        """Yield the problems of the shard."""
-        shard, epoch = self.shard, self._memory.engine.epoch
-        if shard is None:
-            return
-        for error in filter(None, (self._file_problem, self._failure)):
-            subject = "file" if error is self._file_problem else "record"
-            yield Finding("shard", WARNING, error.message, error.hint, subject)
-        if not shard.is_recorded and (older := epoch.lacking([SHARDS])):
-            names = ", ".join(epoch.name_of(member.replica) for member in older)
-            words = f"the shard is not recorded, since {names} would not obey the record"
-            yield Finding("shard", WARNING, words, "upgrade these nodes", "members")
-        handover = shard.handover
-        if handover and handover.heir and now_us() - handover.closed_us > _SLOW_SPLIT_US:
-            words = f"the split to shard {handover.target} is not finished; its tenants may pause"
-            remedy = f"start {handover.heir} of that shard, and repeat `crdtmem shards split`"
-            yield Finding("split_unfinished", CRITICAL, words, remedy)
-
     # ------------------------------------------------------------------ steps
 
     async def _run(self) -> None:
@@ -188,9 +167,9 @@ class ShardKeeper:
                 looked_s = clock()
                 self.read_file()
             try:
-                is_busy, self._failure = await self._step(), None
+                is_busy, self.failure = await self._step(), None
             except CrdtmemError as error:
-                is_busy, self._failure = False, error
+                is_busy, self.failure = False, error
             await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
 
     async def _step(self) -> bool:

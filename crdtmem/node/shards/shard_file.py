@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from crdtmem.api.text_files import text_of
+from crdtmem.client.address import parse_address
 from crdtmem.crdt.placement import Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site, require_names
 from crdtmem.errors import ConfigError, InvalidValue
@@ -73,7 +74,8 @@ def read_shard_file(path: str | Path) -> ShardFile:
         value = tomllib.loads(text_of(Path(path).read_bytes(), str(path)))
         split = value.pop("split", None)
         found = ShardMap.from_value(value)
-        return ShardFile(found, None if split is None else _split_of(found, split))
+        content = ShardFile(found, None if split is None else _split_of(found, split))
+        _check_addresses(found if content.split is None else content.split.after)
     except OSError as error:
         words = f"cannot read the file of shards {path}: {error.strerror or error}"
         raise ConfigError(words, hint="docs/scale.md shows one") from error
@@ -81,6 +83,17 @@ def read_shard_file(path: str | Path) -> ShardFile:
         raise ConfigError(f"{path} is no TOML: {error}", hint="docs/scale.md shows one") from error
     except (ConfigError, InvalidValue) as error:
         raise ConfigError(f"{path}: {error.message}", hint=error.hint) from error
+    return content
+
+
+def _check_addresses(known: ShardMap) -> None:
+    shards: dict[str, int] = {}
+    for number, site in known.sites.items():
+        for address in site.addresses(""):
+            parse_address(address)
+            if shards.setdefault(address, number) != number:
+                words = f"shards {shards[address]} and {number} both have the address {address}"
+                raise ConfigError(words, hint="behind a proxy, end each address in /shard/N")
 
 
 def _split_of(before: ShardMap, table: Any) -> Split:
