@@ -187,34 +187,12 @@ def erase_command(
         raise click.UsageError("name the person, and a --reason")
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise click.UsageError("an erasure is for good: list it with --dry-run, then add --yes")
-    is_listed = True
-    try:
-        found = ask(lambda client: _entries_about(client, name, words), **where)
-    except (Forbidden, Unreachable) as error:
-        if not {"shard", "shards"} & error.details.keys():
-            raise
-        if words or dry_run or not yes:
-            error.hint += "; nothing was erased: --yes without --find erases without a listing"
-            raise
-        # A shard that is away or closed must not keep the erasure from the others.
-        found, is_listed = [], False
+    found = _listing(name, words, where, is_needed=bool(words) or dry_run or not yes)
+    is_listed, found = found is not None, found or []
     if not derived:
         found = [one for one in found if one.matched != ("evidence",)]
     if dry_run or not yes:
-        kept = (
-            ask(lambda client: _entries_with_names(client, replace, found), **where)
-            if replace
-            else []
-        )
-        if as_json:
-            listed = {"entries": found, "replaced": kept}
-            values = {word: [one.as_value() for one in some] for word, some in listed.items()}
-            print_json({"subject": name, **values})
-        else:
-            _show(found)
-        if kept and not as_json:
-            click.echo("these stay, with a pseudonym in place of the name:")
-            _show(kept)
+        _preview(name, found, replace, where, as_json=as_json)
         if dry_run:
             return
         click.confirm(
@@ -237,6 +215,41 @@ def erase_command(
     if waiting := _not_yet_erased(erasure):
         text += f"\nbytes are still to be erased on {', '.join(waiting)} ({_UNTIL_ERASED})"
     print_result({**erasure, "entries": len(found) if is_listed else None}, text, as_json=as_json)
+
+
+def _listing(
+    name: str, words: Sequence[str], where: dict[str, Any], *, is_needed: bool
+) -> list[Mention] | None:
+    """Return the entries about a person.
+
+    If a shard is away or closed, return ``None`` unless the list ``is_needed``: that shard must not
+    keep the erasure from the others.
+    """
+    try:
+        return ask(lambda client: _entries_about(client, name, words), **where)
+    except (Forbidden, Unreachable) as error:
+        if not {"shard", "shards"} & error.details.keys():
+            raise
+        if is_needed:
+            error.hint += "; nothing was erased: --yes without --find erases without a listing"
+            raise
+        return None
+
+
+def _preview(
+    name: str, found: list[Mention], names: Sequence[str], where: dict[str, Any], *, as_json: bool
+) -> None:
+    """Print the entries that an erasure removes, and those in which it replaces ``names``."""
+    kept = ask(lambda client: _entries_with_names(client, names, found), **where) if names else []
+    if as_json:
+        listed = {"entries": found, "replaced": kept}
+        values = {word: [one.as_value() for one in some] for word, some in listed.items()}
+        print_json({"subject": name, **values})
+        return
+    _show(found)
+    if kept:
+        click.echo("these stay, with a pseudonym in place of the name:")
+        _show(kept)
 
 
 def _not_yet_erased(erasure: dict[str, Any]) -> dict[str, str]:

@@ -203,6 +203,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         return answer
 
     async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
+        """Return the items of an answer in parts, and the result at its end."""
         declared = VERBS[verb]
         return await self._gather_page(
             verb, declared.pack(*values), declared.form.decode, seen_at=declared.context_at
@@ -253,6 +254,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         return found
 
     async def _select(self, query: Query) -> Selected:
+        """Return a page of a selection."""
         from crdtmem.api.select import decode_page, encode_query
 
         selected, context = decode_page(await self.call("select", encode_query(query)))
@@ -260,6 +262,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         return selected
 
     async def _count(self, query: Query) -> int:
+        """Return the number of items in a selection."""
         from crdtmem.api.select import encode_query
 
         count, context = await self.call("count", encode_query(query))

@@ -25,6 +25,7 @@ from typing import Any
 
 from crdtmem import connect
 from tests.bench.report import Row
+from tests.waiting import every
 
 _TENANTS, _KEYS, _BATCH, _IN_FLIGHT = 256, 400, 100, 32
 _LEVEL = 1.2
@@ -115,12 +116,13 @@ async def _split_under_load(folder: Path, url: str, keys: int) -> dict[str, Any]
         )  # fmt: skip
 
         async def count(name: tuple[str, str]) -> None:
-            while split.returncode is None:
+            async for _ in every(0.1):
+                if split.returncode is not None:
+                    return
                 began_s = time.monotonic()
                 await memory.space(*name).counter("n").increment()
                 counted[name] += 1
                 longest_s[name] = max(longest_s[name], time.monotonic() - began_s)
-                await asyncio.sleep(0.1)
 
         began_s = time.monotonic()
         (printed, _), *_ = await asyncio.gather(split.communicate(), *map(count, names))

@@ -24,7 +24,7 @@ from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from tests.node.inside import run
 from tests.node.processes import crdtmem
 from tests.shards.fleet import PATIENCE_MS, Fleet, changes_until, fleet_of
-from tests.waiting import eventually, eventually_answered
+from tests.waiting import eventually, eventually_answered, every
 
 TENANTS = [("app", name) for name in ("ada", "bob", "cy", "dora", "eve", "fay")]
 ONE = {"": [0], "app": [0]}
@@ -41,11 +41,12 @@ class Load:
         ]
 
     async def _write(self, client: Any, name: tuple[str, ...]) -> None:
-        while self._goes_on:
+        async for _ in every(0.02):
+            if not self._goes_on:
+                return
             await client.space(*name).counter("n").increment()
             await client.space(*name).stream("s").publish(1)
             self.acknowledged[name] += 1
-            await asyncio.sleep(0.02)
 
     async def progress(self) -> None:
         before = self.acknowledged.copy()
