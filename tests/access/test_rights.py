@@ -30,7 +30,8 @@ _ADMINS: Final = {"status", "members", "member_changes", "peers"}
 _OPERATORS: Final = {
     "verify", "backup", "checkpoint", "rescue_list", "rescue", "evict", "exclude", "rejoin",
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",
-    "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts",
+    "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts", "hand_over",
+    "release",
 }  # fmt: skip
 _OF_TEAM: Final = (("team", "notes"), ("team", "tasks"))
 
@@ -103,7 +104,9 @@ def test_every_verb_is_answered_as_role_and_spaces_allow(
         async with await connect(served.base, key=made["key"]) as client:
             for case in all_cases(tmp_path):
                 wanted = case.refused if _is_allowed(case, role, space) else "forbidden"
-                asked = {"websocket": by_client(client, case), "http": case.over_http(http)}
+                asked = {"websocket": by_client(client, case)}
+                if case.over_http is not None:
+                    asked["http"] = case.over_http(http)
                 for way, answer in asked.items():
                     code, _ = await outcome(answer, case)
                     if code != wanted:
