@@ -467,7 +467,7 @@ def test_application_imports_only_the_public_api() -> None:
 def test_manual_has_the_tables_of_errors_and_checks() -> None:
     page = (ROOT / "docs" / "desk.md").read_text(encoding="utf-8")
     rows = dict(re.findall(r"^\| `([\w ]+)` \|(.*)\|$", page, re.MULTILINE))
-    assert EXPLAINED.keys() == NODE_ACCIDENTS.keys()
+    assert EXPLAINED.keys() == {*NODE_ACCIDENTS, "split"}
     for name, codes in {**EXPLAINED, **REFUSALS}.items():
         assert set(re.findall(r"`(\w+)`", rows[name].rpartition("|")[2])) == codes, name
     assert {check for check, _, _ in FAULTS} <= rows.keys()
