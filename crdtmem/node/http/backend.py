@@ -53,8 +53,7 @@ class RequestBackend(VerbReads):
 
     @property
     def _placement(self) -> Placement | None:
-        shard = self._memory.engine.replica.shard
-        return None if shard is None else shard.map.placement
+        return self._memory._placement
 
     def now_us(self) -> int:
         """Return the current time in microseconds."""
