@@ -132,14 +132,15 @@ class Placement:
     ) -> Placement:
         """Return the placement in which ``target`` has half of the source's slots of a prefix.
 
-        With ``whole`` it has all of them. Without a prefix, the rule in which the source has most
-        slots is divided, and of several such rules the one with the longest prefix. Raises
-        ``InvalidValue`` if that would move nothing.
+        With ``whole`` it has all of them. Without a prefix, a rule that the source shares
+        with other shards is divided; among equals the one in which it has most slots, and then the
+        longest prefix. Raises ``InvalidValue`` if that would move nothing.
         """
         if prefix is None:
             rules = self.rules.items()
             sizes = {name: rule.count(source) for name, rule in rules if isinstance(rule, tuple)}
-            prefix = max(sizes, key=lambda name: (sizes[name], len(name)), default=())
+            ranks = {name: (1 < size < SLOTS, size, len(name)) for name, size in sizes.items()}
+            prefix = max(ranks, key=ranks.__getitem__, default=())
         prefix = _prefix_of(space_text(prefix))
         slots = list(self._slots(prefix))
         own = [slot for slot, shard in enumerate(slots) if shard == source]

@@ -76,6 +76,11 @@ def test_split_without_a_prefix_divides_the_longest_of_equal_rules() -> None:
     assert after.as_value() == {"": [0], "app": [0, 1]}
 
 
+def test_split_without_a_prefix_divides_the_rule_that_the_source_shares() -> None:
+    after = Placement.from_value({"": [0], "app": [0, 1]}).after_split(0, 2)
+    assert (after.owners_below(("app",)), after.as_value()[""]) == ([0, 1, 2], [0])
+
+
 @given(st.integers(0, (1 << 62) - 1), st.integers(0, 255))
 def test_replica_id_names_its_shard(drawn: int, shard: int) -> None:
     replica = id_in_shard(drawn << 1 | 1, shard)

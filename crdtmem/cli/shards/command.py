@@ -166,7 +166,7 @@ def run_command(
 @click.option(
     "--prefix",
     help="Move half of the source's tenants below this prefix; each next label is a tenant. "
-    "Default: the prefix of which the source has most.",
+    "Default: a prefix that the source shares with other shards, else its longest.",
 )
 @click.option("--whole", is_flag=True, help="Move all that the source has below --prefix.")
 @click.option(

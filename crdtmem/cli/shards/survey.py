@@ -11,7 +11,7 @@ from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap
-from crdtmem.errors import CrdtmemError, Forbidden
+from crdtmem.errors import CrdtmemError, Forbidden, MalformedFrame
 
 Connect = Callable[[Sequence[str]], Opening[Client]]
 """Connects to the first of some nodes that answers, with the key and certificates of a command."""
@@ -62,6 +62,9 @@ async def survey(known: ShardMap, connect: Connect, *shards: int) -> list[NodeSt
                 return NodeState(number, region, address, await client.call("status", (True,)))
         except Forbidden:
             raise
+        except MalformedFrame:
+            # Earlier versions know no brief status.
+            return NodeState(number, region, address, {}, "it runs a version before 0.4.0")
         except CrdtmemError as error:
             return NodeState(number, region, address, {}, error.message)
 
