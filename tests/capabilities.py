@@ -14,6 +14,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 import sysconfig
 from collections.abc import Callable
 from functools import cache
@@ -103,6 +104,26 @@ def _browser() -> bool:
     return _module("playwright")() and shutil.which("chromium") is not None
 
 
+CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_MODEL_FILES = ("config.json", "tokenizer.json", "tokenizer_config.json", "model.safetensors")
+
+
+@cache
+def hub_model(name: str) -> Path | None:
+    """Return the folder of a model, downloaded once; ``None`` if the hub does not serve it."""
+    from huggingface_hub import hf_hub_download, try_to_load_from_cache
+
+    paths = [try_to_load_from_cache(name, file) for file in _MODEL_FILES]
+    if not all(isinstance(path, str) for path in paths):
+        try:
+            paths = [hf_hub_download(name, file) for file in _MODEL_FILES]
+        # A broken download raises the errors of whichever HTTP library this version uses.
+        except Exception as error:  # noqa: BLE001
+            print(f"the hub does not serve {name}: {error!r}", file=sys.stderr)
+            return None
+    return Path(paths[0]).parent
+
+
 RELEASES = ROOT.parent / "shared" / "releases"
 
 CAPABILITIES: dict[str, Capability] = {
@@ -119,6 +140,12 @@ CAPABILITIES: dict[str, Capability] = {
     "curl": Capability(_command("curl"), True, "apt-get install curl"),
     "openssl": Capability(_command("openssl"), True, "apt-get install openssl"),
     "sentences": Capability(_module("onnxruntime"), True, "pip install '.[sentences]'"),
+    "gguf": Capability(_module("gguf"), True, "pip install '.[test]'"),
+    "chat_model": Capability(
+        lambda: hub_model(CHAT_MODEL) is not None,
+        False,
+        f"the model hub is unreachable or refuses {CHAT_MODEL}; try again later",
+    ),
     "browser": Capability(_browser, True, "pip install '.[browser]' and apt-get install chromium"),
     "obstore": Capability(_module("obstore"), True, "pip install '.[test]'"),
     "opentelemetry": Capability(_module("opentelemetry.sdk"), True, "pip install '.[test]'"),

@@ -1,7 +1,8 @@
 """Runs servers of other projects for tests: starts, stops and kills them, on loopback only.
 
 What Debian lacks comes from conda-forge, Maven and npm, and is installed once, into a cache outside
-the checkout. ``python -m tests.servers`` installs all of it; otherwise its first test does.
+the checkout. ``python -m tests.servers`` installs all of it; otherwise its first test does. That
+includes a small language model, unless the model hub does not serve it.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ import socket
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final, Self
 
-from tests.capabilities import needs
+from tests.capabilities import CHAT_MODEL, absence, hub_model, needs
 from tests.node.cluster import free_ports
 from tests.waiting import wait_for_start
 
@@ -28,6 +31,7 @@ _CONDA_PACKAGES: Final = {
     "etcd": ("etcd",),
     "helm": ("kubernetes-helm",),
     "kube-apiserver": ("kubernetes-server",),
+    "llama-server": ("llama.cpp",),
     "postgres": ("postgresql", "pgvector"),
     "oldest/postgres": ("postgresql=14",),
     "rclone": ("rclone",),
@@ -118,6 +122,23 @@ def mcp_memory_script() -> Path:
 
     home = cached(f"mcp-memory-{_MCP_MEMORY}", install)
     return home / "node_modules" / package / "dist" / "index.js"
+
+
+def gguf_file(model: str = CHAT_MODEL) -> Path:
+    """Return the file of a SmolLM2 model for llama.cpp; without the hub the test is skipped."""
+
+    def install(home: Path) -> None:
+        needs("gguf")
+        from tests.gguf_model import convert
+
+        if model == CHAT_MODEL:
+            needs("chat_model")
+        if (folder := hub_model(model)) is None:
+            raise OSError(f"the hub does not serve {model}")
+        home.mkdir()
+        convert(folder, home / "model.gguf")
+
+    return cached(f"{model.replace('/', '--')}-q8_0", install) / "model.gguf"
 
 
 class Server(ABC):
@@ -266,7 +287,41 @@ class Redis(Server):
                 return False
 
 
+class LlamaServer(Server):
+    """llama.cpp's server on one thread: ``model`` behind OpenAI's protocol at ``url``."""
+
+    def __init__(
+        self, folder: Path, *settings: str, model: str = CHAT_MODEL, context_tokens: int = 4_096
+    ) -> None:
+        super().__init__(folder)
+        self.model = model
+        self._file = gguf_file(model)
+        self._program = program("llama-server")
+        self._settings = "--ctx-size", str(context_tokens), *settings
+        (self.port,) = free_ports(1)
+        self.url = f"http://127.0.0.1:{self.port}/v1"
+
+    def command(self) -> Sequence[str]:
+        """Return the command that starts the server."""
+        model = "--model", str(self._file), "--alias", self.model
+        listens = "--host", "127.0.0.1", "--port", str(self.port)
+        sizes = "--threads", "1", "--parallel", "1"
+        # MKL does not take its number of threads from the options.
+        start = "env", "MKL_NUM_THREADS=1", self._program
+        return [*start, *model, *listens, *sizes, *self._settings]
+
+    def answers(self) -> bool:
+        """Return whether the server has loaded the model."""
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=5)) as connection:
+            try:
+                connection.request("GET", "/health")
+                return connection.getresponse().status == 200
+            except (OSError, HTTPException):
+                return False
+
+
 if __name__ == "__main__":
     print(*map(installed, ("postgres", "oldest/postgres", "rclone")), sep="\n")
     print(*map(program, ("helm", "redis-server", "etcd", "kube-apiserver")), sep="\n")
     print(kafka_jars(), schema_registry_jar(), mcp_memory_script(), sep="\n")
+    print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")
