@@ -24,7 +24,7 @@ _EXPORTS: Final = """
 api.backend ChangeFeed
 api.blob Blob
 api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found Instruction Proposal
-api.facts Recalled Recollection Remembered Said settle
+api.facts Judged Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
 api.moved_facts MovedFacts
@@ -55,6 +55,8 @@ errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion U
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
 memory Memory
+recall.model_judge ModelJudge
+recall.pair_screen PairScreen
 replica.changes Change Lagging Part
 replica.read_results Conflict EntryView Reading
 replica.subjects.mentions Mention

@@ -9,11 +9,13 @@ from crdtmem.api.facts import Fact as Fact
 from crdtmem.api.facts import Facts as Facts
 from crdtmem.api.facts import Found as Found
 from crdtmem.api.facts import Instruction as Instruction
+from crdtmem.api.facts import Judged as Judged
 from crdtmem.api.facts import Proposal as Proposal
 from crdtmem.api.facts import Recalled as Recalled
 from crdtmem.api.facts import Recollection as Recollection
 from crdtmem.api.facts import Remembered as Remembered
 from crdtmem.api.facts import Said as Said
+from crdtmem.api.facts import Verdict as Verdict
 from crdtmem.api.facts import settle as settle
 from crdtmem.api.files import FileInfo as FileInfo
 from crdtmem.api.files import Files as Files
@@ -106,6 +108,8 @@ from crdtmem.errors import WrongCluster as WrongCluster
 from crdtmem.errors import WrongShard as WrongShard
 from crdtmem.hosting.attach import attach as attach
 from crdtmem.memory import Memory as Memory
+from crdtmem.recall.model_judge import ModelJudge as ModelJudge
+from crdtmem.recall.pair_screen import PairScreen as PairScreen
 from crdtmem.replica.changes import Change as Change
 from crdtmem.replica.changes import Lagging as Lagging
 from crdtmem.replica.changes import Part as Part

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.import_notes import origin_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import freeze, thaw
+from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, DataType
 from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.bounded import NOBODY
@@ -48,6 +48,7 @@ from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.home_walks import listed_slot, tables_of
 from crdtmem.replica.read_results import SpaceReader, describe
@@ -524,7 +525,11 @@ def _fact_operations(
     place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
         live = sorted(reader.live(place[field]), key=canonical_order)
-        for entry in live if field == CLAIM else live[-1:]:
+        if other_of(field):
+            # The verdict that rules is the last, and the two siblings of a conflict are one write.
+            live.sort(key=lambda entry: entry[2].trust)
+            live = list({(pack(one[1]), one[2].order): one for one in live}.values())
+        for entry in live if field == CLAIM or other_of(field) else live[-1:]:
             changes = part_of(str(field), entry[1])
             yield "write", (changes,), entry, field == CLAIM and len(live) > 1
 

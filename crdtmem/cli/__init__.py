@@ -80,6 +80,9 @@ COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
         ),
         "facts": CommandEntry("crdtmem.cli.facts", "Add and find facts, and settle conflicts."),
         "drift": CommandEntry("crdtmem.cli.facts", "List facts of instructions that changed."),
+        "judge": CommandEntry(
+            "crdtmem.cli.judge", "Let a model find facts that contradict others."
+        ),
         "recall": CommandEntry("crdtmem.cli.recall", "Search facts by a question, with scores."),
         "index": CommandEntry("crdtmem.cli.recall", "Show, verify or rebuild recall's indexes."),
         "mcp": CommandEntry("crdtmem.cli.mcp", "Serve a memory to Claude Code, Codex and others."),

@@ -222,7 +222,7 @@ def ask(
     # Imported late: some commands have these options and never connect.
     from crdtmem.client.client import connect
 
-    url, key = node_url or _configured_url(config_path), _given_key()
+    url, key = node_url or _configured_url(config_path), given_key()
     files = _given_tls_files(url, config_path)
 
     async def run() -> T:
@@ -250,7 +250,7 @@ def connector(
     """Return a function that connects to other nodes with the key and certificates of a command."""
     from crdtmem.client.client import connect
 
-    key = _given_key()
+    key = given_key()
 
     def connected(urls: Sequence[str]) -> Opening[Client]:
         files = _given_tls_files(urls[0], config_path)
@@ -345,7 +345,7 @@ async def _ask_store(work: Callable[[Client], Awaitable[T]], url: str, timeout_m
         return await work(memory)
 
 
-def _given_key() -> str | None:
+def given_key() -> str | None:
     """Return the API key from ``--key-file`` or the environment; ``None`` without one."""
     context = click.get_current_context(silent=True)
     path = None if context is None else context.meta.get(_KEY_FILE)

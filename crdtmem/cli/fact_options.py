@@ -150,11 +150,17 @@ def show_facts(
         table.add_column(column, no_wrap=column != "fact")
     for fact in found:
         since = local_time(began_us(fact))[:16]
-        texts = (fact.id, str(fact), authors_of(fact), since, competing_authors(fact))
+        texts = (fact.id, marked_text(fact), authors_of(fact), since, competing_authors(fact))
         table.add_row(*map(cell, texts))
     wide_console().print(table)
     if more:
         click.echo(f"there are more than {limit}: see --limit", err=True)
+
+
+def marked_text(fact: Fact) -> str:
+    """Return the text of a fact, with what verdicts say against it."""
+    against = "".join([f" [contradicted by: {claim}]" for claim in fact.rivals.values()])
+    return f"{fact} [outdated]" if fact.replaced_by else f"{fact}{against}"
 
 
 def began_us(fact: Fact) -> int:
@@ -169,7 +175,7 @@ def authors_of(fact: Fact) -> str:
 
 def competing_authors(fact: Fact) -> str:
     """Return the authors of the competing claims, an empty text if there are none."""
-    if not fact.contested:
+    if not (fact := fact.as_conflict()).contested:
         return ""
     named = {claim.author for claim in fact.claims if claim.author not in fact.authors}
     return f"by {', '.join(sorted(filter(None, named))) or 'others'}"

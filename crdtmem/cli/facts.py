@@ -24,6 +24,7 @@ from crdtmem.api.facts import (
     containing,
     missing,
 )
+from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.cli.base import ask, find_space, node_options, write_options
 from crdtmem.cli.durations import ttl_options
@@ -46,6 +47,7 @@ from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time, moment_field, take_time
 from crdtmem.cli.values import parse_value_argument
 from crdtmem.client.client import Client
+from crdtmem.crdt.verdicts import RELATIONS
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
@@ -168,18 +170,22 @@ def _print_outcome(remembered: Remembered, *, as_json: bool) -> None:
     context = None if committed is None else str(committed.context)
     if as_json:
         printed = {"id": remembered.id, "action": remembered.action, "reason": remembered.reason}
-        print_json({**printed, "context": context})
+        near = [fact.as_value() for fact in remembered.nearest]
+        print_json({**printed, "context": context, **({"nearest": near} if near else {})})
         return
     click.echo(one_line(remembered.id))
     reason = f": {remembered.reason}" if remembered.reason else ""
     click.echo(one_line(f"{remembered.action}{reason}"), err=True)
+    for fact in remembered.nearest:
+        click.echo(one_line(f"near {fact.id}: {fact.describe()}"), err=True)
 
 
 def _show(fact: Fact) -> None:
     """Print one fact with all its claims."""
     table = Table(show_header=False, box=None, pad_edge=False)
+    fact = fact.as_conflict()
     value = fact.as_value()
-    for name in ("claims", "context", "authors", "contested"):
+    for name in ("claims", "context", "authors", "contested", "verdicts", "heads_conflict"):
         value.pop(name, None)
     for name, item in value.items():
         if name.endswith("_us"):
@@ -188,6 +194,8 @@ def _show(fact: Fact) -> None:
     wide_console().print(table)
     if fact.claims:
         print_table(("claim", "author", "region", "time", "trust", "dot"), map(_row, fact.claims))
+    for verdict in fact.verdicts:
+        click.echo(one_line(f"{verdict.describe()}; that is the fact {verdict.fact_id}"))
     if fact.contested:
         click.echo("contested: settle it with crdtmem facts resolve SPACE ID --claim DOT", err=True)
 
@@ -226,12 +234,24 @@ def facts_command() -> None:
     is_flag=True,
     help="Let the subject have only one object for this predicate: replace the earlier one.",
 )
+@click.option(
+    "--nearest",
+    type=click.IntRange(0, MOST_NEAREST),
+    default=0,
+    help="Also list so many earlier facts that this one may repeat, replace or contradict.",
+)
 @_claim_options
 @scopes
 @write_options
 @node_options
 def _add(
-    space: str, text: str | None, key: str | None, only: bool, as_json: bool, **given: Any
+    space: str,
+    text: str | None,
+    key: str | None,
+    only: bool,
+    nearest: int,
+    as_json: bool,
+    **given: Any,
 ) -> None:
     """Add a fact from TEXT, or from --subject, --predicate and --object, and print its id.
 
@@ -241,15 +261,15 @@ def _add(
     said = _take_claim(given)
     if text is not None:
         said["text"] = text
-    if only and (key is not None or not {"subject", "predicate"} <= said.keys()):
-        raise click.UsageError("--only takes --subject and --predicate, and no --key")
+    if only and (key is not None or nearest or not {"subject", "predicate"} <= said.keys()):
+        raise click.UsageError("--only takes --subject and --predicate, and no --key or --nearest")
 
     async def add(facts: Facts) -> Remembered:
         named = await _named_instruction(facts, said)
         if only:
             stated = [named.pop(name, None) for name in ("subject", "predicate", "object")]
             return await facts.set(*stated, **named)
-        return await facts.add(key=key, **named)
+        return await facts.add(key=key, nearest=nearest, **named)
 
     _print_outcome(ask_facts(space, given, add), as_json=as_json)
 
@@ -329,9 +349,7 @@ def _search(space: str, words: tuple[str, ...], where: str | None, **given: Any)
 @list_options
 def _conflicts(space: str, **given: Any) -> None:
     """List the facts of SPACE that have competing claims; `facts resolve` settles one."""
-
-    contested = {"contested": True}
-    list_facts(space, given, lambda facts, **page: facts.get_all(where=contested, **page))
+    list_facts(space, given, lambda facts, **page: facts.conflicts_page(**page))
 
 
 @facts_command.command("update")
@@ -485,6 +503,29 @@ def _resolve(
         return await facts.resolve(fact_id, dot=claim, expect=seen, **named)
 
     _print_outcome(ask_facts(space, given, resolve), as_json=as_json)
+
+
+@facts_command.command("relate")
+@click.argument("space")
+@click.argument("fact_id", metavar="ID")
+@click.argument("relation", type=click.Choice(RELATIONS))
+@click.argument("other_id", metavar="OTHER")
+@scopes
+@write_options
+@node_options
+def _relate(
+    space: str, fact_id: str, relation: str, other_id: str, as_json: bool, **given: Any
+) -> None:
+    """Store a verdict on the facts ID and OTHER of SPACE.
+
+    It overrules verdicts of equal and lower trust. No fact is deleted.
+
+    \b
+    crdtmem facts relate team/notes NEW replaces OLD --author ada
+    crdtmem facts relate team/notes ONE compatible OTHER --trust 1
+    """
+    done = ask_facts(space, given, lambda facts: facts.relate(fact_id, relation, other_id))
+    _print_outcome(done, as_json=as_json)
 
 
 # ------------------------------------------------------------------ the past

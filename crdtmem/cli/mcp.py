@@ -18,8 +18,8 @@ import click
 
 from crdtmem.cli.base import (
     _configured_url,
-    _given_key,
     _given_tls_files,
+    given_key,
     machine_memory_url,
     node_options,
     own_store_file,
@@ -181,7 +181,7 @@ def mcp_command(
         )
     where = None if listen is None else _host_and_port(listen)
     _check_names(hosts)
-    url, key, tls_files = _address(node_url, config_path), _given_key(), _given_tls_files()
+    url, key, tls_files = _address(node_url, config_path), given_key(), _given_tls_files()
     from crdtmem.integrations.mcp.server import ServedSpace, serve_http, serve_stdio
 
     named = {name: scope for name in SCOPES if (scope := given.get(name)) is not None}

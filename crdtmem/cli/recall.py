@@ -19,6 +19,7 @@ from crdtmem.cli.fact_options import (
     competing_authors,
     everybody_option,
     filter_of,
+    marked_text,
     past_option,
     scopes,
     where_option,
@@ -134,7 +135,12 @@ def _show(found: Recalled, *, explain: bool) -> None:
         table.add_row(
             f"{hit.score:.3f}",
             *(f"{hit.parts.get(name, 0):.3f}" for name in parts),
-            *(cell(str(fact)), cell(authors_of(fact)), since, cell(competing_authors(fact))),
+            *(
+                cell(marked_text(fact)),
+                cell(authors_of(fact)),
+                since,
+                cell(competing_authors(fact)),
+            ),
         )
     if not found.hits:
         click.echo("nothing that is remembered here answers that", err=True)

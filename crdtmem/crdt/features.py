@@ -28,6 +28,7 @@ from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space
+from crdtmem.crdt.verdicts import VERDICTS
 
 RIGHTS_ON_REQUEST: Final = "rights-on-request"
 """Announced by members that answer requests for rights. No data needs it."""
@@ -62,6 +63,7 @@ FEATURES: Final = frozenset(
         TASK_SCHEDULING,
         FACTS_PER_USER,
         SHARDS,
+        VERDICTS,
     }
 ) - {""}
 """The features that this program reads."""

@@ -56,6 +56,7 @@ def start_checks(settings: Settings) -> list[tuple[str, Callable[[], object]]]:
         ("store", partial(_check_store, settings.store)),
         ("key ring", partial(find_ring, settings)),
         ("recall", partial(_check_recall, settings.recall)),
+        *([("judge", settings.judge.key)] if settings.judge.url else []),
         ("http", partial(_check_http, settings)),
         *([("shards", partial(map_in_file, settings))] if settings.shards.file else []),
         ("control socket", SocketPath(control_path(settings)).check),

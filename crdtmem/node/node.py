@@ -46,6 +46,7 @@ from crdtmem.node.handlers.state_gate import StateGate
 from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.health.findings import find_problems, not_ready
 from crdtmem.node.health.watch import HealthWatch
+from crdtmem.node.judges import NodeJudges
 from crdtmem.node.logs import keeping_crash_dump
 from crdtmem.node.parts import Face
 from crdtmem.node.peers.connections import PeerConnections
@@ -143,6 +144,7 @@ class Node:
             find_problems=lambda: find_problems(self),
             not_ready=lambda: not_ready(self),
         )
+        self.judges = NodeJudges(memory, settings.judge)
         self.shards = ShardKeeper(memory, settings)
         verbs = {
             **shard_verbs(memory, self.shards),
@@ -233,6 +235,7 @@ class Node:
             runtime.spawn(node.memory.recall_indexer.reopen())
             runtime.spawn(node.audit.retention.run())
             runtime.spawn(announce_gaps(node.memory))
+            node.judges.start()
             node.health.start()
             await node._await_founding()
         except BaseException:
@@ -254,6 +257,7 @@ class Node:
     async def stop(self) -> None:
         """Stop every part, in the order of the module's docstring. Idempotent."""
         self.stopping.set()
+        await self.judges.stop()
         await self.health.stop()
         self.gate.close()
         self.control.stop_accepting()

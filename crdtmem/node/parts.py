@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from crdtmem.node.access.audit import Audit
     from crdtmem.node.access.gate import Gate
     from crdtmem.node.health.watch import HealthWatch
+    from crdtmem.node.judges import NodeJudges
     from crdtmem.node.peers.connections import PeerConnections
     from crdtmem.node.peers.gossip_mesh import MeshMember
     from crdtmem.node.rpc.connection import ControlService
@@ -74,6 +75,7 @@ class NodeParts(Protocol):
     audit: Audit
     gate: Gate
     health: HealthWatch
+    judges: NodeJudges
     service: ControlService
     shards: ShardKeeper
     faces: list[Face]

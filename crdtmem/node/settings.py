@@ -44,6 +44,7 @@ from crdtmem.api.text_files import text_of
 from crdtmem.api.wire.framing import SOCKET_PATH_BYTES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import MOST_SHARDS
+from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node import shadowing as shadowing
 from crdtmem.runtime.admission import Bounds
@@ -147,6 +148,14 @@ def _check_origin(text: str) -> str:
     return text
 
 
+def _check_space(text: str) -> str:
+    try:
+        parse_space(text)
+    except InvalidValue as error:
+        raise ValueError(error.message) from error
+    return text
+
+
 def _check_route(text: str) -> str:
     advertised, equals, dialled = text.partition("=")
     if not equals:
@@ -227,16 +236,67 @@ class RecallSettings(Section):
 
     def key(self) -> str:
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
-        if not self.key_file:
-            return ""
-        try:
-            return text_of(Path(self.key_file).read_bytes(), "the file").strip()
-        except (OSError, InvalidValue) as error:
+        return _service_key(self.key_file, "recall.key_file")
+
+
+def _service_key(path: str, setting: str) -> str:
+    """Return the key in the file that a setting names; empty without. Raises ``ConfigError``."""
+    if not path:
+        return ""
+    try:
+        return text_of(Path(path).read_bytes(), "the file").strip()
+    except (OSError, InvalidValue) as error:
+        raise ConfigError(
+            f"cannot read the key in {path}: {error}",
+            hint=f"name a file that this process may read, or leave {setting} out",
+            settings=(setting,),
+        ) from error
+
+
+class JudgeSettings(Section):
+    """A language model that judges in the background whether facts replace or contradict others."""
+
+    url: Annotated[str, Field(pattern=r"^(https?://.+)?$")] = ""
+    """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
+    receives the texts of the facts in judge.spaces. Empty: this node asks no judge."""
+
+    model: str = ""
+    """Name of the service's model."""
+
+    key_file: str = ""
+    """Path of a file that holds the service's key."""
+
+    spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
+    """The spaces to judge, such as team/notes, each with all spaces below it."""
+
+    nearest: Annotated[int, Field(ge=1, le=20)] = 3
+    """Number of earlier facts that each fact is compared with, by one call each."""
+
+    calls_per_hour: Annotated[int, Field(ge=1, le=1_000_000)] = 1_000
+    """Most calls of the model within an hour, for each of judge.spaces. Further facts wait."""
+
+    screen: bool = False
+    """Whether to learn from the verdicts which pairs are worth a call, and skip about half."""
+
+    trust: Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)] = 0
+    """Trust of the verdicts. They replace no claim of higher trust, and yield to verdicts of equal
+    or higher trust."""
+
+    @model_validator(mode="after")
+    def _check_service(self) -> JudgeSettings:
+        if any((self.url, self.model, self.spaces)) and not all(
+            (self.url, self.model, self.spaces)
+        ):
             raise ConfigError(
-                f"cannot read the key in {self.key_file}: {error}",
-                hint="name a file that this process may read, or leave recall.key_file out",
-                settings=("recall.key_file",),
-            ) from error
+                "a judge needs judge.url, judge.model and judge.spaces",
+                hint="set all three, or none of them",
+                settings=("judge.url", "judge.model", "judge.spaces"),
+            )
+        return self
+
+    def key(self) -> str:
+        """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
+        return _service_key(self.key_file, "judge.key_file")
 
 
 class HttpTlsSettings(Section):
@@ -590,6 +650,7 @@ class Settings(Section):
     probes: ProbeSettings = ProbeSettings()
     admission: AdmissionSettings = AdmissionSettings()
     recall: RecallSettings = RecallSettings()
+    judge: JudgeSettings = JudgeSettings()
     shards: ShardSettings = ShardSettings()
 
     _sources: dict[str, str] = PrivateAttr(default_factory=dict)

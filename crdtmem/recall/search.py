@@ -386,8 +386,9 @@ class SearchService:
     def _current_hits(
         self, space: SpaceName, query: RecallQuery, found: Iterable[Hit], validity: _Validity
     ) -> list[RecallHit]:
-        """Return the first hits that memory still holds, each fact once, as it is now."""
+        """Return the first hits that memory still holds, each once, as it is now by verdicts."""
         from crdtmem.api.facts.search_query import RecallHit
+        from crdtmem.recall.judged_hits import with_verdicts
 
         replica = self._runtime.engine.replica
         reader = validity.reader(self._now_us(), replica.policy(space))
@@ -395,13 +396,13 @@ class SearchService:
         hits: dict[str, RecallHit] = {}
         for hit in found:
             view = None if hit.key in hits else views.of(hit.key)
-            if view is not None and hit.dot in map(first_dot, view.claims):
+            if view is None or (len(hits) >= query.count and not view.is_judged):
+                continue
+            if hit.dot in map(first_dot, view.claims):
                 hits[hit.key] = RecallHit(
-                    hit.key, hit.dot, hit.score, hit.parts, view.value(), hit.instead_of
+                    hit.key, hit.dot, hit.score, hit.parts, view.stored(), hit.instead_of
                 )
-                if len(hits) == query.count:
-                    break
-        return list(hits.values())
+        return with_verdicts([*hits.values()], query, views.rulings)
 
 
 def _requested_counts(count: int) -> Iterator[int]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Backend
@@ -25,6 +26,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Siblings, is_moved, parse_dot
 from crdtmem.crdt.user_spaces import home_of, user_space
+from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import LimitExceeded
 from crdtmem.recall.fact_documents import document, documents
@@ -58,14 +60,12 @@ async def recall_past(
     has_users = recalling.runtime.engine.replica.facts.users.of(space)
     if has_users and "user" not in (query.scopes or {}):
         return await _recall_past_of_users(memory, recalling, space, query, query.as_of)
-    facts = FactsRead(memory, space, Instructions(None), query.scopes or {})
+    facts = _PastReader(memory, space, Instructions(None), query.scopes or {})
     past = await facts.as_of(query.as_of, where=query.where, everybody=query.scopes is None)
     keeper = await recalling.temporary()
     new = [each for fact in past for each in _documents_of(recalling, space, fact)]
     found = await recalling.on_thread(_search_once, keeper, new, query)
-    by_id = {fact.id: fact for fact in past}
-    hits = [_shown(hit, by_id[hit.key]) for hit in _best_of_each_fact(found, query.count)]
-    return RecallPage(hits, query.as_of, 0, keeper.model)
+    return RecallPage(await facts.hits_at(found, query), query.as_of, 0, keeper.model)
 
 
 def _documents_of(recalling: RecallIndexer, space: SpaceName, fact: Fact) -> list[SearchDocument]:
@@ -78,15 +78,11 @@ def _documents_of(recalling: RecallIndexer, space: SpaceName, fact: Fact) -> lis
     ]  # fmt: skip
 
 
-def _best_of_each_fact(found: Iterable[Hit], count: int) -> list[Hit]:
+def _best_of_each_fact(found: Iterable[Hit]) -> list[Hit]:
     best: dict[str, Hit] = {}
     for hit in found:
         best.setdefault(hit.key, hit)
-    return [*best.values()][:count]
-
-
-def _shown(hit: Hit, fact: Fact) -> RecallHit:
-    return RecallHit(hit.key, hit.dot, hit.score, hit.parts, fact.as_value(), hit.instead_of)
+    return [*best.values()]
 
 
 def _search_once(keeper: IndexKeeper, new: list[SearchDocument], query: RecallQuery) -> list[Hit]:
@@ -126,12 +122,7 @@ async def _recall_past_of_users(
         if past.missed_no_change:
             break
     found = await recalling.on_thread(partial(best.hits, least=query.least, now_us=past.latest_us))
-    hits = [
-        _shown(hit, fact)
-        for hit in _best_of_each_fact(found, query.count)
-        if (fact := await past.facts.get(hit.key, as_of=moment)) is not None
-    ]
-    return RecallPage(hits, moment, 0, model)
+    return RecallPage(await past.facts.hits_at(found, query), moment, 0, model)
 
 
 class _PastReader(FactsRead):
@@ -140,6 +131,17 @@ class _PastReader(FactsRead):
     async def changed_ids(self, moment: Context) -> dict[str, None]:
         """Return the ids of the facts that were written after a moment."""
         return await self._changed_since(moment)
+
+    async def hits_at(self, found: Iterable[Hit], query: RecallQuery) -> list[RecallHit]:
+        """Return the best hits with their facts and verdicts as they were at ``query.as_of``."""
+        from crdtmem.recall.judged_hits import with_verdicts
+
+        stored, hits = self._stored(as_of=query.as_of), list[RecallHit]()
+        for hit in _best_of_each_fact(found):
+            fact = await stored.ruled(methodcaller("fact", hit.key))
+            if fact is not None and (len(hits) < query.count or has_effects(fact)):
+                hits.append(RecallHit(hit.key, hit.dot, hit.score, hit.parts, fact, hit.instead_of))
+        return await stored.ruled(partial(with_verdicts, hits, query))
 
 
 class _PastSpaces:

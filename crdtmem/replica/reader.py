@@ -31,11 +31,12 @@ from crdtmem.crdt.streams.groups import selected_groups
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.verdicts import VERDICTS, may_conflict
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.replica.census import Census, entries_of, keys_of
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.index import FactIndex, FactPage, FactQuery
-from crdtmem.replica.facts.listings import contested_facts, fact_ids
+from crdtmem.replica.facts.listings import conflict_by_verdicts, contested_facts, fact_ids
 from crdtmem.replica.held_names import HeldNames
 from crdtmem.replica.key_order import ContestedKeys, KeyOrders, SpaceOrder
 from crdtmem.replica.lazy_order import FEW
@@ -559,13 +560,17 @@ class ReadSide:
             resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
             start = "" if begun is None else begun[2]
             for key, place in self._contested_places(name, code, tables, start):
-                found = kind.conflicts(place, reader.of_key(place))
+                found = [*kind.conflicts(place, reader.of_key(place))]
+                if code == FactType.code and place is not None and may_conflict(place):
+                    found += conflict_by_verdicts(self.views, self.facts.users, name, key, reader)
                 for field, entries in sorted(found, key=_by_field):
                     if begun is not None and key == begun[2]:
                         if _by_field((field, None)) <= _by_field((begun[3], None)):
                             continue
                     siblings = [describe(entry).as_value() for entry in entries]
-                    value = thaw(kind.resolved(entries, reader))
+                    # Readers see all facts of a conflict by verdicts: no resolver chooses.
+                    is_judged = code == FactType.code and field == VERDICTS
+                    value = None if is_judged else thaw(kind.resolved(entries, reader))
                     yield name, kind.name, key, field, resolver, value, siblings
 
 

@@ -49,6 +49,7 @@ from crdtmem.crdt.subjects import (
     with_persons,
 )
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
+from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -391,6 +392,8 @@ def _features_of(operation: Operation) -> frozenset[str]:
         feature = PROLONGING
     elif _needs_user_spaces(operation):
         feature = FACTS_PER_USER
+    elif operation.datatype == FACT and arguments and type(arguments[0]) is dict:
+        feature = VERDICTS if VERDICTS in arguments[0] else feature
     if not feature:
         return _NO_FEATURES
     named = operation.options is not None and SUBJECTS in operation.options.metadata

@@ -18,9 +18,10 @@ from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreement, Disagreements
 from crdtmem.api.facts.decision import DecisionPolicy
 from crdtmem.api.facts.extraction import Extract
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Fact, Verdict
 from crdtmem.api.facts.facts import DeletedFacts, Facts, Remembered
 from crdtmem.api.facts.instructions import Instruction, Instructions
+from crdtmem.api.facts.judging import Judged, PairJudge, Screen
 from crdtmem.api.facts.prompt import Assembled, Recalled, about_tokens
 from crdtmem.api.facts.reader import FactsRead, Found
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
@@ -649,6 +650,23 @@ class SyncFactsRead(Shell):
         given.
         """
 
+    def verdict(self, fact_id: str, other_id: str) -> Verdict | None:
+        """Return the verdict that holds between two facts, as the first one sees it.
+
+        Unlike ``Fact.verdicts`` it may say ``compatible``. It is ``None`` if nobody has judged
+        their present claims, and if this scope lacks one of the facts.
+        """
+
+    def nearest(self, fact_id: str, *, count: int = 3) -> list[Fact]:
+        """Return up to ``count`` facts that a fact may repeat, replace or contradict.
+
+        They are facts of the same user that were written before it, the nearest in words and
+        meaning first. Facts that were written later in another region may follow, up to ``count``
+        more. Replaced facts are left out. ``count`` is at most 20.
+
+        Raises ``UnknownName`` if this scope has no such fact.
+        """
+
     def get_all(
         self,
         *,
@@ -775,7 +793,15 @@ class SyncFactsRead(Shell):
         """
 
     def conflicts(self, *, everybody: bool = False) -> list[Fact]:
-        """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one."""
+        """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
+
+        Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+        """
+
+    def conflicts_page(
+        self, *, after: Position | None = None, limit: int = 100, everybody: bool = False
+    ) -> Found:
+        """Return a page of ``conflicts``; the arguments are those of ``get_all``."""
 
     def disagreements(
         self, *, after: AnyContext | None = None, everybody: bool = False
@@ -834,12 +860,24 @@ class SyncFacts(SyncFactsRead):
 
     @overload
     def add(
-        self, text: str | None = None, /, *, key: str | None = None, **said: Unpack[Said]
+        self,
+        text: str | None = None,
+        /,
+        *,
+        key: str | None = None,
+        nearest: int = 0,
+        **said: Unpack[Said],
     ) -> Remembered: ...
 
     @overload
     def add(
-        self, messages: Iterable[Any], /, *, extract: Extract, **said: Unpack[Said]
+        self,
+        messages: Iterable[Any],
+        /,
+        *,
+        extract: Extract,
+        nearest: int = 0,
+        **said: Unpack[Said],
     ) -> list[Remembered]: ...
 
     def add(
@@ -849,6 +887,7 @@ class SyncFacts(SyncFactsRead):
         *,
         key: str | None = None,
         extract: Extract | None = None,
+        nearest: int = 0,
         **said: Unpack[Said],
     ) -> Remembered | list[Remembered]:
         """Add a fact, or update the one with the same identity; ``Said`` lists the fields.
@@ -862,6 +901,9 @@ class SyncFacts(SyncFactsRead):
         ``extract(messages)`` usually asks a model, and returns texts, or dicts of fields and
         perhaps a ``key``. It may be a coroutine function; any other runs in a thread. The ids of
         the messages become the evidence.
+
+        With ``nearest=3`` the result has the three ``nearest`` earlier facts, so that the caller
+        can ``relate`` the new fact to them. That is not possible in a transaction.
 
         Raises ``InvalidValue`` for an invalid field, and for evidence that names an unknown fact or
         dot.
@@ -933,8 +975,75 @@ class SyncFacts(SyncFactsRead):
         of the fact as it was read, only those. A claim that was not replaced is a new conflict, and
         claims of higher trust stay.
 
+        A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
+        and none is deleted. ``dot`` may be that of a rival.
+
         Raises ``UnknownName`` if there is no such fact or claim, and ``InvalidValue`` with neither
         a dot nor a field.
+        """
+
+    def relate(
+        self,
+        fact: str | Fact,
+        relation: str,
+        other: str | Fact,
+        *,
+        judge: str = "",
+        version: str = "",
+    ) -> Remembered:
+        """Store a verdict on two facts of one user: ``relate(new.id, "replaces", old.id)``.
+
+        ``relation`` is ``"same"``, ``"replaces"``, ``"conflicts"`` or ``"compatible"``. ``judge``
+        and ``version`` name a model that decided it. The verdict overrules those of equal and lower
+        trust, and ends when either claim changes. A claim of higher trust is not replaced: the
+        facts conflict instead, and the ``reason`` of the result says so.
+
+        Name each fact by its id, or pass the ``Fact`` that you have read: then the call raises
+        ``ConditionFailed`` if its claims have changed since. Raises ``UnknownName`` if this scope
+        lacks a fact, and ``ConditionFailed`` while a member runs a version without verdicts.
+        """
+
+    def judge(
+        self,
+        judge: PairJudge,
+        *,
+        nearest: int = 3,
+        max_calls: int | None = None,
+        screen: Screen | None = None,
+        below: bool = False,
+        everybody: bool = False,
+        progress: Callable[[Judged], object] | None = None,
+    ) -> Judged:
+        """Ask a judge about each fact and its ``nearest`` earlier facts, and store the verdicts.
+
+        ``judge(earlier, later)`` gets two ``Fact`` objects, and returns the relation of the later
+        one to the earlier one. It may be a coroutine function; any other runs in a thread. Its
+        attributes ``name`` and ``version`` are stored, if it has them. An answer that is no
+        relation is counted as ``invalid``. Other errors of the judge end the call.
+
+        Pairs that have a verdict are not asked again. ``max_calls`` ends the call early; the newest
+        facts come first. A ``screen`` such as ``PairScreen`` holds unlikely pairs back. ``below``
+        includes the spaces below this one. ``progress`` gets the counts after each fact.
+        """
+
+    def keep_judging(
+        self,
+        judge: PairJudge,
+        *,
+        nearest: int = 3,
+        calls_per_hour: int = 1000,
+        screen: Screen | None = None,
+        below: bool = False,
+        everybody: bool = False,
+        takeover_ms: int = 45000,
+        progress: Callable[[Judged], object] | None = None,
+    ) -> None:
+        """Do as ``judge`` for all present and future facts, until the call is cancelled.
+
+        Of all processes in the cluster that do this for a space and scope, only one asks its judge.
+        Another one takes over once that has left facts unjudged and given no sign for
+        ``takeover_ms``. A judge that raises ``Unreachable`` or ``ConfigError`` is asked again after
+        a pause. Every call of the judge counts towards ``calls_per_hour``.
         """
 
 

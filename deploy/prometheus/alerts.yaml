@@ -221,6 +221,14 @@ groups:
           summary: "{{ $labels.instance }} cannot write packed tables to disk, and keeps them in memory"
           runbook_url: deploy/runbook.md#memory
 
+      - alert: CrdtmemJudgeFails
+        expr: crdtmem_alarm{name="judge"} == 1
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} gets no verdicts from its judge, so new facts wait for them"
+          runbook_url: deploy/runbook.md#alerts
+
       - alert: CrdtmemQuotaNearlyUsed
         expr: max by (job, quota) (crdtmem_quota_used_ratio) > 0.9
         for: 15m

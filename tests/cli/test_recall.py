@@ -25,7 +25,7 @@ def _remember(run: Run, node_url: str, space: str) -> None:
 
 
 def test_every_part_of_a_score_is_explained() -> None:
-    assert tuple(PARTS_EXPLAINED) == PARTS
+    assert tuple(PARTS_EXPLAINED) == (*PARTS, "verdict")
 
 
 def test_recall_prints_hits_and_explains_their_scores(

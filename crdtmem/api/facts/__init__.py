@@ -5,9 +5,10 @@ from __future__ import annotations
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreement, Disagreements
 from crdtmem.api.facts.decision import Decision, DecisionPolicy, Proposal, SameFact
-from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.facts import DeletedFacts, Facts, Remembered, settle
 from crdtmem.api.facts.instructions import Instruction, Instructions
+from crdtmem.api.facts.judging import Judged
 from crdtmem.api.facts.prompt import Assembled, Recalled, Recollection
 from crdtmem.api.facts.reader import FactsRead, Found, containing, missing, place_of
 
@@ -15,5 +16,5 @@ __all__ = [
     "Assembled", "Recalled", "Recollection", "Claim", "Decision", "DecisionPolicy",
     "DeletedFacts", "Disagreement", "Disagreements", "Fact", "Facts", "FactsRead", "Found",
     "Instruction", "Instructions", "Proposal", "Remembered", "Said", "SameFact", "containing",
-    "missing", "place_of", "settle",
+    "missing", "place_of", "settle", "Judged", "Verdict",
 ]  # fmt: skip

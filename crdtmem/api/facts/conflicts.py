@@ -4,6 +4,9 @@ Each changed fact is read again and compared with its claims at the feed's curso
 *opened* when claims begin to differ, *changed* when a contested fact gets other claims, and
 *settled* when all claims agree again. A conflict that opens and settles within one part of the feed
 is not reported. A feed that resumes at a cursor repeats nothing.
+
+A conflict by verdicts is reported for the fact that heads it. A write of another fact may open or
+end it, so the facts that verdicts link to a changed one are compared too.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ class Disagreements:
     def __init__(self, facts: ReadsFacts, feed: ChangeFeed) -> None:
         self._facts = facts
         self._feed = feed
-        self._known: dict[str, frozenset[int]] = {}
+        self._known: dict[str, Fact] = {}
         self._undelivered: deque[Disagreement] = deque()
         self._next_cursor: Context | None = None
         self.cursor = feed.cursor
@@ -93,9 +96,12 @@ class Disagreements:
         part = await self._feed.next()
         if isinstance(part, Lagging):
             return
-        changed = dict.fromkeys(c.key for c in part.changes if c.datatype == "fact")
+        changed = list(dict.fromkeys(c.key for c in part.changes if c.datatype == "fact"))
+        listed = set(changed)
         for identity in changed:
-            await self._compare(identity)
+            linked = [one for one in await self._compare(identity) if one not in listed]
+            listed.update(linked)
+            changed += linked
         self._next_cursor = part.cursor or self._next_cursor
         self._advance_cursor()
 
@@ -103,22 +109,28 @@ class Disagreements:
         if not self._undelivered and self._next_cursor is not None:
             self.cursor = self._next_cursor
 
-    async def _compare(self, identity: str) -> None:
-        """Compare a fact with its last known claims, and note a step if the conflict changed."""
-        was = self._known.get(identity)
-        if was is None:
-            was = _contested(await self._facts.get(identity, as_of=self.cursor))
+    async def _compare(self, identity: str) -> list[str]:
+        """Compare a fact with its last known claims, and note a step if the conflict changed.
+
+        Returns the ids of the facts whose conflicts may have changed with it.
+        """
+        if identity in self._known:
+            before: Fact | None = self._known.pop(identity)
+        else:
+            before = await self._facts.get(identity, as_of=self.cursor)
         fact = await self._facts.get(identity)
-        now = _contested(fact)
-        self._known[identity] = now
+        if fact is not None and fact.heads_conflict:
+            fact = fact.as_conflict()
+        was, now = _contested(before), _contested(fact)
+        if fact is not None and now:
+            self._known[identity] = fact
         if now and not was:
             self._undelivered.append(Disagreement("opened", identity, fact))
         elif was and not now:
             self._undelivered.append(Disagreement("settled", identity, fact))
         elif was != now:
             self._undelivered.append(Disagreement("changed", identity, fact))
-        if not now:
-            del self._known[identity]
+        return sorted({other for other, *_ in _links(before) ^ _links(fact)})
 
     async def close(self) -> None:
         """Close the feed. Closing it again does nothing."""
@@ -126,5 +138,12 @@ class Disagreements:
 
 
 def _contested(fact: Fact | None) -> frozenset[int]:
-    """Return the dots of a fact's claims if they differ, else an empty set."""
+    """Return the dots of the claims of the conflict that a fact stands for, else an empty set."""
+    if fact is not None and fact.heads_conflict:
+        fact = fact.as_conflict()
     return fact.observed.dots if fact is not None and fact.contested else frozenset()
+
+
+def _links(fact: Fact | None) -> set[tuple[str, str, str]]:
+    """Return the other fact, the relation and the fact's own claim for each verdict of a fact."""
+    return {(one.fact_id, one.relation, fact.dot) for one in fact.verdicts} if fact else set()

@@ -1,13 +1,14 @@
-"""Defines ``Fact`` and ``Claim``: what callers get when they read a fact."""
+"""Defines ``Fact``, ``Claim`` and ``Verdict``: what callers get when they read a fact."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Self
 
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Context, Observed
 
 _LINES_SHOWN: Final = 20
@@ -126,15 +127,58 @@ class Claim:
         )
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verdict:
+    """How a fact relates to another one, as ``Facts.relate`` or a judge has stated it."""
+
+    relation: str
+    """``"same"``, ``"replaces"``, ``"replaced_by"``, ``"conflicts"`` or ``"compatible"``."""
+    fact_id: str
+    """The id of the other fact."""
+    claim: Claim
+    """The claim of the other fact."""
+    judge: str = ""
+    """The name of the model or function that judged; empty if the author did."""
+    version: str = ""
+    """The version of that judge."""
+    author: str = ""
+    """The author of the session that wrote the verdict."""
+    region: str = ""
+    """The region in which it was written."""
+    trust: int = 0
+    """The trust of that session: a verdict of higher trust overrules this one."""
+    recorded_at_us: int = 0
+    """When it was written."""
+
+    def describe(self) -> str:
+        """Return one line with the relation, the other claim and the judge."""
+        by = self.judge or self.author or self.region
+        return f"{self.relation.replace('_', ' ')}: {self.claim.describe()}, judged by {by}"
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the verdict as a plain dict."""
+        named = {item.name: getattr(self, item.name) for item in fields(self)}
+        return {**named, "claim": self.claim.as_value()}
+
+    @classmethod
+    def of(cls, value: Mapping[str, Any]) -> Self:
+        """Return the verdict of a plain dict; unknown names are ignored."""
+        known = {name: item for name, item in value.items() if name in cls.__dataclass_fields__}
+        known["claim"] = Claim.of(value["claim"])
+        return cls(**known)
+
+
 def _plain(value: Any) -> Any:
     if type(value) is tuple:
-        return [item.as_value() if isinstance(item, Claim) else item for item in value]
+        return [item.as_value() if isinstance(item, Claim | Verdict) else item for item in value]
     return value
 
 
 def _frozen(name: str, value: list[Any]) -> Any:
     if name == "claims":
         return tuple([Claim.of(claim) for claim in value])
+    if name == "verdicts":
+        return tuple([Verdict.of(verdict) for verdict in value])
     # An object may be any value, and so may be a list.
     return value if name == "object" else tuple(value)
 
@@ -159,6 +203,31 @@ class Fact(Claim):
     """Reads leave it ``None``: ``Facts.drift`` finds the facts of outdated instructions."""
     context: Context | None = None
     """What the replica had received when ``get`` or ``recall`` read the fact; else ``None``."""
+    verdicts: tuple[Verdict, ...] = ()
+    """The verdicts that relate it to other facts, without those that say ``compatible``."""
+    heads_conflict: bool = False
+    """Whether ``Facts.conflicts`` lists this fact for a conflict with its ``rivals``."""
+
+    @property
+    def rivals(self) -> dict[str, Claim]:
+        """The claims of the other facts that conflict with this one, by the ids of those facts."""
+        return {one.fact_id: one.claim for one in self.verdicts if one.relation == CONFLICTS}
+
+    @property
+    def replaced_by(self) -> dict[str, Claim]:
+        """The claims of the facts that replace this one, by the ids of those facts."""
+        return {one.fact_id: one.claim for one in self.verdicts if one.relation == REPLACED_BY}
+
+    def as_conflict(self) -> Fact:
+        """Return the fact as ``Facts.conflicts`` does: contested, with its rivals among ``claims``.
+
+        A fact without rivals is returned unchanged.
+        """
+        if not (rivals := self.rivals):
+            return self
+        own = self.claims or (Claim.of(self.as_value()),)
+        claims = {claim.dot: claim for claim in (*own, *rivals.values())}
+        return replace(self, contested=True, claims=tuple(claims.values()))
 
     @property
     def observed(self) -> Observed:
@@ -175,10 +244,14 @@ class Fact(Claim):
             value["context"] = str(self.context)
         if not self.metadata:
             del value["metadata"]
+        if not self.heads_conflict:
+            del value["heads_conflict"]
         return value
 
     def describe(self) -> str:
-        """Return one line: the statement, its authors and time, and whether it is contested."""
+        """Return one line: the statement, its authors and time, and if contested or outdated."""
         line = f"{self} ({', '.join(self.authors) or self.region or 'nobody'}"
         line += f", {self._times()})"
-        return one_line(f"{line}, contested" if self.contested else line)
+        if self.replaced_by:
+            line += ", outdated"
+        return one_line(f"{line}, contested" if self.contested or self.rivals else line)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast, overload
 
@@ -28,17 +29,23 @@ from crdtmem.api.facts.decision import (
 )
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.following_judge import FollowingJudge
 from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.facts.judge_lease import Lease
+from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
+from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.reader import FactsRead, missing
+from crdtmem.api.facts.verdicts import verdict_writes
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, FactType, content_of, repeats
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.spelling import same_text
+from crdtmem.crdt.spelling import is_within, same_text
+from crdtmem.crdt.verdicts import CONFLICTS, RELATIONS, REPLACED_BY, REPLACES, VERDICTS
 from crdtmem.crdt.version_vector import AnyObserved, Context, Observed, VersionVector
-from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.index import Position, check_scopes
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -58,7 +65,7 @@ _CUSTOM_ATTEMPTS: Final = 8
 
 _ORIGIN: Final = ("source", "instruction", "created_at_us")
 _LABELS: Final = frozenset({"tags", "metadata"})
-_VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve")
+_VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve", "relate")
 _DELETED_PER_PAGE: Final = 100
 _DELETED_PER_TURN: Final = 25
 """The number of facts that share a transaction, so that the node does other work in between."""
@@ -79,6 +86,8 @@ class Remembered:
     """Why, such as ``"it is already known"``; may be empty."""
     committed: Committed | None = None
     """The outcome of the commit; ``None`` inside a transaction, and if no write was needed."""
+    nearest: tuple[Fact, ...] = ()
+    """The facts that this one may repeat, replace or contradict, if ``add`` was asked for them."""
 
 
 @hashable_dataclass(slots=True)
@@ -174,7 +183,7 @@ class Facts(FactsRead):
         """Return the same facts with another policy for new statements: see ``DecisionPolicy``."""
         return self._with(policy=policy)
 
-    def _with(self, **changed: Any) -> Facts:
+    def _with(self, space: SpaceName | None = None, **changed: Any) -> Facts:
         kept = {
             "in_transaction": self._in_transaction,
             "scopes": self.scopes,
@@ -185,18 +194,30 @@ class Facts(FactsRead):
             "commit": self._commit_steps,
             **changed,
         }
-        return Facts(self._backend, self._space, self._write, self.instructions, **kept)
+        return Facts(self._backend, space or self._space, self._write, self.instructions, **kept)
 
     # ------------------------------------------------------------------ remembering
 
     @overload
     async def add(
-        self, text: str | None = None, /, *, key: str | None = None, **said: Unpack[Said]
+        self,
+        text: str | None = None,
+        /,
+        *,
+        key: str | None = None,
+        nearest: int = 0,
+        **said: Unpack[Said],
     ) -> Remembered: ...
 
     @overload
     async def add(
-        self, messages: Iterable[Any], /, *, extract: Extract, **said: Unpack[Said]
+        self,
+        messages: Iterable[Any],
+        /,
+        *,
+        extract: Extract,
+        nearest: int = 0,
+        **said: Unpack[Said],
     ) -> list[Remembered]: ...
 
     async def add(
@@ -206,6 +227,7 @@ class Facts(FactsRead):
         *,
         key: str | None = None,
         extract: Extract | None = None,
+        nearest: int = 0,
         **said: Unpack[Said],
     ) -> Remembered | list[Remembered]:
         """Add a fact, or update the one with the same identity; ``Said`` lists the fields.
@@ -220,13 +242,20 @@ class Facts(FactsRead):
         perhaps a ``key``. It may be a coroutine function; any other runs in a thread. The ids of
         the messages become the evidence.
 
+        With ``nearest=3`` the result has the three ``nearest`` earlier facts, so that the caller
+        can ``relate`` the new fact to them. That is not possible in a transaction.
+
         Raises ``InvalidValue`` for an invalid field, and for evidence that names an unknown fact or
         dot.
         """
+        if nearest != 0:
+            hits_for(nearest)
+            self._refuse_in_transaction("nearest")
         if extract is None:
             if text is not None:
                 said["text"] = text
-            return await self._propose(CheckedStatement(said, self.scopes), key)
+            added = await self._propose(CheckedStatement(said, self.scopes), key)
+            return await self._with_nearest(added, nearest) if nearest else added
         if key is not None:
             raise InvalidValue(
                 "one key for all facts of a conversation",
@@ -237,7 +266,26 @@ class Facts(FactsRead):
             (fields.pop("key", None), CheckedStatement(cast("Said", fields), self.scopes))
             for fields in await extracted(text, extract, said)
         ]
-        return [await self._propose(statement, named) for named, statement in found]
+        outcomes = [await self._propose(statement, named) for named, statement in found]
+        return [await self._with_nearest(one, nearest) if nearest else one for one in outcomes]
+
+    async def _with_nearest(self, added: Remembered, count: int) -> Remembered:
+        """Add the nearest facts to an outcome. A failed search is no error, as the write stands."""
+        written = added.committed
+        try:
+            fact = await self.get(added.id, at_least=None if written is None else written.context)
+            found = () if fact is None else tuple(await self._nearest(fact, count))
+        except CrdtmemError as error:
+            lacking = f"the nearest facts could not be searched: {error.message}"
+            return replace(added, reason="; ".join(filter(None, (added.reason, lacking))))
+        return replace(added, nearest=found)
+
+    def _refuse_in_transaction(self, what: str) -> None:
+        if self._in_transaction:
+            raise InvalidValue(
+                f"{what} in a transaction, whose writes cannot be read yet",
+                hint="call it after the transaction",
+            )
 
     async def set(self, about: str, name: str, value: Any, /, **said: Unpack[Said]) -> Remembered:
         """Set the only object of a subject and predicate: ``set("alice", "lives_in", "Rome")``.
@@ -293,9 +341,29 @@ class Facts(FactsRead):
                 return Remembered(decision.id, decision.action, decision.reason)
             written = await self._commit(operation, is_last=attempt == attempts - 1)
             if not isinstance(written, Context):
-                return self._outcome(decision.id, decision.action, decision.reason, target, written)
+                done = self._outcome(decision.id, decision.action, decision.reason, target, written)
+                is_undated = not statement.said.keys() & {"valid_at", "invalid_at"}
+                is_restated = decision.action == "noop" and is_undated
+                return await self._reopen(done, target) if is_restated and target else done
             since = written
         raise AssertionError("the last attempt makes no condition")
+
+    async def _reopen(self, done: Remembered, restated: Fact) -> Remembered:
+        """Put a replaced fact that was stated again into conflict with the facts that replace it.
+
+        Otherwise "Alice lives in Rome" would stay out of all prompts after she has moved back.
+        """
+        if not restated.replaced_by or self._in_transaction:
+            return done
+        for verdict in restated.verdicts:
+            if verdict.relation == REPLACED_BY and verdict.trust <= self._trust:
+                # The other fact may have changed or gone, which ends the verdict as well.
+                with suppress(ConditionFailed, UnknownName):
+                    await self.relate(done.id, CONFLICTS, verdict.fact_id)
+        now = await self.get(done.id) or restated
+        state = "is outdated by" if now.replaced_by else "now conflicts with"
+        others = ", ".join(now.replaced_by or now.rivals)
+        return replace(done, reason=f"{done.reason}, and {state} {others}") if others else done
 
     async def _needs_dated_id(self, proposal: Proposal, dated: str, since: Context | None) -> bool:
         """Return whether a proposal must use the id ``dated`` instead of its own.
@@ -321,7 +389,7 @@ class Facts(FactsRead):
     ) -> tuple[list[Fact], Context]:
         """Return the facts that a proposal may refer to, and the context of their reading."""
         reading = await self._backend.read(self._space, FactType.code, proposal.id, at_least=since)
-        held = [Fact.of({**reading.value, "id": proposal.id})] if reading.exists else []
+        held = [await self._fact_of(proposal.id, reading)] if reading.exists else []
         similar: int = getattr(self.policy, "similar", 0)
         text = proposal.claim.get("text")
         if similar and text and not self._in_transaction:
@@ -441,7 +509,7 @@ class Facts(FactsRead):
             if attempt == 0:
                 await self._check_evidence(said.get("evidence", ()), fact.context or Context())
             operation = self._update_of(
-                fact, fact, said, fact.observed if expect is None else Observed.parse(expect)
+                fact, fact, said, fact.observed if expect is None else _own_claims(expect, fact)
             )
             if operation is None:
                 return Remembered(fact_id, "noop", "it is already so")
@@ -511,7 +579,7 @@ class Facts(FactsRead):
         return await self._delete(fact, expect)
 
     async def _delete(self, fact: Fact, expect: AnyObserved | None = None) -> Remembered:
-        observed = None if expect is None else Observed.of(expect).dots
+        observed = None if expect is None else _own_claims(expect, fact).dots
         options = Options(observed=observed, conditional=expect is not None)
         operation = self._operation(fact.id, "delete", options=options)
         return self._outcome(fact.id, "delete", "", fact, await self._apply(operation))
@@ -614,33 +682,176 @@ class Facts(FactsRead):
         of the fact as it was read, only those. A claim that was not replaced is a new conflict, and
         claims of higher trust stay.
 
+        A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
+        and none is deleted. ``dot`` may be that of a rival.
+
         Raises ``UnknownName`` if there is no such fact or claim, and ``InvalidValue`` with neither
         a dot nor a field.
         """
         fact = await self._require(fact_id)
-        chosen: Claim = fact
-        if dot is not None:
-            named = [claim for claim in fact.claims or (fact,) if claim.dot == dot]
-            if not named:
-                raise UnknownName(
-                    f"the fact has no claim {dot!r:.60}", hint="name the dot of a claim"
-                )
-            chosen = named[0]
-        elif not said:
+        claims = {claim.dot: claim for claim in fact.as_conflict().claims or (fact,)}
+        if dot is not None and dot not in claims:
+            raise UnknownName(f"the fact has no claim {dot!r:.60}", hint="name the dot of a claim")
+        if dot is None and not said:
             raise InvalidValue(
                 "a settlement without a claim", hint="pass the dot of a claim, or fields"
             )
+        seen = fact.as_conflict().observed if expect is None else Observed.of(expect)
+        chosen = fact if dot is None else claims[dot]
+        for other_id, rival in fact.rivals.items():
+            if rival.dot == dot:
+                fact = await self._require(other_id)
         await self._check_evidence(said.get("evidence", ()), fact.context or Context())
-        claims = [claim.dot for claim in fact.claims or (fact,)]
-        upon: Said = {"evidence": claims[:MOST_EVIDENCE], **said}
-        seen = fact.observed if expect is None else Observed.parse(expect)
-        operation = self._update_of(fact, chosen, upon, seen)
-        assert operation is not None
-        assert operation.options is not None
-        # A claim that arrived meanwhile stays beside it, as a new conflict.
-        operation = replace(operation, options=replace(operation.options, conditional=False))
-        written = await self._apply(operation)
-        return self._outcome(fact_id, "update", "settled", fact, written)
+        steps = self._settlement(fact, chosen, said, seen)
+        done = self._outcome(fact.id, "update", "settled", fact, await self._apply_all(steps))
+        if fact.rivals and done.committed is not None:
+            now = await self.get(fact.id, at_least=done.committed.context)
+            if now is not None and now.rivals:
+                left = f"still conflicts with {', '.join(now.rivals)}: that needs more trust"
+                return replace(done, reason=f"it {left}, or was not observed")
+        return done
+
+    def _settlement(self, fact: Fact, chosen: Claim, said: Said, seen: Observed) -> list[Operation]:
+        """Return the operations by which a claim holds against a fact's others and its rivals."""
+        rivals = {name: one for name, one in fact.rivals.items() if parse_dot(one.dot) in seen.dots}
+        own = fact.claims or (fact,)
+        steps: list[Operation] = []
+        if said or fact.contested or not rivals:
+            upon: Said = {"evidence": [claim.dot for claim in own][:MOST_EVIDENCE], **said}
+            operation = self._update_of(fact, chosen, upon, _own_claims(seen, fact))
+            assert operation is not None
+            assert operation.options is not None
+            # A claim that arrived meanwhile stays beside it, as a new conflict.
+            steps.append(replace(operation, options=replace(operation.options, conditional=False)))
+            written = operation.arguments[0]["claim"]
+            if fact.trust > self._trust and content_of(written) != content_of(fact.as_value()):
+                # The fact goes on showing its trusted claim, so its conflicts stay as they are.
+                return steps
+            about = tuple(operation.options.metadata.get("s", ()))
+            chosen = Claim.of({**written, "about": about, "trust": max(fact.trust, self._trust)})
+        for other_id, rival in rivals.items():
+            sides = (fact.id, chosen), (other_id, rival)
+            for key, changes, options in verdict_writes(*sides, REPLACES, trust=self._trust):
+                steps.append(self._operation(key, "write", changes, options=options))
+        return steps
+
+    async def _apply_all(self, steps: Sequence[Operation]) -> Committed | None:
+        """Commit operations as one transaction, or add them to the open one."""
+        if len(steps) > 1 and self._commit_steps is not None and not self._in_transaction:
+            return await self._commit_steps(steps)
+        return [await self._apply(step) for step in steps][-1]
+
+    # ------------------------------------------------------------------ verdicts
+
+    async def relate(
+        self,
+        fact: str | Fact,
+        relation: str,
+        other: str | Fact,
+        *,
+        judge: str = "",
+        version: str = "",
+    ) -> Remembered:
+        """Store a verdict on two facts of one user: ``relate(new.id, "replaces", old.id)``.
+
+        ``relation`` is ``"same"``, ``"replaces"``, ``"conflicts"`` or ``"compatible"``. ``judge``
+        and ``version`` name a model that decided it. The verdict overrules those of equal and lower
+        trust, and ends when either claim changes. A claim of higher trust is not replaced: the
+        facts conflict instead, and the ``reason`` of the result says so.
+
+        Name each fact by its id, or pass the ``Fact`` that you have read: then the call raises
+        ``ConditionFailed`` if its claims have changed since. Raises ``UnknownName`` if this scope
+        lacks a fact, and ``ConditionFailed`` while a member runs a version without verdicts.
+        """
+        if relation not in RELATIONS:
+            raise InvalidValue(
+                f"the relation {relation!r:.40}", hint=f"name one of {', '.join(RELATIONS)}"
+            )
+        sides = [
+            one if isinstance(one, Fact) else await self._require(one) for one in (fact, other)
+        ]
+        first, second = sides
+        for side in sides:
+            if not is_within(self.scopes, side.scopes):
+                raise missing(side.id)
+        if first.id == second.id or first.user != second.user:
+            raise InvalidValue(
+                "a verdict on one fact" if first.id == second.id else "a verdict across two users",
+                hint="name two different facts of the same user",
+            )
+        pair = (first.id, first), (second.id, second)
+        writes = verdict_writes(*pair, relation, trust=self._trust, judge=judge, version=version)
+        steps = []
+        for side, (key, changes, options) in zip(sides, writes, strict=True):
+            verdicts = {**await self._stored().ended(key), **changes[VERDICTS]}
+            seen = _own_claims(side.observed, side).dots
+            options = replace(options, observed=seen, conditional=True)
+            steps.append(self._operation(key, "write", {VERDICTS: verdicts}, options=options))
+        committed = await self._apply_all(steps)
+        ruling = committed and await self.verdict(first.id, second.id)
+        if ruling and ruling.relation != relation:
+            reason = f"a claim or verdict of higher trust makes the relation {ruling.relation}"
+            return Remembered(first.id, "update", reason, committed)
+        return Remembered(first.id, "update", "", committed)
+
+    async def judge(
+        self,
+        judge: PairJudge,
+        *,
+        nearest: int = 3,
+        max_calls: int | None = None,
+        screen: Screen | None = None,
+        below: bool = False,
+        everybody: bool = False,
+        progress: Callable[[Judged], object] | None = None,
+    ) -> Judged:
+        """Ask a judge about each fact and its ``nearest`` earlier facts, and store the verdicts.
+
+        ``judge(earlier, later)`` gets two ``Fact`` objects, and returns the relation of the later
+        one to the earlier one. It may be a coroutine function; any other runs in a thread. Its
+        attributes ``name`` and ``version`` are stored, if it has them. An answer that is no
+        relation is counted as ``invalid``. Other errors of the judge end the call.
+
+        Pairs that have a verdict are not asked again. ``max_calls`` ends the call early; the newest
+        facts come first. A ``screen`` such as ``PairScreen`` holds unlikely pairs back. ``below``
+        includes the spaces below this one. ``progress`` gets the counts after each fact.
+        """
+        judging = self._judging(judge, nearest, screen, below=below, everybody=everybody)
+        return await judging.judge_all(max_calls, progress)
+
+    async def keep_judging(
+        self,
+        judge: PairJudge,
+        *,
+        nearest: int = 3,
+        calls_per_hour: int = 1_000,
+        screen: Screen | None = None,
+        below: bool = False,
+        everybody: bool = False,
+        takeover_ms: int = 45_000,
+        progress: Callable[[Judged], object] | None = None,
+    ) -> None:
+        """Do as ``judge`` for all present and future facts, until the call is cancelled.
+
+        Of all processes in the cluster that do this for a space and scope, only one asks its judge.
+        Another one takes over once that has left facts unjudged and given no sign for
+        ``takeover_ms``. A judge that raises ``Unreachable`` or ``ConfigError`` is asked again after
+        a pause. Every call of the judge counts towards ``calls_per_hour``.
+        """
+        judging = self._judging(judge, nearest, screen, below=below, everybody=everybody)
+        lease = Lease(self._backend, self._space, self.scopes, self._apply, takeover_ms)
+        await FollowingJudge(judging, lease, calls_per_hour, progress).run()
+
+    def _judging(
+        self, judge: PairJudge, nearest: int, screen: Screen | None, *, below: bool, everybody: bool
+    ) -> Judging:
+        self._refuse_in_transaction("a judge")
+        hits_for(nearest)
+        if self.scopes or not everybody:
+            check_scopes(self.scopes)
+        return Judging(
+            self._backend, self._space, self._with, judge, nearest, below=below, screen=screen
+        )
 
 
 async def settle(facts: Facts, judge: Judge, disagreements: Disagreements) -> None:
@@ -665,6 +876,12 @@ async def _settle_one(facts: Facts, judge: Judge, fact: Fact) -> None:
     said = await judge(fact)
     if said is not None:
         await facts.resolve(fact.id, expect=fact.observed, **said)
+
+
+def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:
+    """Return a token without the claims of a fact's rivals, which ``conflicts`` adds to it."""
+    rivals = {parse_dot(claim.dot) for claim in fact.rivals.values()}
+    return Observed(Observed.of(expect).dots - rivals)
 
 
 def _context_of(observed: str) -> Context:

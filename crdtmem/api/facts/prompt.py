@@ -6,7 +6,9 @@ does not fit is skipped and counted, and shorter ones may follow. The text never
 as the caller counts tokens. It names the context that it was made from.
 
 A fact that a better answer replaces is left out. If it is itself the better answer, the question
-asks for the past: then it stands in brackets behind the fact that holds now.
+asks for the past: then it stands in brackets behind the fact that holds now. Of facts that a
+verdict calls the same, the most trusted stands for all. Facts that conflict by a verdict share a
+line, so that no budget can keep one side and drop the other.
 
 Events of a stream may follow the facts, the oldest first. They get at most half of the budget, and
 the older ones are left out, as are those that an undo event among them takes back.
@@ -20,17 +22,22 @@ from dataclasses import dataclass, field
 from numbers import Real
 from typing import Any, Final, cast, overload
 
-from crdtmem.api.facts.fact import Fact, listing, one_line, until
+from crdtmem.api.facts.fact import Claim, Fact, listing, one_line, until
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.verdicts import CONFLICTS, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 
 _LETTERS_PER_TOKEN: Final = 4
-_RELEVANCE: Final = ("lexical", "semantic", "neighbours")
-"""The parts of a score that compare texts with the question."""
+_RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
+"""The parts of a score that relate a text to the question."""
+_QUOTED_LETTERS: Final = 300
+_QUOTED_RIVALS: Final = 3
+_ONE_STATEMENT_LETTERS: Final = 300
+"""A longer text says more than the thing that was replaced, so it stays, marked as outdated."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -50,7 +57,7 @@ class Recollection:
 
     @property
     def weak(self) -> bool:
-        """Whether neither words, meaning nor neighbours relate the fact to the question."""
+        """Whether neither words, meaning, neighbours nor a verdict relate it to the question."""
         # Rounded, because the sum of decimal fractions may miss 0.
         return round(sum(self.parts.get(name, 0) for name in _RELEVANCE), 6) <= 0
 
@@ -185,9 +192,14 @@ def assembled(
         return count("\n".join((*above, *recent)))
 
     hits, former = _resolve_superseded_hits(recalled.hits)
+    quoted: set[str] = set()
     for hit in hits:
         fact = hit.fact
-        origin = _provenance_text(fact)
+        if fact.id in quoted:
+            continue
+        origin = _provenance_text(fact) + _disagreement_text(fact)
+        if fact.replaced_by:
+            origin += ", outdated"
         if before := former.get(fact.id):
             origin += f"; before: {one_line(str(before))}, {_provenance_text(before)}"
         said = one_line(str(fact))
@@ -200,7 +212,9 @@ def assembled(
             lines.append(line)
             facts.append(fact)
             tokens = size
-    skipped = len(hits) - len(facts)
+            rivals = [*fact.rivals.items()][:_QUOTED_RIVALS]
+            quoted.update([name for name, one in rivals if len(str(one)) <= _QUOTED_LETTERS])
+    skipped = len({hit.fact.id for hit in hits} - quoted - {fact.id for fact in facts})
     text = "\n".join((*lines, *recent))
     shown = list(events[len(events) - len(recent) :])
     return Assembled(text, tokens, facts, recalled.context, skipped, cut, shown)
@@ -216,6 +230,13 @@ def _resolve_superseded_hits(
     """
     places = {hit.fact.id: at for at, hit in enumerate(hits)}
     replacing = {hit.instead_of: hit for hit in reversed(hits) if hit.instead_of in places}
+    for hit in hits:
+        for newer_id in hit.fact.replaced_by:
+            if newer_id in places:
+                replacing.setdefault(hit.fact.id, hits[places[newer_id]])
+    for hit in hits:
+        if hit.fact.replaced_by and len(str(hit.fact)) > _ONE_STATEMENT_LETTERS:
+            replacing.pop(hit.fact.id, None)
     former: dict[str, Fact] = {}
     kept: dict[str, Recollection] = {}
     for at, hit in enumerate(hits):
@@ -228,14 +249,50 @@ def _resolve_superseded_hits(
                 former[newer.fact.id] = hit.fact
             hit = newer
         kept.setdefault(hit.fact.id, hit)
-    return list(kept.values()), former
+    return _most_trusted_first(kept), former
+
+
+def _most_trusted_first(hits: dict[str, Recollection]) -> list[Recollection]:
+    """Give the rank of each hit to the most trusted among it, its equals and its rivals.
+
+    Of hits that are the same, only the first stays.
+    """
+    kept: dict[str, Recollection] = {}
+    repeated: set[str] = set()
+    for hit in hits.values():
+        if hit.fact.id in repeated:
+            continue
+        related = [one.fact_id for one in hit.fact.verdicts if one.relation in (SAME, CONFLICTS)]
+        group = [hit, *[hits[name] for name in related if name in hits and name not in repeated]]
+        for one in (max(group, key=lambda one: one.fact.trust), hit):
+            if one.fact.id not in repeated:
+                kept.setdefault(one.fact.id, one)
+                repeated.update([v.fact_id for v in one.fact.verdicts if v.relation == SAME])
+    return list(kept.values())
+
+
+def _disagreement_text(fact: Fact) -> str:
+    """Return the claims that conflict with a fact by a verdict, to follow its provenance."""
+    text, rivals = "", [*fact.rivals.values()]
+    for claim in rivals[:_QUOTED_RIVALS]:
+        said = str(claim)
+        said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
+        text += f"; contradicted by: {said}, {_origin_text(claim, (claim.author,))}"
+    if len(rivals) > _QUOTED_RIVALS:
+        text += f"; and by {len(rivals) - _QUOTED_RIVALS} more"
+    return one_line(text)
+
+
+def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
+    """Return the authors and the dates of a claim."""
+    when = as_text(claim.valid_at_us or claim.created_at_us or claim.recorded_at_us)[:10]
+    return ", ".join((*filter(None, authors), when + until(claim)))
 
 
 def _provenance_text(fact: Fact) -> str:
-    """Return a line with a fact's authors, its dates, and ``contested`` if it is contested."""
-    when = as_text(fact.valid_at_us or fact.created_at_us or fact.recorded_at_us)[:10]
-    contested = ("contested",) if fact.contested else ()
-    return one_line(", ".join((*fact.authors, when + until(fact), *contested)))
+    """Return a line with a fact's authors, its dates, and ``contested`` if its claims differ."""
+    contested = ", contested" if fact.contested else ""
+    return one_line(_origin_text(fact, fact.authors) + contested)
 
 
 def _recent_event_lines(

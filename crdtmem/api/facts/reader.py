@@ -12,14 +12,18 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, Protocol, overload, runtime_checkable
 
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
-from crdtmem.api.facts.fact import Fact, listing
+from crdtmem.api.facts.fact import Fact, Verdict, listing
 from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import Assembled, Recalled, Recollection, about_tokens, assembled
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
+from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
 from crdtmem.api.tenants import backend_of
@@ -31,6 +35,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.spelling import is_within
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.replica.changes import Lagging
@@ -39,6 +44,10 @@ from crdtmem.replica.facts.index import FOUND_AT_MOST, FactQuery, Position, chec
 if TYPE_CHECKING:
     from crdtmem.api.backend import Backend
     from crdtmem.api.versions import KeyHistory
+    from crdtmem.replica.read_results import Reading
+
+IN_CONFLICT: Final = {"conflict": True}
+"""The filter for the facts that ``conflicts`` lists."""
 
 _PAGE: Final = 500
 _MILLION: Final = 1_000_000
@@ -141,9 +150,64 @@ class FactsRead:
                 timeout_ms=timeout_ms,
             )
             if reading.exists:
-                fact = Fact.of({**reading.value, "id": identity, "context": reading.context})
-                return fact if is_within(self.scopes, fact.scopes) else None
+                if not is_within(self.scopes, reading.value):
+                    return None
+                return await self._fact_of(identity, reading, as_of, context=reading.context)
         return None
+
+    async def _fact_of(
+        self, identity: str, reading: Reading, as_of: AnyContext | None = None, **more: Any
+    ) -> Fact:
+        """Return the fact of a reading, after reading the facts that its verdicts name."""
+        value = reading.value
+        if has_effects(value):
+            stored = self._stored(reading.context, as_of)
+            value = await stored.ruled(methodcaller("shown", identity, value))
+        return Fact.of({**value, "id": identity, **more})
+
+    def _stored(
+        self,
+        at_least: Context | None = None,
+        as_of: AnyContext | None = None,
+    ) -> StoredFacts:
+        """Return a reader of the verdicts between the facts of this scope."""
+        moment = {"at_least": at_least} if as_of is None else {"as_of": as_of}
+        read = partial(self._backend.read, self._space, FactType.code, **moment)
+        return StoredFacts(read, self.scopes)
+
+    async def verdict(self, fact_id: str, other_id: str) -> Verdict | None:
+        """Return the verdict that holds between two facts, as the first one sees it.
+
+        Unlike ``Fact.verdicts`` it may say ``compatible``. It is ``None`` if nobody has judged
+        their present claims, and if this scope lacks one of the facts.
+        """
+        _check_id(fact_id)
+        _check_id(other_id)
+        found = await self._stored().ruled(methodcaller("between", fact_id, other_id))
+        return None if found is None else Verdict.of(found)
+
+    async def nearest(self, fact_id: str, *, count: int = 3) -> list[Fact]:
+        """Return up to ``count`` facts that a fact may repeat, replace or contradict.
+
+        They are facts of the same user that were written before it, the nearest in words and
+        meaning first. Facts that were written later in another region may follow, up to ``count``
+        more. Replaced facts are left out. ``count`` is at most 20.
+
+        Raises ``UnknownName`` if this scope has no such fact.
+        """
+        return await self._nearest(await self._require(fact_id), count)
+
+    async def _nearest(self, fact: Fact, count: int) -> list[Fact]:
+        scopes = {**self.scopes, **({"user": fact.user} if fact.user else {})}
+        found = await FactsRead(self._backend, self._space, self.instructions, scopes).recall(
+            question_for(fact),
+            count=hits_for(count),
+            at_least=fact.context,
+            min_score=0,
+            weights=BY_LIKENESS,
+            everybody=True,
+        )
+        return nearest_among(found.hits, fact, count)
 
     def _scopes(self, everybody: bool) -> dict[str, str] | None:
         """Return the scopes of a query, ``None`` for the facts of all users."""
@@ -360,22 +424,28 @@ class FactsRead:
         wanted, moment = query.compiled(), Context.of(moment)
         since = await self._changed_since(moment)
         same_policy: bool | None = None
-        found: list[Fact] = []
+        found: dict[str, Fact] = {}
         async for fact in self.every(everybody=everybody, ended=True):
             if fact.contested and same_policy is None:
                 same_policy = await self._policy(None) == await self._policy(moment)
             claims = fact.claims or (fact,)
             may_have_ended = any(claim.expires_at_us is not None for claim in claims)
-            if may_have_ended or (fact.contested and not same_policy):
+            if may_have_ended or fact.verdicts or (fact.contested and not same_policy):
                 since[fact.id] = None
             elif fact.id not in since and wanted(look_up(fact.as_value())):
-                found.append(fact)
-        for fact_id in since:
-            past = await self.get(fact_id, as_of=moment)
-            if past is not None and is_within(self.scopes, past.scopes):
-                if wanted(look_up(past.as_value())):
-                    found.append(past)
-        return sorted(found, key=place_of, reverse=True)
+                found[fact.id] = fact
+        unread = list(since)
+        for fact_id in unread:
+            found.pop(fact_id, None)
+            if (past := await self.get(fact_id, as_of=moment)) is None:
+                continue
+            if wanted(look_up(past.as_value())):
+                found[fact_id] = past
+            # A fact that has not changed itself may have lost a verdict with this one.
+            others = [one.fact_id for one in past.verdicts if one.fact_id not in since]
+            since.update(dict.fromkeys(others))
+            unread += others
+        return sorted(found.values(), key=place_of, reverse=True)
 
     async def _policy(self, moment: Context | None) -> Any:
         """Return the policy that counts for this space, now or at a moment."""
@@ -406,9 +476,28 @@ class FactsRead:
     # ------------------------------------------------------------------ disagreement
 
     async def conflicts(self, *, everybody: bool = False) -> list[Fact]:
-        """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one."""
-        contested = self.every(where={"contested": True}, everybody=everybody)
-        return [fact async for fact in contested]
+        """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
+
+        Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+        """
+        page = await self.conflicts_page(limit=_PAGE, everybody=everybody)
+        found = page.facts
+        while page.after is not None:
+            page = await self.conflicts_page(after=page.after, limit=_PAGE, everybody=everybody)
+            found += page.facts
+        return found
+
+    async def conflicts_page(
+        self, *, after: Position | None = None, limit: int = 100, everybody: bool = False
+    ) -> Found:
+        """Return a page of ``conflicts``; the arguments are those of ``get_all``."""
+        page = partial(self.get_all, after=after, limit=limit, everybody=everybody)
+        try:
+            found = await page(where=IN_CONFLICT)
+        except InvalidValue:
+            # An older node knows neither this filter nor verdicts. Other errors are raised again.
+            found = await page(where={"contested": True})
+        return Found([fact.as_conflict() for fact in found], found.after)
 
     async def disagreements(
         self, *, after: AnyContext | None = None, everybody: bool = False

@@ -29,11 +29,12 @@ PARTS_EXPLAINED: Final[Mapping[str, str]] = MappingProxyType(
         "confidence": "how sure its author is",
         "manner": "it speaks of its author, or states a standing wish, as the question needs",
         "update": "it came later than a text that answers, on the same matter",
+        "verdict": "by a verdict it replaces or contradicts a fact that answers",
     }
 )
 """The parts of a score with their descriptions for users, in the order of the sum."""
 
-WEIGHTS: Final = tuple([name for name in PARTS_EXPLAINED if name != "neighbours"])
+WEIGHTS: Final = tuple([name for name in PARTS_EXPLAINED if name not in ("neighbours", "verdict")])
 """The parts of a score whose weight callers may set."""
 
 QUESTION_BYTES: Final = 16 * 1024

@@ -3,7 +3,8 @@
 A fact has one place for its *claims*. A claim is atomic: text, subject, predicate, object, validity
 and source belong to one author's statement and are never mixed. A claim supersedes the claims that
 its author observed, except equal claims of other authors, so that agreeing authors are all listed.
-Each tag, each metadata name and the last decision has its own place and merges separately.
+Each tag, each metadata name and the last decision has its own place and merges separately, and so
+do the verdicts on each other fact (see ``crdt.verdicts``).
 
 If claims differ in content, those with the highest trust count. The resolver that the space's
 policy names for the predicate, else the space's resolver, picks among their values: the object, or
@@ -24,11 +25,21 @@ from typing import Any, ClassVar, Final
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
-from crdtmem.crdt.entries import Entry, Field, FieldSlots, as_siblings, unpack_dot
-from crdtmem.crdt.moves import first_dot, is_of_move, without_pending
+from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Field, FieldSlots, as_siblings, unpack_dot
+from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.spelling import held_form, same_text
-from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
+from crdtmem.crdt.verdicts import (
+    CONFLICTS,
+    FIELD_PREFIX,
+    JUDGED,
+    MOST_VERDICTS,
+    VERDICTS,
+    checked_verdict,
+    digest_of,
+    other_of,
+)
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 
 CLAIM: Final = "claim"
 """The field that holds the claims."""
@@ -52,7 +63,7 @@ CLAIM_NAMES: Final = frozenset(CONTENT) | _ORIGIN
 _NAMED: Final = frozenset({"subject", "predicate", *SCOPES})
 """The names whose values are looked up in any Unicode form: see ``FactType.in_held_forms``."""
 
-_PARTS: Final = frozenset({CLAIM, "tags", "metadata", DECISION})
+_PARTS: Final = frozenset({CLAIM, "tags", "metadata", VERDICTS, DECISION})
 _LABEL_BYTES: Final = 512
 _SUPPORTERS: Final = 16
 _TIME_RANGE: Final = range(-(1 << 62), 1 << 62)
@@ -112,8 +123,9 @@ class FactType(NestedType):
         """Write some parts of a fact; returns the dot of the claim, if one was written.
 
         ``changes`` may hold ``claim`` (a dict), ``tags`` (name: whether the fact has the tag),
-        ``metadata`` (name: value, ``None`` to remove it) and ``decision``. Raises ``InvalidValue``
-        before anything is staged, and ``UnknownName`` for labels without a claim.
+        ``metadata`` (name: value, ``None`` to remove it), ``verdicts`` (id of the other fact:
+        verdict or ``None``) and ``decision``. Raises ``InvalidValue`` before anything is staged,
+        ``UnknownName`` for labels without a claim, and ``LimitExceeded`` for too many verdicts.
         """
         if type(changes) is not dict or not changes or not changes.keys() <= _PARTS:
             raise InvalidValue(
@@ -123,7 +135,9 @@ class FactType(NestedType):
         labels = _labels_of(changes)
         if DECISION in changes:
             labels.append((DECISION, freeze(changes[DECISION])))
-        if claim is not None and not view.field_count:
+        if VERDICTS in changes:
+            _require_room_for_verdicts(view, dict(labels))
+        elif claim is not None and not view.field_count:
             claimed = view.put(claim, (), CLAIM)
             for field, value in labels:
                 if value is not None:
@@ -137,12 +151,16 @@ class FactType(NestedType):
             # collected them: the new fact begins without them, whatever their trust.
             _remove_labels(view, _dots)
         dot = None if claim is None else self._claim(view, claim)
+        if claim is not None and is_claimed:
+            _remove_ended_verdicts(view)
         for field, value in labels:
             held = view.supersede_all(view.slot(field))
             if value is None:
                 view.remove(held, field)
             else:
                 view.put(value, held, field, lasting=True)
+                if other_of(field) and value["relation"] == CONFLICTS:
+                    view.put(value, (), field, lasting=True)
         return dot
 
     def changes_nothing(
@@ -162,6 +180,7 @@ class FactType(NestedType):
             type(changes) is not dict
             or not changes.keys() <= _PARTS
             or changes.keys() <= {DECISION}
+            or VERDICTS in changes
         ):
             return False
         claims = _claims(view)
@@ -252,7 +271,8 @@ class FactType(NestedType):
         Besides the claim's own names it holds ``author``, ``region``, ``recorded_at_us``,
         ``trust``, ``confidence``, ``evidence``, ``about`` and ``expires_at_us`` of the claim that
         is shown, ``authors`` of all equal claims, ``tags``, ``metadata``, ``decision``,
-        ``contested``, and ``claims`` if there are several, also equal ones.
+        ``contested``, ``claims`` if there are several, also equal ones, and ``judged`` if it has
+        verdicts.
         """
         place = without_pending(place)
         entries = reader.live(None if place is None else place.get(CLAIM))
@@ -280,7 +300,49 @@ class FactType(NestedType):
         }
         if decided := reader.live(place.get(DECISION)):
             shown[DECISION] = thaw(max(decided, key=recency)[1])
+        if judged := _stored_verdicts(place, reader):
+            shown[JUDGED] = judged
         return shown
+
+
+def claim_digest(claim: Mapping[str, Any]) -> str:
+    """Return the name by which verdicts refer to a claim."""
+    return digest_of(content_of(claim))
+
+
+def _stored_verdicts(place: FieldSlots, reader: Reader) -> list[dict[str, Any]]:
+    """Return the verdicts in the fields of a fact, each with its other fact and its origin."""
+    found: dict[tuple[str, int, int], dict[str, Any]] = {}
+    for other in _names_of(FIELD_PREFIX, place):
+        for entry in sorted(reader.live(place[FIELD_PREFIX + other]), key=first_position):
+            order, dot = first_position(entry)
+            stamp = entry[2]
+            # The two siblings of a conflict have one order.
+            found[other, order, dot >> SEQUENCE_BITS] = {
+                **entry[1], "fact_id": other, "author": stamp.author, "region": stamp.region,
+                "trust": stamp.trust, "recorded_at_us": stamp.physical_us, "order": order,
+                "dot": str(unpack_dot(dot)),
+            }  # fmt: skip
+    return list(found.values())
+
+
+def _remove_ended_verdicts(view: WriteView) -> None:
+    """Remove the verdicts on claims that the fact no longer has, so that none can return."""
+    judged = [(field, entries) for field, entries in view.fields() if other_of(field)]
+    digests = {claim_digest(entry[1]) for entry in view.slot(CLAIM)} if judged else set()
+    for field, entries in judged:
+        view.remove(view.supersede_all([e for e in entries if e[1]["own"] not in digests]), field)
+
+
+def _require_room_for_verdicts(view: WriteView, labels: Mapping[str, Any]) -> None:
+    """Raise ``LimitExceeded`` if a write would add verdicts on too many facts."""
+    held = {field for field, _ in view.fields() if other_of(field)}
+    written = {field for field, value in labels.items() if other_of(field) and value is not None}
+    if written - held and len(held - labels.keys() | written) > MOST_VERDICTS:
+        raise LimitExceeded(
+            f"the fact {view.key!r} has verdicts on {MOST_VERDICTS} other facts",
+            hint="delete some of those facts",
+        )
 
 
 def is_pinned(place: FieldSlots) -> bool:
@@ -405,7 +467,7 @@ def part_of(field: str, value: Any) -> dict[str, Any]:
     kind, _, name = field.partition(":")
     if not name:
         return {field: value}
-    return {"tags" if kind == "tag" else kind: {name: value}}
+    return {{"tag": "tags", "verdict": VERDICTS}.get(kind, kind): {name: value}}
 
 
 def tags_of(place: FieldSlots, reader: Reader) -> list[str]:
@@ -458,10 +520,11 @@ def _is_held(held: tuple[Entry, ...], value: Any, trust: int) -> bool:
 
 
 def _labels_of(changes: Mapping[str, Any]) -> list[tuple[str, Any]]:
-    """Return the fields and frozen values of tags and metadata; raises ``InvalidValue``."""
+    """Return the fields and frozen values of labels and verdicts; raises ``InvalidValue``."""
     return [
         *_labels(_TAG, changes.get("tags", {}), lambda wanted: True if wanted else None),
         *_labels(_METADATA, changes.get("metadata", {}), freeze),
+        *_labels(FIELD_PREFIX, changes.get(VERDICTS, {}), checked_verdict),
     ]
 
 

@@ -193,6 +193,8 @@ class KnowledgeGraph:
                     f"memory {fact_id} is a relation of the knowledge graph",
                     hint="use delete_relations and create_relations",
                 )
+            if fact.rivals:
+                return await self._facts().resolve(fact_id, text=text)
             return await self._facts().update(fact_id, text=text)
 
     async def _replace_observation(self, fact: Fact, text: str) -> Remembered:

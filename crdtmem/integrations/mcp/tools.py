@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
@@ -31,6 +31,9 @@ _MOST_LISTED: Final = 100
 
 _LETTERS: Final = 40_000
 """The most letters of the texts of an answer, about 10,000 tokens; clients refuse much more."""
+
+_NEAREST: Final = 3
+"""The number of earlier memories that ``remember`` returns."""
 
 _TASK_WAIT_MS: Final = 3_000
 """How long ``claim_task`` waits for a task; it is short because the agent is blocked."""
@@ -148,6 +151,15 @@ class _Remember(_Strict):
     )
 
 
+class _Relate(_Strict):
+    id: str = Field(min_length=1, description="The id of a memory, usually the newer one")
+    relation: Literal["replaces", "conflicts", "same", "compatible"] = Field(
+        description="replaces: the other one is outdated. conflicts: both cannot be true, and you "
+        "do not know which is. same: they say the same. compatible: both hold"
+    )
+    other: str = Field(min_length=1, description="The id of the other memory")
+
+
 class _Recall(_Strict):
     question: str | None = Field(
         None,
@@ -242,11 +254,18 @@ def _shown(fact: Fact) -> dict[str, Any]:
         "text": _claim_text(fact, is_observation=is_observation),
         **_author_and_time(fact),
     }
-    if fact.contested:
+    ids = {claim.dot: {"id": name} for name, claim in fact.rivals.items()}
+    if (conflict := fact.as_conflict()).contested:
         shown["contested"] = [
-            {"text": _claim_text(claim, is_observation=is_observation), **_author_and_time(claim)}
-            for claim in fact.claims
+            {
+                **ids.get(claim.dot, {}),
+                "text": _claim_text(claim, is_observation=is_observation),
+                **_author_and_time(claim),
+            }
+            for claim in conflict.claims
         ]
+    if fact.replaced_by:
+        shown["replaced_by"] = [*fact.replaced_by]
     return shown
 
 
@@ -289,10 +308,16 @@ def _truncate_texts(
 
 async def _remember(caller: ToolContext, given: Any) -> Any:
     if given.replaces is None:
-        done = await caller.facts.add(given.text)
+        done = await caller.facts.add(given.text, nearest=_NEAREST)
     else:
         done = await caller.graph.replace(given.replaces, given.text)
-    return _outcome(done)
+    if done.action != "add" or not done.nearest:
+        return _outcome(done)
+    return {**_outcome(done), **_listed("nearest", done.nearest, more=False)}
+
+
+async def _relate(caller: ToolContext, given: Any) -> Any:
+    return _outcome(await caller.facts.relate(given.id, given.relation, given.other))
 
 
 async def _forget(caller: ToolContext, given: Any) -> Any:
@@ -340,9 +365,7 @@ async def _history(caller: ToolContext, given: Any) -> Any:
 
 
 async def _conflicts(caller: ToolContext, _: Any) -> Any:
-    found = await caller.facts.get_all(
-        where={"contested": True}, limit=_MOST_LISTED, everybody=caller.everybody
-    )
+    found = await caller.facts.conflicts_page(limit=_MOST_LISTED, everybody=caller.everybody)
     return _listed("conflicts", found.facts, more=found.after is not None)
 
 
@@ -480,8 +503,15 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
             "remember",
             "Remember one fact for all agents, on every machine. Use it for what matters beyond "
             "this conversation: preferences, decisions, facts about people and projects. To "
-            "correct a memory, pass its id as replaces",
+            "correct a memory, pass its id as replaces. The result lists the nearest earlier "
+            "memories: if the new one outdates or contradicts one of them, say so with relate",
             _Remember, _remember,
+        ),
+        ToolSpec(
+            "relate",
+            "Say that one memory replaces another, conflicts with it, or says the same. Nothing is "
+            "deleted: all agents then get the newer one first, or see the disagreement",
+            _Relate, _relate,
         ),
         ToolSpec(
             "forget",

@@ -62,6 +62,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "erasure_pending": "a member or the archive cannot erase the bytes of a person now",
     "shard": "the file of shards is wrong, or the shard's record cannot be written",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
+    "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
     "disk": "the disk of the store is nearly full",
     "shelf": "the disk for packed tables is full or fails, so they stay in memory",
     "memory": "the node is near its memory limit, or refuses writes because of it",
@@ -82,6 +83,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from budget_findings(node.memory.engine)
     yield from erasure_findings(node.runtime)
     yield from shard_findings(node.shards, node.memory.engine.epoch)
+    yield from node.judges.findings()
     yield from _clock_findings(node)
     yield from _machine_findings(node)
 

@@ -36,6 +36,7 @@ from crdtmem.crdt.spelling import composed, held_form, other_forms
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.timestamps import microseconds
 from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
@@ -126,7 +127,7 @@ _SMALL_SPACES_KEPT: Final = 1_024
 """The most spaces of at most a slice of facts whose rows are kept."""
 _DONE: Final = object()
 _NAMES: Final = ", ".join(
-    ["id", *sorted(CLAIMED | set(STAMPED)), "contested", "tags", "metadata.NAME"]
+    ["id", *sorted(CLAIMED | set(STAMPED)), "contested", "conflict", "tags", "metadata.NAME"]
 )
 
 
@@ -134,7 +135,7 @@ def _is_known(name: str) -> bool:
     return (
         name in CLAIMED
         or name in STAMPED
-        or name in ("id", "contested", "tags")
+        or name in ("id", "contested", "conflict", "tags")
         or (name.startswith("metadata.") and len(name) > len("metadata."))
     )
 
@@ -167,6 +168,11 @@ class FactQuery:
         """Return the filter; raises ``InvalidValue`` or ``LimitExceeded``."""
         return compile_filter(thaw(dict(self.where)), _is_known, _NAMES)
 
+    @property
+    def needs_siblings(self) -> bool:
+        """Whether only facts with siblings can match, of claims or of verdicts."""
+        return self.where.get("contested") is True or self.where.get("conflict") is True
+
 
 def look_up(fact: Mapping[str, Any]) -> Lookup:
     """Return the function by which a filter looks up names in a fact, given as a plain dict."""
@@ -174,6 +180,8 @@ def look_up(fact: Mapping[str, Any]) -> Lookup:
     def look(name: str) -> Any:
         if name.startswith("metadata."):
             return nested_value(fact.get("metadata", {}).get, name.removeprefix("metadata."))
+        if name == "conflict":
+            return bool(fact.get("contested") or fact.get("heads_conflict"))
         return fact.get(name)
 
     return look
@@ -391,7 +399,7 @@ class FactIndex:
             yield from self.users.catch_up(space)
             former.catch_up()
             scan = UserScan(
-                space, query.scopes, wanted, query.where.get("contested") is True, former.claims,
+                space, query.scopes, wanted, query.needs_siblings, former.claims,
                 repr((query.scopes, query.where, query.ended, begun)), reader_of,
             )  # fmt: skip
             of_users = yield from self._newest.find(scan, after, query.limit + 1)
@@ -566,7 +574,12 @@ class FactIndex:
         def sieve(keys: Iterable[str]) -> tuple[list[str], list[str]]:
             slots = self._state.table(space, FACT).slots
             held = [key for key in keys if key in slots]
-            unsettled = [key for key in held if not all(map(is_lasting, slots[key].values()))]
+            # A conflict by verdict may end through a write of the other fact.
+            unsettled = [
+                key
+                for key in held
+                if not all(map(is_lasting, slots[key].values())) or may_conflict(slots[key])
+            ]
             settled = dict.fromkeys(held).keys() - unsettled if unsettled else held
             return list(filter(test(SpaceReader(0, policy)), settled)), unsettled
 
@@ -610,7 +623,7 @@ class FactIndex:
         if self._is_about_all_users(space, scopes):
             finish(self.users.catch_up(space))
         view = FactViews(self.users.finder(space, scopes, within), scopes, reader).of(key)
-        return None if view is None else view.value()
+        return None if view is None else view.stored()
 
     def _is_about_all_users(self, space: SpaceName, scopes: Mapping[str, str] | None) -> bool:
         """Return whether a query has to search all users' spaces of a home."""
@@ -676,7 +689,7 @@ class FactIndex:
         asked = [*(query.scopes or {}).items()]
         asked += [(name, query.where[name]) for name in INDEXED if name in query.where]
         # With users' spaces, the claims of a contested fact may lie in two tables.
-        if query.where.get("contested") is True and not self.users.include(space):
+        if query.needs_siblings and not self.users.include(space):
             asked.append(SEVERAL)
         return held.fewest(asked)
 

@@ -10,10 +10,15 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import shown_claim
+from crdtmem.crdt.entries import Entry, Field
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.replica.facts.users import Place, UserSpaces, lasting_facts, united
+from crdtmem.replica.facts.views import FactViews
+from crdtmem.replica.read_results import SpaceReader
 
 
 def fact_ids(
@@ -58,3 +63,19 @@ def contested_facts(
     for key in sorted([key for key in spaces if key >= first]):
         holders = dict.fromkeys([home, *spaces[key], *users.candidates(home, key)])
         yield key, united([views.slot(space, FACT, key) for space in holders])
+
+
+def conflict_by_verdicts(
+    tables: TableViews, users: UserSpaces, home: SpaceName, key: str, reader: SpaceReader
+) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+    """Yield the shown claims of a fact and of its rivals, if the fact heads a conflict."""
+
+    def find(fact_id: str) -> Place | None:
+        spaces = [home, *users.candidates(home, fact_id)] if users.of(home) else [home]
+        return united([tables.slot(space, FACT, fact_id) for space in spaces])
+
+    views = FactViews(find, None, reader)
+    rulings = views.rulings
+    if rulings.heads_conflict(key):
+        facts = filter(None, map(views.of, (key, *rulings.rivals(key))))
+        yield VERDICTS, tuple([shown_claim(fact.claims, reader)[1] for fact in facts])

@@ -16,6 +16,7 @@ from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.replica import lazy_order
 from crdtmem.replica.lazy_order import LazyOrder
 
@@ -67,7 +68,7 @@ class FactRows:
         now = frozenset([(name, composed(value)) for name, value in named])
         if accented := [(AS_WRITTEN + name, value) for name, value in named if not value.isascii()]:
             now |= frozenset(accented)
-        if len(claims) > 1:
+        if len(claims) > 1 or (place is not None and len(place) > 1 and may_conflict(place)):
             now |= {SEVERAL}
         before = self.rows.get(key, frozenset())
         for row in before - now:

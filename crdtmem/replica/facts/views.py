@@ -5,10 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType, metadata_of, shown_claim, tags_of
-from crdtmem.crdt.entries import Entry, Slot, as_slot
+from crdtmem.crdt.datatypes.fact import (
+    CLAIM,
+    FactType,
+    claim_digest,
+    metadata_of,
+    shown_claim,
+    tags_of,
+)
+from crdtmem.crdt.entries import Entry, Slot, as_siblings, as_slot
 from crdtmem.crdt.moves import first_position, without_pending
 from crdtmem.crdt.spelling import is_within
+from crdtmem.crdt.verdicts import COMPATIBLE, Rulings, may_conflict, other_of
 from crdtmem.replica.facts.rows import INDEXED
 from crdtmem.replica.facts.users import Finder
 from crdtmem.replica.read_results import SpaceReader
@@ -59,11 +67,18 @@ def position_of(claims: tuple[Entry, ...], reader: SpaceReader) -> Position:
 class FactView:
     """A view of one fact for filters, which copies no values."""
 
-    __slots__ = ("_claim", "_entries", "_entry", "_id", "_place", "_reader")
+    __slots__ = ("_claim", "_entries", "_entry", "_id", "_kept", "_place", "_reader", "_views")
 
     def __init__(
-        self, identity: str, place: Any, entries: tuple[Entry, ...], reader: SpaceReader
+        self,
+        identity: str,
+        place: Any,
+        entries: tuple[Entry, ...],
+        reader: SpaceReader,
+        views: FactViews,
     ) -> None:
+        self._views = views
+        self._kept: dict[str, Any] | None = None
         self._id = identity
         self._place = place
         self._entries = entries
@@ -73,6 +88,19 @@ class FactView:
     def keep(self) -> None:
         """Keep the present entries of the fact for later lookups."""
         self._place = dict(self._place)
+        if self.is_judged:
+            # Its verdicts depend on other facts, which may change too.
+            self._kept = self.value()
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether the fact stores a verdict other than ``compatible``."""
+        return len(self._place) > 1 and any(
+            entry[1]["relation"] != COMPATIBLE
+            for field, slot in self._place.items()
+            if other_of(field)
+            for entry in as_siblings(slot)
+        )
 
     @property
     def position(self) -> Position:
@@ -97,6 +125,9 @@ class FactView:
             return tags_of(self._place, self._reader)
         if name == "contested":
             return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
+        if name == "conflict":
+            is_judged = may_conflict(self._place)
+            return self.look("contested") or (is_judged and "heads_conflict" in self.value())
         place, reader = self._place, self._reader
         return nested_value(
             lambda label: metadata_of(place, label, reader), name[len("metadata.") :]
@@ -107,7 +138,11 @@ class FactView:
         return {**self._place, CLAIM: as_slot(list(self._entries))}
 
     def value(self) -> dict[str, Any]:
-        """Return the fact as readers see it, with these claims."""
+        """Return the fact as readers see it, with these claims and the verdicts that hold."""
+        return self._kept or self._views.rulings.shown(self._id, self.stored())
+
+    def stored(self) -> dict[str, Any]:
+        """Return the fact with these claims, without a look at the facts that its verdicts name."""
         value = _FACT.value(self._shown(), self._reader)
         assert value is not None, "a fact in view is claimed"
         return value
@@ -127,7 +162,16 @@ class FactViews:
         """Return a view of a fact's claims in the scopes, ``None`` if it has none there."""
         place = without_pending(self._find(key))
         entries = self._claimed(None if place is None else place.get(CLAIM))
-        return FactView(key, place, entries, self._reader) if entries else None
+        return FactView(key, place, entries, self._reader, self) if entries else None
+
+    @property
+    def rulings(self) -> Rulings:
+        """A new reader of the verdicts between these facts."""
+        return Rulings(self._stored, claim_digest)
+
+    def _stored(self, key: str) -> dict[str, Any] | None:
+        view = self.of(key)
+        return None if view is None else view.stored()
 
     def _claimed(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the live claims in the scopes."""

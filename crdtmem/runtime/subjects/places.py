@@ -1,7 +1,8 @@
 """Turns the mentions that an erasure is given into the places that it removes.
 
 A mention names one entry. What has no meaning without that entry goes with it: the rest of a fact
-or document, all parts of a blob, and the record and contents of a file.
+or document, the twins of a fact's verdicts, all parts of a blob, and the record and contents of a
+file.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings, parse_dot
 from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.verdicts import FIELD_PREFIX, other_of
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.home_walks import fact_parts
 from crdtmem.replica.subjects.erased import Chosen, Found
@@ -51,9 +54,27 @@ def places_of(
             found.append((*key, _place_of(mention, _dots_at(views, *key))))
         yield
     for key in whole:
-        found.append((*key, {None: [], **_dots_at(views, *key)}))
+        dots = _dots_at(views, *key)
+        found.append((*key, {None: [], **dots}))
+        if key[1] == FactType.code:
+            found += _twins_of(views, users, key, filter(None, map(other_of, dots)))
         yield
     return found
+
+
+def _twins_of(
+    views: TableViews, users: UserSpaces, fact: _Key, others: Iterable[str]
+) -> Iterator[Found]:
+    """Yield the places in which other facts store their verdicts on a fact."""
+    field = FIELD_PREFIX + fact[2]
+    for other in others:
+        for space in fact_parts(views, users, home_of(fact[0]), other):
+            yield (
+                space,
+                fact[1],
+                other,
+                {field: _dots_at(views, space, fact[1], other).get(field, [])},
+            )
 
 
 def place_of_copy(views: TableViews, copy: Copy) -> Found:

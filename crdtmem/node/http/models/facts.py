@@ -7,11 +7,12 @@ field that is missing in a body keeps its value; null removes it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from pydantic import Field
 
 from crdtmem.api.facts import Said
+from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.history.time_travel import LONGEST_PAGE
 from crdtmem.node.http.models.requests import Body, QueryModel, Token, Ttl, Value, milliseconds_of
@@ -101,6 +102,20 @@ class AddFact(SaidBody):
         False,
         description="The subject has one object for this predicate: replace the one set before.",
     )
+    nearest: Annotated[int, Field(ge=0, le=MOST_NEAREST)] = Field(
+        0, description="Return so many earlier facts that it may repeat, replace or contradict."
+    )
+
+
+class RelateFacts(Body):
+    """A verdict on the fact in the path and another one."""
+
+    relation: Literal["same", "replaces", "conflicts", "compatible"] = Field(
+        description="What the fact in the path is to the other one."
+    )
+    other: Text = Field(description="The id of the other fact.")
+    judge: str = Field("", description="The name of the model that decided it, if one did.")
+    version: str = Field("", description="The version of that judge.")
 
 
 class UpdateFact(SaidBody):
@@ -231,6 +246,18 @@ class SearchFacts(Body):
     as_of: AsOf = None
 
 
+class NearestQuery(ScopesQuery):
+    """The scopes, and the number of nearest facts."""
+
+    count: Annotated[int, Field(ge=1, le=MOST_NEAREST)] = Field(3, description="The most facts.")
+
+
+class PairQuery(ScopesQuery):
+    """The scopes, and the second fact of a pair."""
+
+    other: Text = Field(description="The id of the other fact.")
+
+
 # ------------------------------------------------------------------ answers
 
 
@@ -261,6 +288,20 @@ class ClaimAnswer(AnswerModel):
     dot: DotText
 
 
+class VerdictAnswer(AnswerModel):
+    """How a fact relates to another one."""
+
+    relation: str = Field(description="same, replaces, replaced_by, conflicts or compatible.")
+    fact_id: str = Field(description="The id of the other fact.")
+    claim: ClaimAnswer = Field(description="The claim of the other fact.")
+    judge: str
+    version: str
+    author: str
+    region: str
+    trust: int
+    recorded_at_us: int
+
+
 class FactAnswer(ClaimAnswer):
     """A fact: the claim that the resolver chose, and all others."""
 
@@ -272,6 +313,8 @@ class FactAnswer(ClaimAnswer):
     metadata: dict[str, Any] = Field({})
     decision: dict[str, Any] | None = Field(None, description="The decision behind the last write.")
     drifted: bool | None = None
+    verdicts: list[VerdictAnswer] = Field([], description="All that hold, except compatible.")
+    heads_conflict: bool = Field(False, description="Whether it stands for a conflict by verdicts.")
     observed: ObservedToken
     context: ContextToken | None = None
 
@@ -298,6 +341,13 @@ class RememberedAnswer(AnswerModel):
     context: ContextToken
     dot: DotText | None = Field(description="The dot of the write; null if nothing was written.")
     repeated: bool = Field(description="Whether an earlier request had done it.")
+    nearest: list[FactAnswer] = Field([], description="The nearest facts, if they were asked for.")
+
+
+class RulingAnswer(AnswerModel):
+    """The verdict that holds between two facts; null if there is none."""
+
+    verdict: VerdictAnswer | None
 
 
 class DeletedFactsAnswer(AnswerModel):

@@ -68,8 +68,9 @@ form.search .last { grid-column: 1 / -1; display: flex; flex-wrap: wrap; gap: .6
   overflow: hidden; display: flex; } .bar i { height: 100%; }
 .part0 { background: #0a5cc2; } .part1 { background: #18794e; } .part2 { background: #c26a0a; }
 .part3 { background: #8e4ec6; } .part4, .part5, .part6 { background: #7d838c; }
+.part7, .part8, .part9 { background: #b3426b; }
 label { font-size: .875rem; color: var(--soft); }
-input[type=text], input[type=search], input[type=number] { display: block; width: 100%;
+input[type=text], input[type=search], input[type=number], select { display: block; width: 100%;
   margin-top: .15rem; padding: .4rem .6rem; font: inherit; color: var(--ink);
   background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 button { flex: none; overflow-wrap: normal; padding: .4rem 1.1rem; font: inherit; font-weight: 600;

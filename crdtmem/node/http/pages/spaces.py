@@ -225,7 +225,7 @@ def _search_form(
 def _fact_row(space: SpaceName, fact: Fact, why: Markup | None = None) -> Markup:
     text = str(fact)
     text = text if len(text) <= _LISTED_LETTERS else f"{text[:_LISTED_LETTERS]}…"
-    marks = [badge("contested", "contested")] if fact.contested else []
+    marks = _states(fact)
     marks += [badge(f"{name} {scope}") for name, scope in fact.scopes.items()]
     marks += [badge(f"#{tag}") for tag in fact.tags]
     return fill(
@@ -239,6 +239,12 @@ def _fact_row(space: SpaceName, fact: Fact, why: Markup | None = None) -> Markup
     )
 
 
+def _states(fact: Fact) -> list[Markup]:
+    """Return the badges that say that a fact is contested or outdated."""
+    marks = [badge("contested", "contested")] if fact.contested or fact.rivals else []
+    return [*marks, badge("outdated")] if fact.replaced_by else marks
+
+
 def fact_page(space: SpaceName, fact: Fact, once: str) -> bytes:
     """Return the page of one fact. ``once`` is a random text that makes its form count once."""
     groups: dict[bytes, list[Claim]] = {}
@@ -247,7 +253,12 @@ def fact_page(space: SpaceName, fact: Fact, once: str) -> bytes:
     # A resolver may choose a value that equals no claim, or none at all.
     shown_content = content_of(fact.as_value())
     said = [
-        _claims(space, claims, contested=fact.contested, is_shown=content == shown_content)
+        _claims(
+            space,
+            claims,
+            contested=fact.contested,
+            is_shown=content == shown_content and not fact.rivals,
+        )
         for content, claims in groups.items()
     ]
     shown = element("div", said, "claims")
@@ -260,7 +271,7 @@ def fact_page(space: SpaceName, fact: Fact, once: str) -> bytes:
         )
     else:
         heading = "Who says so"
-    marks = [badge("contested", "contested")] if fact.contested else []
+    marks = _states(fact)
     marks += [badge(f"#{tag}") for tag in fact.tags]
     beside = named_values(
         [
@@ -279,8 +290,49 @@ def fact_page(space: SpaceName, fact: Fact, once: str) -> bytes:
         element("p", link_to(path_to(space), " / ".join(space)), "soft"),
         fill("<h1>{text}</h1><p>{marks}</p>", text=str(fact), marks=marks),
         fill("<h2>{heading}</h2>{shown}", heading=heading, shown=shown),
+        _verdicts(space, fact, once),
         fill("<h2>Details</h2>{beside}", beside=beside),
     )
+
+
+_RELATIONS: Final = {
+    "same": "says the same as",
+    "replaces": "replaces",
+    "replaced_by": "is replaced by",
+    "conflicts": "conflicts with",
+    "compatible": "is compatible with",
+}
+
+
+def _verdicts(space: SpaceName, fact: Fact, once: str) -> Markup:
+    """Return the verdicts of a fact, each with a form that overrules it."""
+    forms = [
+        fill(
+            '<form method="post" class="claim"><p>This fact {relation} {other}</p>'
+            '<p class="soft">Judged by {judge} in {region}, {time}, with a trust of {trust}.</p>'
+            '<div class="settle"><label>Instead, it<select name="relation">{options}</select>'
+            "</label>{writer}</div>{hidden}<button>Overrule</button></form>",
+            relation=_RELATIONS[one.relation],
+            other=link_to(path_to(space, one.fact_id), str(one.claim)[:_LISTED_LETTERS]),
+            judge=f"{one.judge} {one.version}".strip() or one.author or "no author",
+            region=one.region,
+            time=time_tag(one.recorded_at_us),
+            trust=one.trust,
+            options=[
+                fill('<option value="{name}">{words} it</option>', name=name, words=words)
+                for name, words in reversed(_RELATIONS.items())
+                if name != one.relation
+            ],
+            writer=_WRITER,
+            hidden=_hidden({
+                "other": one.fact_id,
+                "observed": Observed(filter(None, map(parse_dot, (fact.dot, one.claim.dot)))),
+                "once": f"{once}-{number}",
+            }),
+        )
+        for number, one in enumerate(fact.verdicts)
+    ]  # fmt: skip
+    return fill("<h2>Verdicts</h2>{forms}", forms=forms) if forms else Markup("")
 
 
 def _claims(
@@ -349,8 +401,24 @@ def _fact_settle_fields(fact: Fact, once: str) -> Markup:
     written = fill('The {what}<input type="text" name="{name}">', what=what, name=name)
     highest = max(claim.trust for claim in fact.claims)
     note = f"A claim with a trust of {highest} stays unless yours is as high. "
+    note = note if highest > 0 else ""
+    if fact.rivals:
+        note += "The facts that do not hold are kept, as outdated. "
     hidden = {"observed": fact.observed, "once": once}
-    return _settle_fields("claim", written, "claims", note if highest > 0 else "", hidden)
+    return _settle_fields("claim", written, "claims", note, hidden)
+
+
+_WRITER: Final = Markup(
+    '<label>Your name<input type="text" name="author"></label>'
+    '<label>Your trust<input type="number" name="trust" value="0"></label>'
+)
+
+
+def _hidden(values: Mapping[str, Any]) -> list[Markup]:
+    return [
+        fill('<input type="hidden" name="{name}" value="{value}">', name=name, value=value)
+        for name, value in values.items()
+    ]
 
 
 def _settle_fields(
@@ -359,16 +427,11 @@ def _settle_fields(
     """Return the input fields and the submit button shared by all forms that settle conflicts."""
     return fill(
         '<p class="other"><label><input type="radio" name="{choice}" value=""> None of these: '
-        'use the value below</label></p><div class="settle"><label>{written}</label>'
-        '<label>Your name<input type="text" name="author"></label>'
-        '<label>Your trust<input type="number" name="trust" value="0"></label></div>'
+        'use the value below</label></p><div class="settle"><label>{written}</label>{writer}</div>'
         '{hidden}<button>Settle</button><p class="soft">This replaces the {shown} shown here, in '
         "every region. {note}What was written meanwhile stays, as a new conflict.</p>",
-        choice=choice, written=written, shown=shown, note=note,
-        hidden=[
-            fill('<input type="hidden" name="{name}" value="{value}">', name=name, value=value)
-            for name, value in hidden.items()
-        ],
+        choice=choice, written=written, shown=shown, note=note, writer=_WRITER,
+        hidden=_hidden(hidden),
     )  # fmt: skip
 
 

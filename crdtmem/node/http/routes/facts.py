@@ -19,8 +19,9 @@ from typing import Any, Final
 from aiohttp import web
 
 from crdtmem.api.export import value_of_json
-from crdtmem.api.facts import Facts, Found, Remembered, containing, missing, place_of
+from crdtmem.api.facts import Fact, Facts, Found, Remembered, containing, missing, place_of
 from crdtmem.api.facts.claim_input import CheckedStatement
+from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
 from crdtmem.api.wire.queries import decode_position, encode_fact_query, encode_position
 from crdtmem.crdt.entries import unpack_dot
@@ -43,9 +44,13 @@ from crdtmem.node.http.models.facts import (
     InstructionAnswer,
     InstructionNames,
     InstructionVersions,
+    NearestQuery,
+    PairQuery,
     ReadFactQuery,
+    RelateFacts,
     RememberedAnswer,
     ResolveFact,
+    RulingAnswer,
     ScopedPageQuery,
     ScopesQuery,
     SearchFacts,
@@ -113,7 +118,7 @@ async def _find(exchange: HttpExchange, asked: Any, where: dict[str, Any]) -> we
     found = await facts.get_all(
         where=wanted, after=after, limit=asked.limit, everybody=asked.everybody
     )
-    shown = [fact.as_value() for fact in found.facts]
+    shown = [_value_of(fact, wanted) for fact in found.facts]
     return exchange.reply({"facts": shown, "cursor": cursor_after(found)}, context=context)
 
 
@@ -127,7 +132,7 @@ async def _find_past(
     rest = [fact for fact in past if after is None or place_of(fact) < after]
     shown = rest[: asked.limit]
     found = Found(shown, place_of(shown[-1]) if len(shown) < len(rest) else None)
-    answer = {"facts": [fact.as_value() for fact in shown], "cursor": cursor_after(found)}
+    answer = {"facts": [_value_of(fact, wanted) for fact in shown], "cursor": cursor_after(found)}
     return exchange.reply(answer, context=str(moment))
 
 
@@ -159,8 +164,30 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
 
 
 async def _conflicts(exchange: HttpExchange) -> web.StreamResponse:
-    """Return a page of the contested facts."""
-    return await _find(exchange, exchange.query(), {"contested": True})
+    """Return a page of the facts that stand for conflicts."""
+    return await _find(exchange, exchange.query(), IN_CONFLICT)
+
+
+def _value_of(fact: Fact, where: dict[str, Any]) -> dict[str, Any]:
+    """Return a fact of a page; in the list of conflicts it has the claims of its rivals too."""
+    return (fact.as_conflict() if where is IN_CONFLICT else fact).as_value()
+
+
+async def _nearest(exchange: HttpExchange) -> web.StreamResponse:
+    """Return the facts that the fact in the path may repeat, replace or contradict."""
+    query: NearestQuery = exchange.query()
+    context = await exchange.wait_for_context()
+    found = await facts_of(exchange, query).nearest(exchange.key, count=query.count)
+    answer = {"facts": [fact.as_value() for fact in found], "cursor": None}
+    return exchange.reply(answer, context=context)
+
+
+async def _verdict(exchange: HttpExchange) -> web.StreamResponse:
+    """Return the verdict that holds between the fact in the path and another one."""
+    query: PairQuery = exchange.query()
+    context = await exchange.wait_for_context()
+    found = await facts_of(exchange, query).verdict(exchange.key, query.other)
+    return exchange.reply({"verdict": found and found.as_value()}, context=context)
 
 
 async def _drift(exchange: HttpExchange) -> web.StreamResponse:
@@ -241,7 +268,7 @@ async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> w
     committed = remembered.committed
     context = await exchange.wait_for_context() if committed is None else str(committed.context)
     has_dots = committed is not None and committed.count > 0
-    answer = {
+    answer: dict[str, Any] = {
         "id": remembered.id,
         "action": remembered.action,
         "reason": remembered.reason,
@@ -249,6 +276,8 @@ async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> w
         "dot": str(unpack_dot(committed.first)) if committed is not None and has_dots else None,
         "repeated": committed is not None and committed.repeated,
     }
+    if remembered.nearest:
+        answer["nearest"] = [fact.as_value() for fact in remembered.nearest]
     created = remembered.action == "add" and not answer["repeated"]
     return exchange.reply(answer, status=201 if created else 200, context=context, safe=True)
 
@@ -261,10 +290,11 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     await exchange.wait_for_context()
     facts, said = facts_of(exchange, query, options), body.said(exchange.plain)
     if not body.only:
-        return await _outcome_response(exchange, await facts.add(key=body.key, **said))
-    if body.subject is None or body.predicate is None or body.key is not None:
+        added = await facts.add(key=body.key, nearest=body.nearest, **said)
+        return await _outcome_response(exchange, added)
+    if body.subject is None or body.predicate is None or body.key is not None or body.nearest:
         raise InvalidValue(
-            "only requires a subject and a predicate, and excludes a key",
+            "only requires a subject and a predicate, and excludes a key and nearest",
             hint="name the subject and the predicate, or leave only out",
         )
     rest = {name: item for name, item in said.items() if name not in _POSITIONAL}
@@ -343,6 +373,20 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(
         exchange, await remember(exchange, work, options, Remembered(identity, "update", "settled"))
+    )
+
+
+async def _relate(exchange: HttpExchange) -> web.StreamResponse:
+    """Store a verdict on the fact in the path and another one."""
+    query: ScopesQuery = exchange.query()
+    body: RelateFacts = await exchange.body()
+    options, identity = exchange.write_options(), exchange.key
+    await exchange.wait_for_context()
+    work = facts_of(exchange, query, options).relate(
+        identity, body.relation, body.other, judge=body.judge, version=body.version
+    )
+    return await _outcome_response(
+        exchange, await remember(exchange, work, options, Remembered(identity, "update"))
     )
 
 
@@ -512,6 +556,21 @@ ROUTES: Final = (
         "conflict.", answer=RememberedAnswer, body=ResolveFact, query=ScopesQuery, **WRITING,
     ),
     Route(
+        "GET", f"{_PATH}/{{id}}/nearest", "facts_nearest", "List the facts to compare one with.",
+        _nearest, tag="facts", description="Earlier facts of the same user, the nearest first.",
+        answer=FactsAnswer, query=NearestQuery, **_READING,
+    ),
+    Route(
+        "GET", f"{_PATH}/{{id}}/verdict", "facts_verdict", "Read the verdict on two facts.",
+        _verdict, tag="facts", answer=RulingAnswer, query=PairQuery, **_READING,
+    ),
+    Route(
+        "POST", f"{_PATH}/{{id}}/verdict", "facts_relate", "Store a verdict on two facts.", _relate,
+        tag="facts", description="It overrules verdicts of equal and lower trust, and ends when "
+        "either claim changes.", answer=RememberedAnswer, body=RelateFacts, query=ScopesQuery,
+        **WRITING,
+    ),
+    Route(
         "GET", _INSTRUCTIONS_PATH, "instructions_list", "List the instructions of a space.",
         _instructions, tag="instructions", answer=InstructionNames, **_READING,
     ),
@@ -539,7 +598,7 @@ ROUTES: Final = (
         "GET", f"{_PATH}/{{id}}/history", "facts_history", "List the versions of a fact.",
         _history, tag="facts", answer=History, query=FactHistoryQuery, headers=READ_HEADERS,
         description="Every version of each part, in the same order on all nodes, also of a deleted "
-        "fact. `field` names the part: `claim`, `tag:…`, `metadata:…`, `decision`.",
+        "fact. `field` names the part: `claim`, `tag:…`, `metadata:…`, `verdict:…`, `decision`.",
         refusals=READ_REFUSALS | {413},
     ),
 )  # fmt: skip

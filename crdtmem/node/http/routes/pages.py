@@ -20,6 +20,7 @@ from pydantic import Field
 
 from crdtmem.api.export import from_json, from_text
 from crdtmem.api.facts import Facts, Remembered, missing
+from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
@@ -27,8 +28,9 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.entries import Entry, parse_dot, unpack_dot
 from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.errors import InvalidValue, LimitExceeded, NotCaughtUp
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, NotCaughtUp
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
 from crdtmem.node.http.models.requests import QueryModel
@@ -102,7 +104,7 @@ class AskingQuery(QueryModel):
 
     def where(self) -> dict[str, Any]:
         """Return the filter."""
-        return {"contested": True} if self.contested else {}
+        return IN_CONFLICT if self.contested else {}
 
     def given(self) -> dict[str, str]:
         """Return the fields that have a value, to fill the form again."""
@@ -153,6 +155,8 @@ class Settle(_Form):
     claim: str = Field("", description="The dot of the claim that holds; empty if none does.")
     text: str = Field("", description="The new text, for a fact without a predicate.")
     object: str = Field("", description="The new object, for a fact with a predicate.")
+    other: str = Field("", description="The id of another fact, to overrule the verdict on both.")
+    relation: str = Field("", description="What this fact is to that one, or replaced_by.")
 
 
 class ConflictPageQuery(QueryModel):
@@ -268,7 +272,7 @@ async def _fact(exchange: HttpExchange) -> web.StreamResponse:
     fact = await facts_of(exchange).get(exchange.key)
     if fact is None:
         raise missing(exchange.key)
-    return _reply(fact_page(exchange.space, fact, secrets.token_hex(16)))
+    return _reply(fact_page(exchange.space, fact.as_conflict(), secrets.token_hex(16)))
 
 
 async def _events(exchange: HttpExchange) -> web.StreamResponse:
@@ -288,6 +292,8 @@ async def _events(exchange: HttpExchange) -> web.StreamResponse:
 async def _settle(exchange: HttpExchange) -> web.StreamResponse:
     """Settle a conflict with the values of the form, and redirect to the fact."""
     form: Settle = await exchange.form()
+    if form.other:
+        return await _overrule(exchange, form)
     said = {name: value for name in ("text", "object") if (value := getattr(form, name))}
     if form.claim and said:
         raise InvalidValue(
@@ -301,6 +307,24 @@ async def _settle(exchange: HttpExchange) -> web.StreamResponse:
         exchange.key, dot=form.claim or None, expect=Observed.parse(form.observed), **said
     )
     await remember(exchange, work, options, Remembered(exchange.key, "update", "settled"))
+    return _redirect(path_to(exchange.space, exchange.key))
+
+
+async def _overrule(exchange: HttpExchange, form: Settle) -> web.StreamResponse:
+    """Store the verdict of the form, unless one of its claims has changed since the page."""
+    options = form.options(exchange)
+    facts, seen = facts_of(exchange, None, options), Observed.parse(form.observed).dots
+
+    async def relate() -> Remembered:
+        pair = [await facts.get(name) for name in (exchange.key, form.other)]
+        shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
+        if len(shown) < len(pair):
+            raise ConditionFailed("one of the facts has changed", hint="go back, and reload")
+        is_reversed = form.relation == REPLACED_BY
+        first, second = shown[::-1] if is_reversed else shown
+        return await facts.relate(first, REPLACES if is_reversed else form.relation, second)
+
+    await remember(exchange, relate(), options, Remembered(exchange.key, "update"))
     return _redirect(path_to(exchange.space, exchange.key))
 
 

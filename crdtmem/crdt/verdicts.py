@@ -1,0 +1,240 @@
+"""Defines verdicts, which relate the claims of two facts, and the rule by which they are read.
+
+A verdict is an entry in the field ``verdict:ID`` of a fact, where ID names the other fact. The
+other fact has a *twin* entry with the opposite relation, so that each fact knows its verdicts. The
+verdict ``compatible`` is the most frequent and has no effect, so it has no twin.
+
+A verdict names both claims by a digest of their content, not by their dots: an import, an undo and
+the rescue of lost writes give a claim a new dot. It *holds* while both facts show these claims, the
+twin is there, and it hides no claim of higher trust. Of several verdicts on one pair, that with the
+highest trust *rules*, then the latest.
+
+The verdict ``conflicts`` is stored as two equal siblings. So every index of places with siblings
+finds it, also in a packed table.
+
+Invariant: all functions are pure, so equal states give equal rulings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from typing import Any, Final
+
+from crdtmem.crdt.entries import Field, Siblings, Slot
+from crdtmem.errors import InvalidValue
+
+VERDICTS: Final = "verdicts"
+"""The feature of members that read verdicts, and the part of a write that holds them."""
+
+JUDGED: Final = "judged"
+"""The name under which the value of a fact lists its stored verdicts, also those that ended."""
+
+FIELD_PREFIX: Final = "verdict:"
+
+SAME: Final = "same"
+REPLACES: Final = "replaces"
+REPLACED_BY: Final = "replaced_by"
+CONFLICTS: Final = "conflicts"
+COMPATIBLE: Final = "compatible"
+
+RELATIONS: Final = (SAME, REPLACES, CONFLICTS, COMPATIBLE)
+"""The relations that a judge can state."""
+
+MOST_VERDICTS: Final = 64
+"""The most facts on which one fact stores verdicts."""
+
+_NAME_LETTERS: Final = 200
+_DIGEST_BYTES: Final = 8
+_STORED: Final = frozenset({"relation", "own", "other", "judge", "version"})
+
+Value = dict[str, Any]
+"""A fact or a verdict as a plain dict."""
+
+
+def digest_of(content: bytes) -> str:
+    """Return the name by which a verdict refers to a claim with this content."""
+    return blake2b(content, digest_size=_DIGEST_BYTES).hexdigest()
+
+
+def opposite(relation: str) -> str:
+    """Return a relation as the other fact sees it."""
+    return {REPLACES: REPLACED_BY, REPLACED_BY: REPLACES}.get(relation, relation)
+
+
+def allowed(relation: str, trust: int, own_trust: int, other_trust: int) -> str:
+    """Return the relation that a verdict of some trust can put between two claims.
+
+    A verdict hides no claim of higher trust: such a replacement is a conflict, and two such claims
+    that are called the same both stay.
+    """
+    if relation == SAME:
+        return SAME if trust >= min(own_trust, other_trust) else COMPATIBLE
+    hidden = {REPLACES: other_trust, REPLACED_BY: own_trust}.get(relation, trust)
+    return relation if trust >= hidden else CONFLICTS
+
+
+def other_of(field: Field | None) -> str:
+    """Return the id of the other fact that a field has verdicts on; empty for any other field."""
+    is_verdict = type(field) is str and field.startswith(FIELD_PREFIX)
+    return str(field).removeprefix(FIELD_PREFIX) if is_verdict else ""
+
+
+def may_conflict(place: Mapping[Field, Slot]) -> bool:
+    """Return whether the fields of a fact may hold the verdict ``conflicts``."""
+    return any(type(slot) is Siblings and other_of(field) for field, slot in place.items())
+
+
+def checked_verdict(verdict: Any) -> dict[str, str]:
+    """Return a verdict in the form in which it is stored; raises ``InvalidValue``."""
+    is_valid = (
+        type(verdict) is dict
+        and verdict.keys() == _STORED
+        and all(type(text) is str and len(text) <= _NAME_LETTERS for text in verdict.values())
+        and verdict["relation"] in (*RELATIONS, REPLACED_BY)
+    )
+    if not is_valid:
+        raise InvalidValue(
+            f"a verdict is {verdict!r:.120}",
+            hint=f"use facts.relate; judge and version are texts of up to {_NAME_LETTERS} letters",
+        )
+    return dict(sorted(verdict.items()))
+
+
+def has_effects(fact: Mapping[str, Any]) -> bool:
+    """Return whether the value of a fact has a stored verdict other than ``compatible``."""
+    return any(stored["relation"] != COMPATIBLE for stored in fact.get(JUDGED, ()))
+
+
+def began(fact: Mapping[str, Any]) -> int:
+    """Return since when a fact holds, or else when it was first stated."""
+    return int(fact.get("valid_at_us") or fact.get("created_at_us") or fact["recorded_at_us"])
+
+
+class Rulings:
+    """Reads the verdicts that hold between facts, for one moment and one reader.
+
+    ``find`` returns the value of a fact, or ``None`` if it is absent or hidden from the reader.
+    ``digest`` returns the digest of the claim that a value shows.
+    """
+
+    __slots__ = ("_digest", "_facts", "_find", "_held")
+
+    def __init__(self, find: Callable[[str], Value | None], digest: Callable[[Value], str]) -> None:
+        self._find = find
+        self._digest = digest
+        self._facts: dict[str, Value | None] = {}
+        self._held: dict[str, dict[str, Value]] = {}
+
+    def fact(self, key: str) -> Value | None:
+        """Return the value of a fact as it is stored."""
+        if key not in self._facts:
+            self._facts[key] = self._find(key)
+        return self._facts[key]
+
+    def note(self, key: str, fact: Value) -> None:
+        """Take the value of a fact that the caller has read already."""
+        self._facts[key] = fact
+
+    def between(self, key: str, other_key: str) -> Value | None:
+        """Return the verdict that rules on two facts, as the first one sees it, or ``None``."""
+        own, other = self.fact(key), self.fact(other_key)
+        if own is None or other is None or key == other_key or own.get("user") != other.get("user"):
+            return None
+        digests = self._digest(own), self._digest(other)
+        here = _stored(own, other_key, digests)
+        there = [
+            {**one, "relation": opposite(one["relation"])}
+            for one in _stored(other, key, digests[::-1])
+        ]
+        trusts = own["trust"], other["trust"]
+        twinned = {*map(_stated, here)} & {*map(_stated, there)}
+        holding = [
+            one
+            for one in (*here, *there)
+            if (one["relation"] == COMPATIBLE or _stated(one) in twinned)
+            and allowed(one["relation"], one["trust"], *trusts) == one["relation"]
+        ]
+        if not holding:
+            return None
+        ruling = max(holding, key=lambda one: (one["trust"], one["order"], one["dot"]))
+        return {
+            **{name: ruling[name] for name in _SHOWN},
+            "fact_id": other_key,
+            "claim": {name: item for name, item in other.items() if name not in _OF_FACT},
+        }
+
+    def _with_effect(self, key: str) -> dict[str, Value]:
+        """Return the rulings on a fact other than ``compatible``, by the other fact's id."""
+        if key not in self._held:
+            stored = (self.fact(key) or {}).get(JUDGED, ())
+            others = sorted({one["fact_id"] for one in stored if one["relation"] != COMPATIBLE})
+            rulings = [self.between(key, other) for other in others]
+            self._held[key] = {
+                one["fact_id"]: one for one in rulings if one and one["relation"] != COMPATIBLE
+            }
+        return self._held[key]
+
+    def others(self, key: str, relation: str) -> list[str]:
+        """Return the ids of the facts to which a fact has a relation."""
+        return [one for one, said in self._with_effect(key).items() if said["relation"] == relation]
+
+    def contradicting(self, key: str) -> list[str]:
+        """Return the ids of the facts that conflict with a fact, and are not replaced."""
+        return [one for one in self.others(key, CONFLICTS) if not self.others(one, REPLACED_BY)]
+
+    def rivals(self, key: str) -> list[str]:
+        """Return the other facts of a fact's open conflicts: one rests while a side is replaced."""
+        return [] if self.others(key, REPLACED_BY) else self.contradicting(key)
+
+    def heads_conflict(self, key: str) -> bool:
+        """Return whether lists of conflicts show this fact, with its rivals.
+
+        The later fact of a pair stands for their conflict, unless a still later one has both as
+        rivals. So three facts that all contradict each other are one conflict.
+        """
+        rivals = self.rivals(key)
+        later = [one for one in rivals if self._age(one) > self._age(key)]
+        shown_later = {rival for one in later for rival in self.rivals(one)}
+        return any(one not in later and one not in shown_later for one in rivals)
+
+    def _age(self, key: str) -> tuple[int, str]:
+        return began(self.fact(key) or {}), key
+
+    def shown(self, key: str, fact: Value) -> Value:
+        """Return the value of a fact with its rulings in place of its stored verdicts."""
+        if JUDGED not in fact:
+            return fact
+        self.note(key, fact)
+        shown = {name: item for name, item in fact.items() if name != JUDGED}
+        rivals = self.rivals(key)
+        verdicts = [
+            one
+            for other, one in self._with_effect(key).items()
+            if one["relation"] != CONFLICTS or other in rivals
+        ]
+        if verdicts:
+            shown[VERDICTS] = verdicts
+        if rivals and self.heads_conflict(key):
+            shown["heads_conflict"] = True
+        return shown
+
+
+_SHOWN: Final = ("relation", "judge", "version", "author", "region", "trust", "recorded_at_us")
+_OF_FACT: Final = frozenset(
+    {JUDGED, "authors", "contested", "claims", "tags", "metadata", "decision"}
+)
+
+
+def _stored(fact: Value, other_key: str, digests: tuple[str, ...]) -> list[Value]:
+    """Return a fact's stored verdicts on another one that name these two claims."""
+    return [
+        one
+        for one in fact.get(JUDGED, ())
+        if one["fact_id"] == other_key and (one["own"], one["other"]) == digests
+    ]
+
+
+def _stated(verdict: Value) -> tuple[str, ...]:
+    """Return what a verdict and its twin have in common."""
+    return verdict["relation"], verdict["judge"], verdict["version"]

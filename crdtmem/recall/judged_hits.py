@@ -1,0 +1,106 @@
+"""Applies verdicts to the hits of a search, after the index has ranked them.
+
+A hit brings the facts with it that a reader must not miss: the fact that replaces it, the facts
+that conflict with it, and for a question about the past those that it replaces. Each is raised to
+the score of that hit by the part ``verdict``, also if it shares no word with the question. For a
+question about the present a replacement comes before the hit; all others come just after it. If
+both the hit and its replacement match, they support each other: the replacement gets the higher
+score and half of the lower one.
+
+Invariant: the result is a pure function of the hits and of the facts that the ``Rulings`` read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from crdtmem.api.facts.search_query import RecallHit, RecallQuery
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.verdicts import CONFLICTS, JUDGED, REPLACED_BY, REPLACES, Rulings, has_effects
+from crdtmem.recall.cues import wanted
+from crdtmem.replica.facts.index import FactQuery, look_up
+
+_MOST_BROUGHT: Final = 3
+"""The most facts that a hit brings for one relation, so that no hit crowds out all others."""
+
+_LONGEST_CHAIN: Final = 64
+"""The most facts that are visited on the way from an outdated fact to the one that holds."""
+
+
+def with_verdicts(
+    hits: Sequence[RecallHit], query: RecallQuery, rulings: Rulings
+) -> list[RecallHit]:
+    """Return the best hits once verdicts count. The facts of ``hits`` are as they are stored.
+
+    ``hits`` may be more than the query asks for, since a verdict may raise one of the others.
+    """
+    if not any(JUDGED in hit.fact for hit in hits):
+        return list(hits[: query.count])
+    for hit in hits:
+        rulings.note(hit.id, hit.fact)
+    matches = FactQuery(query.scopes, query.where).compiled()
+    sought = wanted(query.question)
+    # Work that is asked for needs what holds now, too.
+    is_present = sought.present or sought.wishes
+    scores = {hit.id: max(hit.score, 0) for hit in hits}
+
+    def shown(key: str) -> dict[str, object]:
+        return rulings.shown(key, rulings.fact(key) or {})
+
+    ranked = {hit.id: _without_overruled_guess(hit, rulings) for hit in hits}
+    instead: dict[str, str] = {}
+    for hit in [hit for hit in hits if has_effects(hit.fact)]:
+        for key, relation in _brought(hit.id, rulings, is_present=is_present):
+            if key not in ranked and hit.score > 0 and matches(look_up({**shown(key), "id": key})):
+                fact = rulings.fact(key) or {}
+                ranked[key] = RecallHit(key, parse_dot(fact["dot"]) or 0, 0, {}, fact)
+            if key not in ranked:
+                continue
+            score = hit.score - 1
+            if is_present and relation == REPLACED_BY:
+                lower, higher = sorted((hit.score, scores.get(key, 0)))
+                score = higher + max(lower, 0) // 2 + 1
+            ranked[key] = _raised(ranked[key], score)
+            if relation == REPLACED_BY:
+                instead.setdefault(key, hit.id)
+    admitted = [hit for hit in ranked.values() if hit.score >= query.least]
+    best = {hit.id: hit for hit in sorted(admitted, key=lambda hit: -hit.score)[: query.count]}
+    for key, hit in best.items():
+        named = instead.get(key), *rulings.others(key, REPLACES), hit.instead_of
+        earlier = next((one for one in named if one and one in best), "")
+        best[key] = replace(hit, fact=rulings.shown(key, hit.fact), instead_of=earlier)
+    return list(best.values())
+
+
+def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
+    """Drop what the index guessed from words about a pair that has a verdict."""
+    is_judged = hit.instead_of and rulings.between(hit.id, hit.instead_of)
+    return replace(hit, instead_of="") if is_judged else hit
+
+
+def _brought(key: str, rulings: Rulings, *, is_present: bool) -> Iterator[tuple[str, str]]:
+    """Yield the ids of the facts that a hit brings, each with the hit's relation to it."""
+    for holding in _holding(key, lambda one: rulings.others(one, REPLACED_BY))[:_MOST_BROUGHT]:
+        yield holding, REPLACED_BY
+        yield from [(one, CONFLICTS) for one in rulings.rivals(holding)[:_MOST_BROUGHT]]
+    yield from [(one, CONFLICTS) for one in rulings.contradicting(key)[:_MOST_BROUGHT]]
+    if not is_present:
+        yield from [(one, REPLACES) for one in rulings.others(key, REPLACES)[:_MOST_BROUGHT]]
+
+
+def _holding(key: str, replacing: Callable[[str], list[str]]) -> list[str]:
+    """Return the facts at the ends of the chains of replacements that begin at a fact."""
+    visited = [key]
+    for one in visited:
+        if len(visited) < _LONGEST_CHAIN:
+            visited += [later for later in replacing(one) if later not in visited]
+    return [one for one in visited[1:] if not replacing(one)]
+
+
+def _raised(hit: RecallHit, score: int) -> RecallHit:
+    if score <= hit.score:
+        return hit
+    parts = {**hit.parts, "verdict": hit.parts.get("verdict", 0) + score - hit.score}
+    return replace(hit, score=score, parts=parts)
