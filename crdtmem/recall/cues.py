@@ -1,9 +1,10 @@
 """Classifies texts and questions by *cues*: words and phrases that show their purpose.
 
-A text may be about its author ("I live in Oslo"), state a standing wish ("always answer briefly"),
-or report a change ("we moved"). A question may ask for a summary, an order of events, work to be
-done, or the past; any other question asks for what holds now. ``scoring`` and ``updates`` prefer
-the texts that fit the question.
+A text may be about its author ("I live in Oslo"), state a standing wish ("always answer briefly")
+or a preference ("I prefer trains"), deny an experience ("I have never flown"), or report a change
+("we moved"). A question may ask for a summary, an order of events, work to be done, an experience
+or the past; any other question asks for what holds now. ``scoring`` and ``updates`` prefer the
+texts that fit the question.
 
 The cues of each language are in ``cues.toml``. Only the first 600 characters of a text count,
 because people state their purpose at the beginning.
@@ -15,26 +16,47 @@ from __future__ import annotations
 
 import re
 import tomllib
+from collections.abc import Collection
 from functools import cache, cached_property
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.look_alikes import unified
+from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.query_terms import words
 
 OWN: Final = 1
 """The text is about its author: at least one word in fifty is *I*, *my* or the like."""
 WISH: Final = 2
-"""The author states a standing wish."""
+"""The author states a standing wish: an instruction, or something to avoid."""
 CHANGE: Final = 4
 """The text reports something new or changed."""
 PINNED: Final = 8
 """The fact is tagged as pinned, so that it does not fade. The text itself does not show this."""
+PREFERENCE: Final = 16
+"""The author says what they like or prefer, in a text of any length that is not a ``WISH``."""
+NEVER: Final = 32
+"""The text denies an experience."""
+REPLY: Final = 64
+"""The text is a turn of the assistant in a conversation."""
+PROMISE: Final = 128
+"""The text is a reply that begins by accepting a wish: "Noted", "I'll keep that in mind"."""
+STATEMENT: Final = 256
+"""The text says one thing: it is short, and in a conversation it is a single sentence."""
 
+STATEMENT_WORDS: Final = 25
+"""The most words of a statement."""
+
+_ASSISTANTS: Final = frozenset({"assistant", "ai", "model", "bot"})
+"""The roles under which chat protocols record the assistant's turns."""
+_PROMISE_CHARACTERS: Final = 120
+_NEXT_SENTENCE: Final = re.compile(r"[^\W_]{3}[.!?]+\s+\S|[\u3002\uff01\uff1f].")
+_NEW_IN_NAME: Final = re.compile(r"New (?=[A-Z])")
+"""In "New Mexico" the word reports no change."""
 _FIRST_CHARACTERS: Final = 600
 _WORDS_PER_OWN: Final = 50
 _WISH_WORDS: Final = 30
-"""Only a text with fewer words than this counts as a wish."""
+"""From this many words on, only a ``standing`` cue makes a text a wish."""
 _FIRST_CJK: Final = "\u3000"
 _WORD: Final = re.compile(r"[^\W_]+|\|")
 _END: Final = re.compile(r"[.!?…:;,()\"\n]+")
@@ -77,8 +99,14 @@ def _listed(cues: str) -> frozenset[str]:
 
 
 @cache
+def listed(kind: str) -> frozenset[str]:
+    """Return the cues of one kind in all languages."""
+    return frozenset({cue for language in _languages() for cue in _listed(language[kind])})
+
+
+@cache
 def _cues(kind: str) -> _Cues:
-    cues = {cue for language in _languages() for cue in _listed(language[kind])}
+    cues = listed(kind)
     anywhere = {cue for cue in cues if max(cue) >= _FIRST_CJK}
     single = {cue for cue in cues - anywhere if cue.isalnum()}
     phrases: dict[str, list[str]] = {}
@@ -96,18 +124,32 @@ def _matters() -> list[tuple[frozenset[str], list[str]]]:
     return [(_listed(state), sorted(_listed(change))) for state, change in pairs]
 
 
+def changes_of(state_words: Collection[str]) -> tuple[str, ...]:
+    """Return the cues that report a change of what some words name: *moved* for *live*."""
+    return tuple(
+        [cue for state, cues in _matters() if not state.isdisjoint(state_words) for cue in cues]
+    )
+
+
 class Wanted(NamedTuple):
     """The intent of a question, as far as its wording shows it.
 
     It may ask for the author's statements about themselves (``own``), for standing instructions
     (``wishes``), or for the current state of something (``present``). ``changes`` are words that
     would report a change of that state: for a question with *live*, they include *moved*.
+    ``ever`` asks whether something happened at all. ``people`` asks for what people said, as
+    opposed to the assistant's replies. ``latest`` holds unless the question asks for an earlier
+    state or for all of them, so also for work and for a question in the past ``tense``.
     """
 
     own: bool = False
     wishes: bool = False
     present: bool = False
     changes: tuple[str, ...] = ()
+    ever: bool = False
+    people: bool = False
+    latest: bool = False
+    tense: bool = False
 
 
 ANYTHING: Final = Wanted()
@@ -123,26 +165,61 @@ def wanted(question: str) -> Wanted:
     wants_summary = asks("summary")
     wants_overview = wants_summary or asks("order")
     work = not wants_overview and asks("work")
-    is_present = not (wants_overview or work or asks("past"))
-    changes = [
-        cue
-        for state, cues in (_matters() if is_present else ())
-        if not state.isdisjoint(tokens.distinct)
-        for cue in cues
-    ]
-    return Wanted(not wants_summary and asks("own"), work, is_present, tuple(changes))
+    ever = not work and asks("ever")
+    is_latest = not (wants_overview or ever or asks("past"))
+    is_tense = is_latest and asks("tense")
+    is_present = is_latest and not (work or is_tense)
+    return Wanted(
+        own=not wants_summary and asks("own"),
+        wishes=work,
+        present=is_present,
+        changes=changes_of(tokens.distinct) if is_present else (),
+        ever=ever,
+        people=not (wants_summary or asks("replies")),
+        latest=is_latest,
+        tense=is_tense,
+    )
+
+
+def is_past_tense(text: str) -> bool:
+    """Return whether a text has an auxiliary verb in the past tense."""
+    return _cues("tense").count(_Tokenized(text)) > 0
 
 
 def marks_of(text: str) -> int:
-    """Return the flags ``OWN``, ``WISH`` and ``CHANGE`` that apply to a text, as a bit mask."""
-    tokens = _Tokenized(text[:_FIRST_CHARACTERS])
+    """Return the flags that the words of a text show, as a bit mask.
+
+    They are ``OWN``, ``WISH``, ``PREFERENCE``, ``NEVER`` and ``CHANGE``.
+    """
+    tokens = _Tokenized(_NEW_IN_NAME.sub("", text[:_FIRST_CHARACTERS]))
     own = _cues("own").count(tokens)
     is_own = own > 0 and _WORDS_PER_OWN * own >= len(tokens.words)
     marks = OWN if is_own else 0
-    if len(tokens.words) < _WISH_WORDS and _cues("wish").count(tokens):
+    if _cues("standing").count(tokens):
         marks |= WISH
+    elif own and _cues("preference").count(tokens):
+        marks |= PREFERENCE
+    elif len(tokens.words) < _WISH_WORDS and _cues("wish").count(tokens):
+        marks |= WISH
+    if _cues("never").count(tokens):
+        marks |= NEVER
     if _cues("change").count(tokens):
         marks |= CHANGE
+    return marks
+
+
+def marks_of_document(document: SearchDocument) -> int:
+    """Return the flags of a document's text, and those that depend on its speaker and thread."""
+    text = document.text
+    marks = marks_of(text)
+    is_short = len(text) <= _FIRST_CHARACTERS and len(words(text)) <= STATEMENT_WORDS
+    if is_short and not (document.thread and _NEXT_SENTENCE.search(text)):
+        marks |= STATEMENT
+    if document.thread and document.said_by.lower() in _ASSISTANTS:
+        # The assistant's advice is not a wish of its user; a statement may be its note of one.
+        marks = (marks if marks & STATEMENT else marks & (OWN | CHANGE)) | REPLY
+        if _cues("promise").count(_Tokenized(text[:_PROMISE_CHARACTERS])):
+            marks |= PROMISE
     return marks
 
 

@@ -131,7 +131,7 @@ class Catalogue:
         self.speaker: NDArray[np.int32] = np.full(1, NONE, np.int32)
         self.recorded_us: NDArray[np.int64] = np.zeros(1, np.int64)
         self.since_us: NDArray[np.int64] = np.zeros(1, np.int64)
-        self.marks: NDArray[np.uint8] = np.zeros(1, np.uint8)
+        self.marks: NDArray[np.uint16] = np.zeros(1, np.uint16)
         self.trust: NDArray[np.int32] = np.zeros(1, np.int32)
         self.confidence: NDArray[np.int32] = np.zeros(1, np.int32)
         self.owners = Owners()

@@ -46,6 +46,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.look_alikes import searchable
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
 from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.recall.cues import PINNED, marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
@@ -55,7 +56,9 @@ from crdtmem.store.files import create_private
 from crdtmem.store.sqlite.connection import SqliteConnection
 from crdtmem.store.sqlite.remains import overwrite_gaps
 
-_FORMAT: Final = 4
+_FORMAT: Final = 5
+_FORMAT_WITH_OTHER_MARKS: Final = 4
+"""A file of this format is marked anew, not built again, so that no text is embedded again."""
 
 _UNICODE: Final = int(unidata_version.replace(".", ""))
 """The version of Unicode, by which another Python may unify texts differently."""
@@ -83,6 +86,7 @@ UPDATE documents SET words = length_of(text);
 INSERT INTO texts(texts) VALUES('delete-all');
 INSERT INTO texts(rowid, text) SELECT slot, searchable(text) FROM documents;
 """
+_MARK_AGAIN: Final = "UPDATE documents SET marks = (marks & ?) | marks_of(text, speaker, thread)"
 
 
 @lru_cache(_CACHED_WEIGHTS)
@@ -388,6 +392,9 @@ class LexicalIndex(Texts):
         database.execute("PRAGMA journal_mode=WAL")
         database.execute("PRAGMA synchronous=NORMAL")
         version = database.execute("PRAGMA user_version").fetchone()[0]
+        if version == _FORMAT_WITH_OTHER_MARKS:
+            self._mark_again()
+            version = _FORMAT
         unicode = database.execute("PRAGMA application_id").fetchone()[0]
         current = f"PRAGMA user_version={_FORMAT}; PRAGMA application_id={_UNICODE}; COMMIT;"
         if version == _FORMAT and unicode != _UNICODE:
@@ -407,6 +414,17 @@ class LexicalIndex(Texts):
         self._add_lengths(database.execute("SELECT slot, words FROM documents").fetchall())
         # An earlier process may have ended before its scrub.
         self._has_removed = bool(version)
+
+    def _mark_again(self) -> None:
+        """Replace the marks of all texts by those of the present cues, in one transaction."""
+
+        def marks(text: str, speaker: str, thread: str) -> int:
+            return marks_of_document(SearchDocument("", 0, text, speaker, thread))
+
+        self._database.create_function("marks_of", 3, marks, deterministic=True)
+        with self._transaction(self._stamp) as database:
+            database.execute(_MARK_AGAIN, (PINNED,))
+            database.execute(f"PRAGMA user_version={_FORMAT}")
 
     @contextmanager
     def _transaction(self, stamp: bytes) -> Iterator[sqlite3.Connection]:

@@ -4,7 +4,8 @@ Half of all texts contain words such as *when*, *did* and *the*, and in a dialog
 names one of the two speakers. Such words would hide the others. Stop words are therefore left out,
 and names do not reach the embedder; instead, texts of a speaker that the question names score
 higher. A speaker is given with the text, or stands before it as in a transcript ("Ann: the lake was
-cold").
+cold"). *Words of form* say how to answer, not what about ("list", "in order", "a summary of"), and
+are left out too. They count only in such phrases, so "Which order is late?" keeps its word.
 
 Invariants: all functions are pure; a question with at least one word never becomes empty; the
 number of words is bounded.
@@ -43,6 +44,23 @@ STOP_WORDS: Final = frozenset(
     )
 )
 
+_FORM: Final = re.compile(
+    r"""\b(?:
+      in\ (?:(?:what|which|chronological|the\ right)\ )?(?:order|sequence)(?!\ (?:\d|to\b))
+    | the\ (?:order|sequence)\ in\ which | chronologically | step\ by\ step
+    | (?:^|(?<=you\ )|(?<=please\ ))
+      (?:list(?=\ (?:the|all|my|our|every)\b)
+        |summari[sz]e|recap|(?:tell|remind)\ me|walk\ me\ through)
+    | (?:give\ me\ )?(?:an?\ (?:(?:brief|short|quick|full|detailed|comprehensive)\ )?|^)
+      (?:summary|overview|recap|timeline|list)\ of
+    | (?<=\bi\ )(?:mention(?:ed)?|br(?:ing|ought)\ up)
+    | (?:in|across|throughout|during)\ our\ (?:conversation|chat|talk|session)s?
+    | (?<=how\ )(?:many|much) | (?:(?<=what\ )|(?<=which\ ))(?:kind|sort|type)s?\ of
+    | ever | please
+    )\b""",
+    re.VERBOSE | re.IGNORECASE,
+)
+
 _TRANSCRIPT: Final = re.compile(r"\s*([^\W\d_][\w.'-]{0,39}(?: [^\W\d_][\w.'-]{0,39}){0,2}): ")
 
 
@@ -61,10 +79,13 @@ def words(text: str) -> list[str]:
 def question_words(question: str) -> tuple[str, ...]:
     """Return the distinct meaningful words of a question, at most ``QUESTION_WORDS``.
 
-    A question of stop words only returns those.
+    Words of form are left out unless no meaningful word remains. A question of stop words only
+    returns those.
     """
-    found = dict.fromkeys(words(question))
-    meaningful = [word for word in found if word not in STOP_WORDS]
+    for text in (_FORM.sub(" ", question), question):
+        found = dict.fromkeys(words(text))
+        if meaningful := [word for word in found if word not in STOP_WORDS]:
+            break
     return tuple(meaningful or found)[:QUESTION_WORDS]
 
 

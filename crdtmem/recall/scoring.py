@@ -8,6 +8,12 @@ counts double. Recency, trust and confidence count only if the caller gives them
 is a bonus for texts of the kind that the question asks for (see ``cues``), and *update* a bonus for
 texts that update an earlier hit (see ``updates``). All parts are returned, to explain the score.
 
+An assistant's reply is long and repeats its user's topic in other words, so it matches many
+questions that the user's own turn answers. Unless the question asks for replies, *manner* takes
+half of a reply's score, and gives half of its lead over the median reply to both adjacent turns.
+But a reply that has more of the question's words than all other kinds of text is likely the answer
+itself: it loses nothing, and with half as many again it counts double, to stay ahead of its turns.
+
 Invariants: all numbers are integers in millionths, so the order of summation does not matter.
 Documents that a filter excludes add nothing to their neighbours.
 
@@ -29,7 +35,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.recall.cues import ANYTHING, OWN, PINNED, WISH, Wanted
+from crdtmem.recall.cues import (
+    ANYTHING,
+    NEVER,
+    OWN,
+    PINNED,
+    PREFERENCE,
+    PROMISE,
+    REPLY,
+    WISH,
+    Wanted,
+)
 from crdtmem.recall.documents import NONE, ONE, Catalogue, Slots, ranked
 
 PARTS: Final = (
@@ -40,6 +56,9 @@ PARTS: Final = (
 
 WISHES: Final = 4
 """The most standing wishes that get a bonus, so that the answer has room for facts too."""
+
+PREFERENCES: Final = 2
+"""The most preferences that get a bonus. They have their own places, so they displace no wish."""
 
 _THOUSAND: Final = 1000
 DAY_US: Final = 86_400_000_000
@@ -98,6 +117,24 @@ def _links(catalogue: Catalogue) -> tuple[NDArray[np.int32], ...]:
     return (catalogue.before, catalogue.after) if catalogue.has_threads else ()
 
 
+def standing(
+    catalogue: Catalogue, slots: Slots | slice, allowed: NDArray[np.bool_]
+) -> list[tuple[str, int, NDArray[np.bool_]]]:
+    """Return for wishes and for preferences: the name, the places, and which slots hold one.
+
+    A turn that the assistant answers with a promise is a wish, whatever its own words are.
+    ``allowed`` is indexed by slot: a promise that a filter excludes does not count.
+    """
+    marks = catalogue.marks[slots]
+    is_preference = marks & PREFERENCE != 0
+    is_wish = marks & WISH != 0
+    if catalogue.has_threads:
+        after = catalogue.after[slots]
+        is_accepted = (catalogue.marks.take(after) & PROMISE != 0) & allowed.take(after)
+        is_wish |= is_accepted & (marks & (REPLY | PREFERENCE) == 0)
+    return [("wishes", WISHES, is_wish), ("preferences", PREFERENCES, is_preference)]
+
+
 def parts(
     catalogue: Catalogue,
     slots: Slots,
@@ -107,11 +144,15 @@ def parts(
     now_us: int,
     weights: Weights = DEFAULT_WEIGHTS,
     wanted: Wanted = ANYTHING,
+    about_asker: NDArray[np.bool_] | None = None,
+    allowed: NDArray[np.bool_] | None = None,
 ) -> NDArray[np.int64]:
     """Return the weighted parts of the scores of ``slots``, one row for each of ``PARTS``.
 
     ``lexical`` and ``semantic`` are indexed by slot, in millionths, and 0 for excluded documents;
-    ``speakers`` are the numbers of the speakers that the question names.
+    ``speakers`` are the numbers of the speakers that the question names. ``about_asker`` flags
+    those of ``slots`` that count as ``OWN`` although they are in the third person. ``allowed``
+    flags all slots that the filter admits.
     """
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0] = lexical[slots] * weights.lexical
@@ -124,18 +165,18 @@ def parts(
             rows[2] += own * weight // _THOUSAND
     said = np.maximum(rows[0] + rows[1] + rows[2], 0)
     if speakers:
-        named = np.isin(catalogue.speaker[slots], list(speakers))
+        named = (catalogue.speaker[slots] == np.array([*speakers])[:, None]).any(axis=0)
         rows[3] = np.where(named, said * weights.speaker // _THOUSAND, 0)
-    if wanted.own or wanted.wishes:
-        marks = catalogue.marks[slots]
-        times = np.where(marks & OWN, int(wanted.own), 0)
-        if wanted.wishes:
-            wishes = np.flatnonzero(marks & WISH)
-            best = wishes[ranked(slots[wishes], said[wishes], catalogue.dots, WISHES)]
-            times[best] += 2
-            # A wish counts for all work, so it need not be near to the question.
-            rows[7, best] = said.max(initial=0) // 3
-        rows[7] = (rows[7] + said * times) * weights.manner // _THOUSAND
+    handed = np.zeros(len(slots), np.int64)
+    if wanted.people and weights.neighbours and catalogue.has_threads:
+        handed = _from_replies(catalogue, slots, lexical, semantic, weights)
+    allowed = catalogue.live if allowed is None else allowed
+    manner = handed + _manner(
+        catalogue, slots, rows[0], said + handed, wanted, about_asker, allowed
+    )
+    if speakers:
+        manner += handed * named * weights.speaker // _THOUSAND
+    rows[7] = manner * weights.manner // _THOUSAND
     if weights.recency:
         age_us = np.maximum(now_us - catalogue.recorded_us[slots], 0)
         half_life_s = max(weights.half_life_us // ONE, 1)
@@ -152,3 +193,64 @@ def parts(
     if weights.confidence:
         rows[6] = catalogue.confidence[slots].astype(np.int64) * weights.confidence
     return rows // _THOUSAND
+
+
+def _from_replies(
+    catalogue: Catalogue,
+    slots: Slots,
+    lexical: NDArray[np.int64],
+    semantic: NDArray[np.int64],
+    weights: Weights,
+) -> NDArray[np.int64]:
+    """Return what each of ``slots`` gets from the assistant's replies before and after it.
+
+    Only the match above that of the median reply counts. In a language that the model or the stop
+    words do not cover, every reply matches somewhat, which would lift all turns above all facts.
+    """
+    replies = slots[catalogue.marks[slots] & REPLY != 0]
+    if not len(replies):
+        return np.zeros(len(slots), np.int64)
+    ordered = np.sort(lexical[replies] * weights.lexical + semantic[replies] * weights.semantic)
+    median = max(ordered[(len(ordered) - 1) // 2], 0)
+    beside = np.stack([catalogue.before[slots], catalogue.after[slots]])
+    is_reply = catalogue.marks[beside] & ~catalogue.marks[slots] & REPLY != 0
+    matches = lexical[beside] * weights.lexical + semantic[beside] * weights.semantic
+    above = np.maximum(matches - median, 0)
+    handed: NDArray[np.int64] = (above * is_reply).sum(axis=0) // 2
+    return handed
+
+
+def _manner(
+    catalogue: Catalogue,
+    slots: Slots,
+    lexical: NDArray[np.int64],
+    said: NDArray[np.int64],
+    wanted: Wanted,
+    about_asker: NDArray[np.bool_] | None,
+    allowed: NDArray[np.bool_],
+) -> NDArray[np.int64]:
+    """Return the bonus of texts of the wanted kind, for each of ``slots``.
+
+    ``lexical`` is their score by words, and ``said`` that of their whole content.
+    """
+    marks = catalogue.marks[slots]
+    bonus = np.zeros(len(slots), np.int64)
+    if wanted.own:
+        is_own = marks & OWN != 0
+        bonus += said * (is_own if about_asker is None else is_own | about_asker)
+    if wanted.ever:
+        # A denial answers the question as well as a report does, and there are few of them.
+        bonus += said * (marks & NEVER != 0)
+    if wanted.people and catalogue.has_threads:
+        is_reply = marks & REPLY != 0
+        others = lexical[~is_reply].max(initial=0)
+        # An earlier reply may help with new work, but is not its answer.
+        is_answer = (2 * lexical > 3 * others) & (not wanted.wishes)
+        of_reply = np.where(lexical > others, said * is_answer, -(said // 2))
+        bonus = np.where(is_reply, of_reply, bonus)
+    for _, places, is_kind in standing(catalogue, slots, allowed) if wanted.wishes else ():
+        (found,) = is_kind.nonzero()
+        best = found[ranked(slots[found], said[found], catalogue.dots, places)]
+        # A wish counts for all work, so it need not be near to the question.
+        bonus[best] += 2 * said[best] + said.max(initial=0) // 3
+    return bonus

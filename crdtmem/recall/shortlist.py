@@ -7,7 +7,7 @@ the end ranks them in an index of its own.
 
 Invariants: hits and scores equal those of one index with all documents, provided that no thread
 spans two indexes and that this index would compare all vectors exactly. They do not depend on the
-order of the indexes. The shortlist holds at most ``2 * max(100, 2 * count) + 24`` seeds, each with
+order of the indexes. The shortlist holds at most ``2 * max(100, 2 * count) + 26`` seeds, each with
 twelve neighbours.
 
 Every method blocks, and only one thread at a time may call any.
@@ -16,14 +16,15 @@ Every method blocks, and only one thread at a time may call any.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.recall.cues import wanted
-from crdtmem.recall.documents import SearchDocument
+from crdtmem.recall.documents import NONE, SearchDocument
 from crdtmem.recall.lexical import Statistics
 from crdtmem.recall.query_terms import name_words, question_words
 from crdtmem.recall.scoring import Weights, around
@@ -33,11 +34,15 @@ from crdtmem.recall.vectors import Rows
 
 
 class _Kept(NamedTuple):
-    """A document with its vector, and whether the question's filter admits it."""
+    """A document with its vector, and whether the question's filter admits it.
+
+    ``before`` is the dot of the document before it in its thread, if there is one.
+    """
 
     document: SearchDocument
     row: Rows | None
     is_allowed: bool
+    before: int | None
 
 
 _Rank = tuple[int, int]
@@ -96,7 +101,8 @@ class Shortlist:
             for value, slot in zip(seeds.values().tolist(), seeds.slots.tolist(), strict=True)
         }
         # The neighbours of a seed are candidates too, and are scored by their own neighbours.
-        steps = 2 * len(self._weights.neighbours)
+        # Without them, the next turn still shows whether a seed is a wish.
+        steps = max(2 * len(self._weights.neighbours), 1)
         best: dict[_Rank, list[_Kept]] = {}
         for rank in sorted({**kept, **offered})[: seeds.most]:
             if rank in kept:
@@ -106,7 +112,9 @@ class Shortlist:
             for slot in slots:
                 if slot not in copied:
                     document, row = index.texts.document(slot), index.vectors.row(slot)
-                    copied[slot] = _Kept(document, row, bool(live[slot]))
+                    earlier = int(catalogue.before[slot])
+                    before = None if earlier == NONE else catalogue.name(earlier)[1]
+                    copied[slot] = _Kept(document, row, bool(live[slot]), before)
             best[rank] = [copied[slot] for slot in slots]
         self._seeds[seeds.kind] = best
 
@@ -122,7 +130,7 @@ class Shortlist:
         allowed = [dot for dot, each in kept.items() if each.is_allowed]
         index = SpaceIndex(self._dimensions, is_small=True)
         try:
-            index.add([each.document for each in kept.values()])
+            index.add(_in_unbroken_threads(kept))
             if rows:
                 index.add_vectors([*rows], np.stack([*rows.values()]))
             return index.search(
@@ -132,3 +140,14 @@ class Shortlist:
             )  # fmt: skip
         finally:
             index.close()
+
+
+def _in_unbroken_threads(kept: Mapping[int, _Kept]) -> Iterator[SearchDocument]:
+    """Yield the documents, with a new thread after each gap, so that none gets a new neighbour."""
+    threads: dict[int | None, str] = {}
+    for dot in sorted(kept, key=lambda dot: (kept[dot].document.position, dot)):
+        document = kept[dot].document
+        if document.thread:
+            threads[dot] = threads.get(kept[dot].before) or f"{dot}"
+            document = replace(document, thread=threads[dot])
+        yield document

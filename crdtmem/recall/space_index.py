@@ -22,14 +22,14 @@ from numpy.typing import NDArray
 
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.recall.cues import WISH, Wanted, marks_of
+from crdtmem.recall.cues import OWN, REPLY, STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
-from crdtmem.recall.query_terms import focused, question_words
-from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts
+from crdtmem.recall.query_terms import focused, name_words, question_words
+from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, Weights, around, parts, standing
 from crdtmem.recall.small_texts import SmallTexts
-from crdtmem.recall.updates import inherited_scores, replaced
+from crdtmem.recall.updates import Candidates, inherited_scores, replaced
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows
 
@@ -119,7 +119,7 @@ class SpaceIndex:
         owners: dict[Any, Any] = {}
         new = {
             each.dot: each.as_indexed(
-                marks_of(each.text), owners.setdefault(each.owners, each.owners)
+                marks_of_document(each), owners.setdefault(each.owners, each.owners)
             )
             for each in documents
             if each.dot not in self.catalogue
@@ -214,21 +214,68 @@ class SpaceIndex:
                 compared = compared[live[compared]]
             semantic[compared] = self.vectors.cosines(compared, vector)
         speakers = set().union(*catalogue.named(asked).values())
-        rows = parts(catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought)
+        asker, about = NONE, np.zeros(len(candidates), np.bool_)
+        if sought.own:
+            asker, about = self._about_asker(candidates, lexical[candidates] + semantic[candidates])
+        rows = parts(
+            catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, about, live
+        )
         lexical[holding] = 0
         if vector is not None:
             semantic[compared] = 0
         self._score_buffer = buffer
         scores = rows.sum(axis=0)
-        if sought.present and weights.update:
-            is_changed = np.zeros(len(candidates), np.bool_)
-            is_changed[candidates.searchsorted(seeds[-1].slots)] = True
-            shares = inherited_scores(catalogue, self.vectors, candidates, scores, is_changed)
+        if sought.latest and weights.update:
+            found = Candidates(
+                candidates, scores, rows[0], self._changed(candidates, sought, seeds[-1].slots),
+                np.where(about, asker, catalogue.speaker[candidates]),
+                about | (catalogue.marks[candidates] & OWN != 0),
+            )  # fmt: skip
+            shares = inherited_scores(catalogue, self.texts, self.vectors, asked, sought, found)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
         best = ranked(candidates, scores, catalogue.dots, count)
         best = best[scores[best] >= least]
         return self._hits(candidates[best], rows.take(best, 1))
+
+    def _about_asker(
+        self, candidates: Slots, matches: NDArray[np.int64]
+    ) -> tuple[int, NDArray[np.bool_]]:
+        """Return the speaker whom the question's *I* means, and which candidates name that one.
+
+        It is the speaker of the best match in the first person. So "Ann lives in Rome" counts like
+        Ann's own "I live in Rome".
+        """
+        catalogue = self.catalogue
+        marks = catalogue.marks[candidates] & (OWN | REPLY | STATEMENT)
+        (own,) = (marks & (OWN | REPLY) == OWN).nonzero()
+        may_name = marks == STATEMENT
+        if not (len(own) and np.count_nonzero(may_name)):
+            return NONE, np.zeros(len(candidates), np.bool_)
+        (best,) = candidates[own[ranked(candidates[own], matches[own], catalogue.dots, 1)]]
+        name = name_words(catalogue.speaker_of(catalogue.name(best)[1]))
+        return int(catalogue.speaker[best]), self._holding(candidates, name, may_name)
+
+    def _changed(self, candidates: Slots, sought: Wanted, newest: Slots) -> NDArray[np.bool_]:
+        """Return which candidates report a change of what the question asks for.
+
+        They are the ``newest`` of all texts that do, and any statement, as its subject is checked.
+        """
+        is_statement = self.catalogue.marks[candidates] & STATEMENT != 0
+        changed = self._holding(candidates, sought.changes, is_statement)
+        changed[candidates.searchsorted(newest)] = True
+        return changed
+
+    def _holding(
+        self, candidates: Slots, some_words: Sequence[str], among: NDArray[np.bool_]
+    ) -> NDArray[np.bool_]:
+        """Return which of the candidates flagged in ``among`` contain any of some words."""
+        found = np.zeros(len(candidates), np.bool_)
+        if some_words:
+            allowed = np.zeros(len(self.catalogue.live), np.bool_)
+            allowed[candidates[among]] = True
+            found[candidates.searchsorted(self.texts.scores(some_words, allowed)[0])] = True
+        return found
 
     def seeds(
         self,
@@ -250,8 +297,8 @@ class SpaceIndex:
         if vector is not None:
             seeds.append(self._nearest("meaning", vector, most, live))
             if sought.wishes:
-                wishes = live & (catalogue.marks & WISH != 0)
-                seeds.append(self._nearest("wishes", vector, WISHES, wishes))
+                for kind, places, is_kind in standing(catalogue, slice(None), live):
+                    seeds.append(self._nearest(kind, vector, places, live & is_kind))
         changed = holding[:0]
         if sought.changes:
             found, _ = self.texts.scores(sought.changes, live)

@@ -19,7 +19,7 @@ from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any
 
 import numpy as np
@@ -38,11 +38,14 @@ from tests.bench.yardstick import slower_here
 from tests.capabilities import SHARED_DATA
 from tests.recall.conversations import DEPTHS, conversations, found_turns
 from tests.recall.dialogues import TUNED, measured, talks
+from tests.recall.short_facts import first_places, short_facts
 
 MISSED_LIMIT = 0.28
 NEAREST_LIMIT_MS = 1.0
 NEAREST_MISSED_LIMIT = 0.05
 SEARCH_LIMIT_MS = 10.0
+PROCESSOR_LIMIT_MS = 3.0
+SHORT_MISSED_LIMIT = 0.1
 QUESTIONS = 200
 _WRITES = 100  # between two searches: at 100 searches a second, 10,000 writes a second
 
@@ -169,7 +172,54 @@ def dialogues() -> list[Row]:
     return rows
 
 
+def facts_of_one_form() -> list[Row]:
+    """Return how often the newest answer is not first among hundreds of short facts."""
+    embedder = make_embedder()
+    plain = first_places(short_facts(3), embedder, replace(DEFAULT_WEIGHTS, update=0))
+    ours = first_places(short_facts(3), embedder)
+    rows = []
+    for kind in ("unchanged", "changed", "unchanged, in other words", "changed, in other words"):
+        limit = None if kind.endswith("words") else SHORT_MISSED_LIMIT
+        name, extra = f"not first, short facts: {kind}", {"without": round(1 - plain[kind], 4)}
+        rows.append(Row(name, 1 - ours[kind], "of questions", "limit", limit, 1.0, extra))
+    wrong = first_places(short_facts(3, with_cues=True), embedder)["wrongly replaced"]
+    return [*rows, Row("short facts: wrong instead_of", wrong, "of questions", "limit", None)]
+
+
 # ------------------------------------------------------------------ how soon
+
+
+def processor_times(slower: float) -> list[Row]:
+    """Return the mean processor time of a search, with the embedding of its question."""
+    embedder = make_embedder()
+    facts = short_facts(3)
+    spaces = {
+        "short facts": [(facts.texts, [question for question, _, _ in facts.questions])],
+        "dialogues": [(each.texts, [one.text for one in each.questions]) for each in talks()],
+    }
+    if (SHARED_DATA / "locomo").is_dir():
+        told = conversations(SHARED_DATA / "locomo")
+        spaces["conversations"] = [(each.turns, [q for q, _ in each.questions]) for each in told]
+    rows = []
+    for name, some in spaces.items():
+        spent_s = sum(_searching_s(texts, questions, embedder) for texts, questions in some)
+        mean_ms = 1000 * spent_s / sum(len(questions) for _, questions in some)
+        limit_ms = PROCESSOR_LIMIT_MS * slower
+        rows.append(Row(f"{name}: processor time of a search", mean_ms, "ms", "limit", limit_ms, 1))
+    return rows
+
+
+def _searching_s(texts: list[SearchDocument], questions: list[str], embedder: Embedder) -> float:
+    index = SpaceIndex(embedder.dimensions, is_small=True)
+    index.add(texts)
+    rows = embedder.embed([document.text for document in texts]).rows
+    index.add_vectors([document.dot for document in texts], rows)
+    start = process_time()
+    for question in questions:
+        index.search(question, embedder.embed([index.to_embed(question)]).rows[0])
+    spent_s = process_time() - start
+    index.close()
+    return spent_s
 
 
 @dataclass(frozen=True)
@@ -306,11 +356,13 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
         rows = retrieval()
         show_progress("what is found in dialogues with changes")
         rows += dialogues()
+        rows += facts_of_one_form()
         texts = sentences(plan.sentences + QUESTIONS)
         show_progress("decisions of agents")
         slower = slower_here()
         rows += decisions(texts[:-QUESTIONS], slower)
         show_progress("whole searches")
+        rows += processor_times(slower)
         embedder = make_embedder()
         rows += whole_searches(texts, embedder, slower)
         meant = directions(embedder.embed(texts).rows)

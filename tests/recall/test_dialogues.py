@@ -43,6 +43,19 @@ def test_rules_find_more_in_dialogues_of_every_language_and_lose_no_plain_fact()
             assert now[kind] >= before[kind], kind
 
 
+@pytest.mark.slow
+def test_held_out_users_get_the_newer_fact_their_wishes_and_plain_facts() -> None:
+    some = [each for each in talks() if each.name not in TUNED and each.language == "en"]
+    found = measured(some, make_embedder("static"))
+    for kind, least in {
+        "newer first": 0.55,
+        "wish": 0.45,
+        "fact": 0.9,
+        "contradiction": 0.7,
+    }.items():
+        assert sum(found[kind]) / len(found[kind]) >= least, kind
+
+
 @pytest.mark.parametrize(
     ("text", "marks"),
     [

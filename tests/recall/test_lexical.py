@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import StoreCorrupt, StoreVersion
 from crdtmem.recall import lexical, terms
+from crdtmem.recall.cues import OWN, PINNED, PREFERENCE, STATEMENT, WISH
 from crdtmem.recall.documents import ONE, SearchDocument
 from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
@@ -224,6 +225,22 @@ def test_damaged_and_newer_files_raise_store_errors(path: Path) -> None:
     database.close()
     with pytest.raises(StoreVersion, match="99"):
         LexicalIndex(path)
+
+
+def test_file_of_the_previous_format_gets_new_marks_and_keeps_pins_and_stamp(path: Path) -> None:
+    index = LexicalIndex(path)
+    index.add([(0, SearchDocument("a", 1, "I prefer tea.", marks=WISH | PINNED))], stamp=b"s")
+    index.close()
+    with sqlite3.connect(path) as database:
+        database.execute("PRAGMA user_version=4")
+    database.close()
+    index = LexicalIndex(path)
+    assert index.document(0).marks == OWN | PREFERENCE | STATEMENT | PINNED
+    assert index.stamp == b"s"
+    index.close()
+    with sqlite3.connect(path) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (5,)
+    database.close()
 
 
 # Stems, accents, a word of two terms, one of none, and one whose stem is no valid UTF-8.

@@ -77,3 +77,27 @@ def test_name_words_omit_numbers_and_stop_words() -> None:
 )
 def test_words_keep_combining_accents(text: str, found: list[str]) -> None:
     assert words(text) == found
+
+
+@pytest.mark.parametrize(
+    ("question", "asked"),
+    [
+        ("List the repairs in chronological order", ("repairs",)),
+        ("Give me a short summary of the trip", ("trip",)),
+        ("In what order did I mention the towns in our conversations?", ("towns",)),
+        ("How many bikes have I ever sold?", ("bikes", "sold")),
+        ("What kind of soup is it?", ("soup",)),
+        # The same words as the topic.
+        ("Which order is late?", ("order", "late")),
+        ("What is in order 17?", ("order", "17")),
+        ("Where is the packing list?", ("packing", "list")),
+        ("List price of the sofa", ("list", "price", "sofa")),
+        ("Who wrote the summary?", ("wrote", "summary")),
+        ("Summarize", ("summarize",)),
+    ],
+)
+def test_question_words_omit_words_of_form_unless_they_are_the_topic(
+    question: str, asked: tuple[str, ...]
+) -> None:
+    assert question_words(question) == asked
+    assert focused(question) == " ".join(asked)
