@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.cli.base import given_key, node_options, write_options
+from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import json_text, print_result
 from crdtmem.cli.fact_options import ask_facts, everybody_option, scopes
 from crdtmem.cli.progress import Watching
@@ -31,6 +33,13 @@ KEY_VARIABLE: Final = "JUDGE_API_KEY"
     f"http://127.0.0.1:11434/v1. It receives the facts. Its key is read from ${KEY_VARIABLE}.",
 )
 @click.option("--model", required=True, help="The name of the service's model.")
+@click.option(
+    "--model-timeout",
+    type=Duration(1),
+    default="30s",
+    show_default=True,
+    help="How long to wait for one answer of the model.",
+)
 @click.option(
     "--nearest",
     type=click.IntRange(1, MOST_NEAREST),
@@ -68,7 +77,8 @@ def judge_command(
     crdtmem judge team --everybody --url http://127.0.0.1:11434/v1 --model llama3.2
     crdtmem facts conflicts team --everybody
     """
-    judge = ModelJudge(url, model, key=os.environ.get(KEY_VARIABLE, ""))
+    key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
+    judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms)
     chosen = {name: given.pop(name) for name in ("nearest", "below", "everybody")}
     if given.pop("screen"):
         from crdtmem.recall.pair_screen import PairScreen
@@ -88,7 +98,13 @@ def judge_command(
 
     async def judge_all(facts: Facts) -> Judged:
         if follow:
-            await facts.keep_judging(judge, calls_per_hour=calls, progress=report, **chosen)
+            await facts.keep_judging(
+                judge,
+                calls_per_hour=calls,
+                takeover_ms=takeover_after(timeout_ms),
+                progress=report,
+                **chosen,
+            )
         total = None if chosen["below"] else await facts.count(everybody=chosen["everybody"])
         with Watching(f"judging {space}", quiet=as_json) as bar:
             return await facts.judge(

@@ -40,6 +40,7 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
+from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import (
     Closed,
@@ -149,8 +150,8 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         written, sent = encode_write_options(options), encode_transaction(transaction)
 
         def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
-            if FACTS_PER_USER in transaction.features:
-                _require_user_spaces(connection)
+            if transaction.features:
+                _require_features(connection, transaction.features)
             written[1] = left_ms
             # Nodes that do not trace refuse a third field.
             traced = (parent,) if parent and connection.greeting.get("traces") else ()
@@ -350,13 +351,15 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
                 self.nodes.saw_elsewhere(context, events.connection.replica_id)
 
 
-def _require_user_spaces(connection: NodeConnection) -> None:
-    """Raise ``ConditionFailed`` for a node that would store a policy without ``facts_per_user``."""
-    if FACTS_PER_USER not in connection.greeting.get("features", ()):
-        raise ConditionFailed(
-            f"the node at {connection.shown} is of a version before 0.4.0: no facts_per_user",
-            hint="upgrade all nodes, and set the policy again",
-        )
+def _require_features(connection: NodeConnection, features: frozenset[str]) -> None:
+    """Raise ``ConditionFailed`` for a node that is too old to check a write's features itself."""
+    for feature, name in ((FACTS_PER_USER, "facts_per_user"), (VERDICTS, "verdicts")):
+        if feature in features and feature not in connection.greeting.get("features", ()):
+            raise ConditionFailed(
+                f"the node at {connection.shown} is of a version before 0.4.0: no {name}",
+                hint="upgrade all nodes, and write again",
+                members=[],
+            )
 
 
 class ShardClient(ClusterClient):

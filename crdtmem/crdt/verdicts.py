@@ -44,6 +44,9 @@ RELATIONS: Final = (SAME, REPLACES, CONFLICTS, COMPATIBLE)
 MOST_VERDICTS: Final = 64
 """The most facts on which one fact stores verdicts."""
 
+_LONGEST_CHAIN: Final = 64
+"""The most facts that are visited on the way from an outdated fact to the one that holds."""
+
 _NAME_LETTERS: Final = 200
 _DIGEST_BYTES: Final = 8
 _STORED: Final = frozenset({"relation", "own", "other", "judge", "version"})
@@ -178,6 +181,16 @@ class Rulings:
     def others(self, key: str, relation: str) -> list[str]:
         """Return the ids of the facts to which a fact has a relation."""
         return [one for one, said in self._with_effect(key).items() if said["relation"] == relation]
+
+    def holding(self, key: str) -> list[str]:
+        """Return the facts at the ends of the chains of replacements that begin at a fact."""
+        visited = [key]
+        for one in visited:
+            if len(visited) < _LONGEST_CHAIN:
+                visited += [
+                    later for later in self.others(one, REPLACED_BY) if later not in visited
+                ]
+        return [one for one in visited[1:] if not self.others(one, REPLACED_BY)]
 
     def contradicting(self, key: str) -> list[str]:
         """Return the ids of the facts that conflict with a fact, and are not replaced."""

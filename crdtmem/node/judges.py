@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.node.health.alarms import WARNING, Finding
@@ -87,7 +88,8 @@ class NodeJudges:
         self._failures.pop(space, None)
         session = self._memory.session(author=AUTHOR, trust=settings.trust)
         await session.space(*space).facts.keep_judging(
-            ModelJudge(settings.url, settings.model, key=self._key),
+            ModelJudge(settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms),
+            takeover_ms=takeover_after(settings.timeout_ms),
             nearest=settings.nearest,
             calls_per_hour=settings.calls_per_hour,
             screen=await asyncio.to_thread(_new_screen) if settings.screen else None,

@@ -266,6 +266,9 @@ class JudgeSettings(Section):
     key_file: str = ""
     """Path of a file that holds the service's key."""
 
+    timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 30_000
+    """How long to wait for one answer. Give all nodes the same value."""
+
     spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
     """The spaces to judge, such as team/notes, each with all spaces below it."""
 

@@ -12,7 +12,7 @@ Invariant: the result is a pure function of the hits and of the facts that the `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -24,9 +24,6 @@ from crdtmem.replica.facts.index import FactQuery, look_up
 
 _MOST_BROUGHT: Final = 3
 """The most facts that a hit brings for one relation, so that no hit crowds out all others."""
-
-_LONGEST_CHAIN: Final = 64
-"""The most facts that are visited on the way from an outdated fact to the one that holds."""
 
 
 def with_verdicts(
@@ -82,21 +79,12 @@ def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
 
 def _brought(key: str, rulings: Rulings, *, is_present: bool) -> Iterator[tuple[str, str]]:
     """Yield the ids of the facts that a hit brings, each with the hit's relation to it."""
-    for holding in _holding(key, lambda one: rulings.others(one, REPLACED_BY))[:_MOST_BROUGHT]:
+    for holding in rulings.holding(key)[:_MOST_BROUGHT]:
         yield holding, REPLACED_BY
         yield from [(one, CONFLICTS) for one in rulings.rivals(holding)[:_MOST_BROUGHT]]
     yield from [(one, CONFLICTS) for one in rulings.contradicting(key)[:_MOST_BROUGHT]]
     if not is_present:
         yield from [(one, REPLACES) for one in rulings.others(key, REPLACES)[:_MOST_BROUGHT]]
-
-
-def _holding(key: str, replacing: Callable[[str], list[str]]) -> list[str]:
-    """Return the facts at the ends of the chains of replacements that begin at a fact."""
-    visited = [key]
-    for one in visited:
-        if len(visited) < _LONGEST_CHAIN:
-            visited += [later for later in replacing(one) if later not in visited]
-    return [one for one in visited[1:] if not replacing(one)]
 
 
 def _raised(hit: RecallHit, score: int) -> RecallHit:

@@ -23,6 +23,7 @@ from simulations.desk.event_checks import (
 )
 from simulations.desk.findings import Findings, explanation, finding_for, is_explained_alarm
 from simulations.desk.holdings import NodeContents
+from simulations.desk.judge import judged_once, verdicts
 from simulations.desk.ledger import ErasedCustomer, Ledger, Step, Verification
 from simulations.desk.regions import ALLOWANCE_BYTES
 from simulations.desk.task_checks import cancelled, claims, due, scheduled, tickets
@@ -86,7 +87,7 @@ def _undone_data_in_prompts(author: str, prompts: Sequence[Assembled]) -> Findin
 
 RUN_CHECKS: Final[Sequence[Callable[[Ledger], Findings]]] = (
     errors, claims, due, cancelled, recall, audit, order, billed_once, erased_at_once,
-    undone_at_once,
+    undone_at_once, judged_once,
 )  # fmt: skip
 
 
@@ -262,7 +263,7 @@ def health(ledger: Ledger, held: NodeContents) -> Findings:
 
 NODE_CHECKS: Final[Sequence[Callable[[Ledger, NodeContents], Findings]]] = (
     tickets, scheduled, facts, per_user, packing, events, billing, rejections, rows, counter,
-    budget, erasures, undone, health,
+    budget, erasures, undone, verdicts, health,
 )  # fmt: skip
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from crdtmem import Assembled, Context, Event, Task
+from crdtmem import Assembled, Context, Event, Fact, Task
 from simulations.desk.app import SPACE, TOPICS, Desk
 from simulations.desk.ledger import ErasedCustomer, Ledger
 
@@ -24,6 +24,8 @@ class NodeContents:
     tasks: list[Task] = field(default_factory=list)
     facts: set[tuple[str | None, str]] = field(default_factory=set)
     """The user and the text of each fact."""
+    judged: list[Fact] = field(default_factory=list)
+    """The same facts, with their verdicts."""
     unmoved: int = 0
     """The number of facts that are not in the spaces of their users."""
     packing: dict[str, int] = field(default_factory=dict)
@@ -49,7 +51,8 @@ async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
     """Return what a node answers; status, metrics, files and log are left to the caller."""
     held = NodeContents(desk.memory.region)
     held.tasks = await all_tasks(desk)
-    held.facts = {(one.user, str(one)) async for one in desk.space.facts.every(everybody=True)}
+    held.judged = await all_facts(desk)
+    held.facts = {(one.user, str(one)) for one in held.judged}
     held.read_s = desk.memory.now_us() / 1e6
     held.unmoved = (await desk.memory.move_facts(SPACE, dry_run=True)).moved
     held.events, held.rejected = await all_events(desk), await all_events(desk, "calls.rejected")
@@ -69,6 +72,11 @@ async def imported_rows(desk: Desk) -> dict[str, Any]:
     space = desk.memory.space(SPACE, CUSTOMERS)
     keys = await desk.memory.keys((SPACE, CUSTOMERS), "register")
     return {key: row for key in keys if (row := await space.get(key)) is not None}
+
+
+async def all_facts(desk: Desk) -> list[Fact]:
+    """Return the facts of all customers."""
+    return [fact async for fact in desk.space.facts.every(everybody=True)]
 
 
 async def all_tasks(desk: Desk) -> list[Task]:

@@ -133,6 +133,8 @@ class Ledger:
     bridged: list[BridgeComparison] = field(default_factory=list)
     left_behind: set[str] = field(default_factory=set)
     """What differs in the catalogue of the database once the bridges are removed."""
+    judged: dict[frozenset[str], list[float]] = field(default_factory=lambda: defaultdict(list))
+    """By the texts of two facts, when the judge's model was asked about them."""
     _done: set[int] = field(default_factory=set)
 
     def add(self, step: Step) -> None:

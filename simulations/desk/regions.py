@@ -53,6 +53,8 @@ class Regions(Cluster):
         self._first_key: Path = folder / "admin.key" if beside is None else beside._first_key
         self.shard: tuple[Path, int] | None = None
         """The file of shards, and the number of this one."""
+        self.judge: dict[str, Any] = {} if beside is None else beside.judge
+        """The section ``judge`` of the settings."""
         self.region_of: dict[str, str] = {} if beside is None else beside.region_of
         """The region of each replica id that a node has had."""
         # A socket that is bound, but does not listen, reserves a port while its node is down.
@@ -105,6 +107,7 @@ class Regions(Cluster):
             given["shards"] = {"file": str(self.shard[0]), "number": self.shard[1]}
         return given | {
             "http": http,
+            "judge": self.judge,
             "probes": {"listen": "127.0.0.1:0"},
             "memory": {"unpacked_bytes": ALLOWANCE_BYTES},
             "log_format": "json",

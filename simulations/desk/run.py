@@ -18,7 +18,8 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem import CrdtmemError
+from crdtmem import Context, CrdtmemError
+from crdtmem.api.facts.judge_lease import KEY as LEASE_KEY
 from crdtmem.cli.demo.cluster import REGIONS, until
 from simulations.desk.accidents import (
     ADMIN_TASKS,
@@ -32,7 +33,8 @@ from simulations.desk.accidents import (
 from simulations.desk.app import BILLING, KEPT_EVENTS, user_of
 from simulations.desk.checks import judge
 from simulations.desk.findings import explanation
-from simulations.desk.holdings import NodeContents, all_tasks, read_contents
+from simulations.desk.holdings import NodeContents, all_facts, all_tasks, read_contents
+from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.memory_trend import Sample, trend
 from simulations.desk.regions import PATIENCE_S, Regions
@@ -53,12 +55,13 @@ _ERASING_SHARE: Final = 0.8
 """Erasures happen only in this first share of a long run: erasing a long log takes minutes."""
 
 _SAMPLE_S: Final = 5.0
+_JUDGE_RESTS_S: Final = 3.0
 _AFTERMATH_S: Final = 2.0
 """How long an accident lasts after its node has caught up: clients pause between attempts."""
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
-    "events_billed", "events_rejected", "facts_moved",
+    "events_billed", "events_rejected", "facts_moved", "facts_replaced",
 )  # fmt: skip
 """The counts that must not be 0 at the end of a run."""
 
@@ -94,6 +97,8 @@ class DeskRun:
         self._ledger = Ledger()
         self._regions = Regions(folder, seed)
         self._regions.nodes[self._watched].module = _WATCHED_NODE
+        self._model = RuleModel(self._ledger)
+        self._regions.judge.update(self._model.settings)
         self._shards = Shards(folder, self._regions, self._ledger, seed) if shards else None
         if self._shards is not None:
             self._shards.heirs[self._watched].module = _WATCHED_NODE
@@ -123,7 +128,8 @@ class DeskRun:
 
     async def play(self) -> dict[str, Any]:
         """Run the desk, and return the report. Raises ``CrdtmemError`` if it cannot be opened."""
-        async with self._shards.running() if self._shards else nullcontext(), self._regions:
+        shards = self._shards.running() if self._shards else nullcontext()
+        async with self._model.running(), shards, self._regions:
             self._ledger.accidents += [
                 Accident("open", region, self._began_s, time.time() + _AFTERMATH_S)
                 for region in REGIONS
@@ -289,6 +295,7 @@ class DeskRun:
         self._staff.takes_mail = False
         await self._attempt("answering the last tickets", self._answer_all())
         await self._staff.stop()
+        await self._attempt("the last verdicts", self._await_judge())
         await self._attempt("the last audit", self._audit_all())
         await self._attempt("the last bills", self._bill_all())
         if self._bridges is not None:
@@ -316,6 +323,22 @@ class DeskRun:
                 return {task.state for task in await all_tasks(desk)} <= {"done", "cancelled"}
 
             await until(are_done, "end of all tasks", timeout_s=PATIENCE_S)
+
+    async def _await_judge(self) -> None:
+        """Wait until the cursor in the judges' lease covers all facts and verdicts."""
+        async with self._staff.desk("admin", [self._watched], 60_000) as desk:
+
+            async def has_all() -> bool:
+                await asyncio.sleep(1)
+                lease = await desk.space.get(LEASE_KEY)
+                if lease is None or lease["cursor"] is None:
+                    return False
+                covers = Context.parse(lease["cursor"]).vector.covers
+                dots = [dot for fact in await all_facts(desk) for dot in fact.observed.dots]
+                await asyncio.sleep(_JUDGE_RESTS_S)
+                return all(map(covers, dots)) and lease == await desk.space.get(LEASE_KEY)
+
+            await until(has_all, "end of the judge's work", timeout_s=2 * PATIENCE_S)
 
     async def _audit_all(self) -> None:
         for region in REGIONS:
@@ -384,6 +407,10 @@ class DeskRun:
         return counts | {
             "recalls": len(recalls),
             "recalls_with_instead_of": sum(any(old for _, old in hits) for hits in recalls),
+            "pairs_judged": len(ledger.judged),
+            "pairs_judged_again": sum(len(times_s) > 1 for times_s in ledger.judged.values()),
+            "facts_replaced": sum(bool(fact.replaced_by) for fact in last.judged),
+            "conflicts": sum(fact.heads_conflict for fact in last.judged),
             "facts_moved": sum(step.result for step in ledger.acknowledged("move")),
             "scheduled_tasks": len({one.details["key"] for one in ledger.acknowledged("schedule")}),
             "cancellations": len(ledger.acknowledged("cancel")),

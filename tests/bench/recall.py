@@ -34,6 +34,7 @@ from crdtmem.recall.space_index import SpaceIndex
 from tests.bench.decisions import decisions
 from tests.bench.recall_engines import PEERS, Engine, Floats, Ours
 from tests.bench.report import Row, show_progress
+from tests.bench.verdicts import verdicts
 from tests.bench.yardstick import slower_here
 from tests.capabilities import SHARED_DATA
 from tests.recall.conversations import DEPTHS, conversations, found_turns
@@ -356,6 +357,8 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
         rows = retrieval()
         show_progress("what is found in dialogues with changes")
         rows += dialogues()
+        show_progress("the same with verdicts")
+        rows += verdicts()
         rows += facts_of_one_form()
         texts = sentences(plan.sentences + QUESTIONS)
         show_progress("decisions of agents")

@@ -285,6 +285,16 @@ async def test_replaced_fact_that_is_stated_again_conflicts_with_its_replacement
     assert (await facts.add(ROME)).reason == f"it is already known, and is outdated by {oslo}"
 
 
+@in_both_layouts
+async def test_fact_that_is_stated_again_conflicts_with_the_end_of_its_chain(memory):
+    facts = alice(memory)
+    rome, oslo, paris = await added(facts, ROME, OSLO, PARIS)
+    await facts.relate(oslo, "replaces", rome)
+    await facts.relate(paris, "replaces", oslo)
+    await facts.add(ROME)
+    assert await conflicts(facts) == [sorted([ROME, PARIS])]
+
+
 def test_regions_that_learn_opposite_things_apart_list_one_conflict_after_they_meet():
     async def body(regions):
         east, west = alice(regions[0]), alice(regions[1], "bob")

@@ -13,7 +13,13 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, run_state_m
 from hypothesis.stateful import rule as machine_rule
 
 from tests.product.product import Product, Record
-from tests.product.rules import scheduling, sessions, shards, users  # noqa: F401 - they import the rest
+from tests.product.rules import (  # noqa: F401 - they import the rest
+    scheduling,
+    sessions,
+    shards,
+    users,
+    verdicts,
+)
 from tests.product.step import COSTLY, RULES, SHOP, Step
 
 LAST = ("bring_back", "compare_everything", "remove_bridges")

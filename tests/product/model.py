@@ -56,6 +56,7 @@ class Write:
     at_us: int
     trust: int = 0
     hides: list[Write] = field(default_factory=list)
+    was_hidden: bool = False
 
 
 @dataclass
@@ -114,6 +115,8 @@ class Model:
     def __init__(self) -> None:
         self.tags: dict[str, Tag] = {}
         self.places: dict[Place, list[Write]] = {}
+        self.judged: dict[Place, list[Write]] = {}
+        self.stated: dict[Place, str] = {}
         self.streams: dict[Space, Stream] = defaultdict(Stream)
         self.tasks: dict[Space, dict[str, Task]] = defaultdict(dict)
         self.files: dict[Space, dict[str, str]] = defaultdict(dict)
@@ -146,6 +149,8 @@ class Model:
         """Add a write. Unless it stands ``beside`` them, it supersedes those of its trust."""
         earlier = self.places.setdefault(place, [])
         write.hides = [] if beside else [one for one in earlier if one.trust <= write.trust]
+        for hidden in write.hides:
+            hidden.was_hidden = True
         earlier.append(write)
 
     def live(self, place: Place) -> list[Any]:
@@ -162,6 +167,36 @@ class Model:
         """Return the live claims of each fact of a user, by its id."""
         own = [one for one in self.places if (*one[:2], one.field) == (space, "fact", user)]
         return {one.key: self.live(one) for one in own if self.live(one)}
+
+    def relate(self, space: Space, user: str, first: str, second: str, write: Write) -> None:
+        """Add a verdict, whose relation is the value of ``write``, on the present claims."""
+        sides = [self.places[Place(space, "fact", key, user)] for key in (first, second)]
+        place = Place(space, "verdict", f"{first} {second}", user)
+        self.judged[place] = [writes[-1] for writes in sides]
+        self.stated[place] = write.value
+        self.write(place, write)
+
+    def verdicts(self, space: Space, user: str) -> tuple[dict[Any, str], dict[Any, str]]:
+        """Return the verdicts that must hold, and those that may, by the ids of both facts.
+
+        Once a judged fact has been changed, the order of later undos decides whether one returns.
+        """
+        certain, possible = {}, {}
+        for place, claims in self.judged.items():
+            if (place.space, place.field) != (space, user):
+                continue
+            pair = tuple(place.key.split())
+            shown = [self.live(Place(space, "fact", key, user)) for key in pair]
+            if shown != [[claim.value] for claim in claims]:
+                continue
+            is_untouched = not any(claim.was_hidden for claim in claims)
+            stated = self.stated[place]
+            both = {pair: stated, pair[::-1]: stated.replace("replaces", "replaced_by")}
+            if self.live(place) or not is_untouched:
+                possible |= both
+            if self.live(place) and is_untouched:
+                certain |= both
+        return certain, possible
 
     # ------------------------------------------------------------------ across features
 

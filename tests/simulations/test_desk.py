@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import crdtmem
-from crdtmem import Assembled, Context, Event, Task, Unreachable
+from crdtmem import Assembled, Context, Event, Fact, Task, Unreachable, Verdict
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import VersionVector
 from simulations.desk import app
@@ -185,6 +185,13 @@ def swap_copies(run: Run, *more: tuple[str, str]) -> None:
     run.verify([], found)
 
 
+BUDGETS = "My budget is now 1,001 euros.", "My budget is now 1,002 euros."
+
+
+def told(text: str, *verdicts: Verdict) -> Fact:
+    return Fact(id=text, text=text, user=USER, verdicts=verdicts)
+
+
 FAULTS: list[tuple[str, str, Plant]] = [
     ("errors", "raised malformed_frame", lambda run: run.add("recall", error="malformed_frame")),
     ("errors", "handle raised CancelledError",
@@ -254,6 +261,10 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("facts", "lost", lambda run: run.hold(facts=set())),
     ("facts", "no agent added", lambda run: run.held.facts.add((USER, "milk"))),
     ("facts", "expired", lambda run: run.hold(read_s=2_000)),
+    ("judged_once", "twice", lambda run: run.ledger.judged[frozenset(BUDGETS)].extend([100, 101])),
+    ("verdicts", "no verdict", lambda run: run.hold(judged=[told(text) for text in BUDGETS])),
+    ("verdicts", "has not given", lambda run: run.hold(judged=[
+        told(BUDGETS[0], Verdict(relation="replaces", fact_id="f2", claim=told("tea")))])),
     ("per_user", "2 facts", lambda run: run.hold(unmoved=2)),
     ("packing", "no table", lambda run: run.held.packing.update(packed_tables=0)),
     ("packing", "no table", lambda run: run.held.packing.update(shelf_bytes=0)),

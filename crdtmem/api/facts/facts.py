@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast, overload
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said, require_order
@@ -355,11 +356,13 @@ class Facts(FactsRead):
         """
         if not restated.replaced_by or self._in_transaction:
             return done
-        for verdict in restated.verdicts:
-            if verdict.relation == REPLACED_BY and verdict.trust <= self._trust:
+        replacing = [one for one in restated.verdicts if one.relation == REPLACED_BY]
+        if all(one.trust <= self._trust for one in replacing):
+            holding = await self._stored().ruled(methodcaller("holding", done.id))
+            for other_id in dict.fromkeys([*holding, *restated.replaced_by]):
                 # The other fact may have changed or gone, which ends the verdict as well.
                 with suppress(ConditionFailed, UnknownName):
-                    await self.relate(done.id, CONFLICTS, verdict.fact_id)
+                    await self.relate(done.id, CONFLICTS, other_id)
         now = await self.get(done.id) or restated
         state = "is outdated by" if now.replaced_by else "now conflicts with"
         others = ", ".join(now.replaced_by or now.rivals)
@@ -788,11 +791,14 @@ class Facts(FactsRead):
             options = replace(options, observed=seen, conditional=True)
             steps.append(self._operation(key, "write", {VERDICTS: verdicts}, options=options))
         committed = await self._apply_all(steps)
-        ruling = committed and await self.verdict(first.id, second.id)
-        if ruling and ruling.relation != relation:
-            reason = f"a claim or verdict of higher trust makes the relation {ruling.relation}"
-            return Remembered(first.id, "update", reason, committed)
-        return Remembered(first.id, "update", "", committed)
+        reason = ""
+        if committed is not None:
+            ruling = await self.verdict(first.id, second.id)
+            if ruling is None:
+                reason = "the verdict does not hold: a claim has higher trust, or has changed"
+            elif ruling.relation != relation:
+                reason = f"a claim or verdict of higher trust makes the relation {ruling.relation}"
+        return Remembered(first.id, "update", reason, committed)
 
     async def judge(
         self,

@@ -34,6 +34,11 @@ _PAUSES: Final = 30
 """A pause, in which writes of other regions arrive, is this fraction of that time."""
 
 
+def takeover_after(timeout_ms: int) -> int:
+    """Return the time of a takeover for a judge whose calls take at most ``timeout_ms``."""
+    return max(45_000, timeout_ms * 3 // 2)
+
+
 class Lease:
     """One process's view of the lease of a space and scope."""
 

@@ -94,7 +94,8 @@ class Command(Door):
     def facts(self, parts: Parts, verb: str, *words: Any, **options: Any) -> Any:
         """Run ``crdtmem facts VERB`` in the scopes and the session of a call."""
         command = ["facts", verb] if verb not in ("recall", "drift") else [verb]
-        by = parts.by if verb in ("add", "update", "delete", "delete-all", "resolve") else {}
+        writes = verb in ("add", "update", "delete", "delete-all", "resolve", "relate")
+        by = parts.by if writes else {}
         return self.run(*command, parts.space_text, *words, **by, **parts.scopes, **options)
 
 
@@ -200,6 +201,16 @@ def _about_a_fact(door, parts, *words, **options):
 def _set_fact(door, parts, subject, predicate, value, **said):
     stated = {"subject": subject, "predicate": predicate, "object": _typed(value)}
     return in_json(door.facts(parts, "add", **stated, only=True, **said))
+
+
+@COMMANDS.of("facts.relate")
+def _relate(door, parts, fact_id, relation, other):
+    return in_json(door.facts(parts, "relate", fact_id, relation, other))
+
+
+@COMMANDS.of("facts.conflicts_page")
+def _conflicts_page(door, parts):
+    return in_json(door.facts(parts, "conflicts")["facts"], lambda page: page.facts)
 
 
 @COMMANDS.of("facts.resolve")

@@ -101,6 +101,30 @@ def _resolve(door, parts, fact_id, **said):
     return in_json(door.send(parts, "POST", f"facts/{fact_id}/resolve", said, **parts.scopes))
 
 
+@ROUTES.of("facts.relate")
+def _relate(door, parts, fact_id, relation, other):
+    body = {"relation": relation, "other": other}
+    return in_json(door.send(parts, "POST", f"facts/{fact_id}/verdict", body, **parts.scopes))
+
+
+@ROUTES.of("facts.verdict")
+def _verdict(door, parts, fact_id, other):
+    found = door.send(parts, "GET", f"facts/{fact_id}/verdict", other=other, **parts.scopes)
+    return in_json(found["verdict"])
+
+
+@ROUTES.of("facts.nearest")
+def _nearest(door, parts, fact_id, count):
+    found = door.send(parts, "GET", f"facts/{fact_id}/nearest", count=count, **parts.scopes)
+    return in_json(found["facts"])
+
+
+@ROUTES.of("facts.conflicts_page")
+def _conflicts_page(door, parts):
+    found = door.send(parts, "GET", "facts/conflicts", **parts.scopes)
+    return in_json(found["facts"], lambda page: page.facts)
+
+
 @ROUTES.of("facts.delete")
 def _delete(door, parts, fact_id):
     return in_json(door.send(parts, "DELETE", f"facts/{fact_id}", **parts.scopes))

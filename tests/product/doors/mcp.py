@@ -64,7 +64,10 @@ def _claim(claim: Any) -> dict[str, Any]:
 
 
 def _memory(fact: Any, *, weak: bool = False) -> dict[str, Any]:
-    contested = {"contested": list(map(_claim, fact.claims))} if fact.contested else {}
+    ids = {claim.dot: {"id": name} for name, claim in fact.rivals.items()}
+    claims = [ids.get(claim.dot, {}) | _claim(claim) for claim in fact.as_conflict().claims]
+    contested = {"contested": claims} if fact.contested or ids else {}
+    contested |= {"replaced_by": [*fact.replaced_by]} if fact.replaced_by else {}
     return {"id": fact.id, **_claim(fact), **contested, **({"weak": True} if weak else {})}
 
 
@@ -94,7 +97,12 @@ def _newest(door, parts, limit=100):
     return in_json(door.call(parts, "recall", count=limit)["memories"], _memories)
 
 
-@TOOLS.of("facts.conflicts")
+@TOOLS.of("facts.relate")
+def _relate(door, parts, fact_id, relation, other):
+    return in_json(door.call(parts, "relate", id=fact_id, relation=relation, other=other))
+
+
+@TOOLS.of("facts.conflicts", "facts.conflicts_page")
 def _conflicts(door, parts):
     return in_json(door.call(parts, "conflicts")["conflicts"], _memories)
 

@@ -37,7 +37,7 @@ def check_everything(step: Step) -> None:
     for place in dict.fromkeys(one._replace(field=None) for one in model.places):
         if place.datatype == "blob":
             check_blob(step, place)
-        elif place.datatype != "fact":
+        elif place.datatype not in ("fact", "verdict"):
             check_key(step, place)
     users = [(one.space, one.field) for one in model.places if one.datatype == "fact"]
     for space, user in dict.fromkeys(users):

@@ -30,9 +30,12 @@ def compare_facts(step: Step, found: Any, model: Model, space: Space, user: str)
 def check_facts(step: Step, space: Space, user: str) -> None:
     found = step.read(MEMORY.space(*space).facts.of(user=user).get_all())
     compare_facts(step, found, step.model, space, user)
+    shown = {(fact.id, one.fact_id): one.relation for fact in found for one in fact.verdicts}
+    certain, possible = step.model.verdicts(space, user)
+    assert certain.items() <= shown.items() <= possible.items(), (certain, shown, possible)
 
 
-def _note(step: Step, fact_id: str, text: str, *, trust: int = 0, beside: bool = False) -> None:
+def note_fact(step: Step, fact_id: str, text: str, *, trust: int = 0, beside: bool = False) -> None:
     write = step.written(text, "" if text == REMOVED else step.user, trust)
     step.model.write(step.place("fact", fact_id, step.user), write, beside=beside)
 
@@ -46,7 +49,7 @@ def add_fact(step: Step, statement: str, **said: Any) -> str:
     text = _tagged(step, statement)
     added = step.write(facts_of(step).add(text, **said))
     assert added["action"] == ("update" if added["id"] in _held(step) else "add"), added
-    _note(step, added["id"], text)
+    note_fact(step, added["id"], text)
     return added["id"]
 
 
@@ -94,11 +97,11 @@ def confirm_fact(step: Step) -> None:
     text = _tagged(step, step.one_of(*changes_of(step.user)).before)
     facts = step.one_of(facts_of(step), facts_of(step).decided_by(DEFAULT_POLICY))
     fact_id = step.write(facts.add(text))["id"]
-    _note(step, fact_id, text)
+    note_fact(step, fact_id, text)
     step.key, step.author = None, step.one_of("ada", "bob")
     again = step.write(facts_of(step).add(text))
     step.expect((again["id"], again["action"]), (fact_id, "noop"))
-    _note(step, fact_id, text, beside=True)
+    note_fact(step, fact_id, text, beside=True)
     assert step.author in step.read(facts_of(step).get(fact_id)).authors
 
 
@@ -108,12 +111,12 @@ def update_or_delete_fact(step: Step) -> None:
     if step.one_of(True, False):
         text = _tagged(step, step.one_of(*changes_of(step.user)).after)
         step.expect(step.write(facts_of(step).update(fact_id, text=text))["action"], "update")
-        _note(step, fact_id, text)
+        note_fact(step, fact_id, text)
     else:
         by_filter = step.one_of(True, False)
         facts = facts_of(step)
         step.write(facts.delete_all(where={"id": fact_id}) if by_filter else facts.delete(fact_id))
-        _note(step, fact_id, REMOVED)
+        note_fact(step, fact_id, REMOVED)
     step.read(facts_of(step).get(fact_id))
     step.read(facts_of(step).history(fact_id), may=step.gaps)
     check_facts(step, step.labels, step.user)
@@ -124,12 +127,12 @@ def disagree(step: Step) -> None:
     """Let an author of low trust contradict a trusted one; perhaps settle the conflict."""
     trusted, other = step.text("fact", step.user), step.text("fact", step.user)
     fact_id = step.write(facts_of(step, trust=1).set(step.user, "lives_in", trusted))["id"]
-    _note(step, fact_id, f"{step.user} lives_in {trusted}", trust=1)
+    note_fact(step, fact_id, f"{step.user} lives_in {trusted}", trust=1)
     before = step.cluster.settle()
     step.key, step.author = None, "bob" if step.author == "ada" else "ada"
     facts = facts_of(step)
     step.write(facts.set(step.user, "lives_in", other))
-    _note(step, fact_id, f"{step.user} lives_in {other}")
+    note_fact(step, fact_id, f"{step.user} lives_in {other}")
     (fact,) = step.read(facts.conflicts())
     step.expect((fact.id, fact.contested), (fact_id, True))
     feed = within(facts.disagreements(after=before), items(IT, 1))
@@ -139,7 +142,7 @@ def disagree(step: Step) -> None:
     if step.one_of(True, False):
         (claim,) = [claim for claim in fact.claims if claim.object == other]
         step.write(facts_of(step, trust=1).resolve(fact_id, dot=claim.dot))
-        _note(step, fact_id, str(claim), trust=1)
+        note_fact(step, fact_id, str(claim), trust=1)
     check_facts(step, step.labels, step.user)
 
 

@@ -314,7 +314,7 @@ def _verdicts(space: SpaceName, fact: Fact, once: str) -> Markup:
             "</label>{writer}</div>{hidden}<button>Overrule</button></form>",
             relation=_RELATIONS[one.relation],
             other=link_to(path_to(space, one.fact_id), str(one.claim)[:_LISTED_LETTERS]),
-            judge=f"{one.judge} {one.version}".strip() or one.author or "no author",
+            judge=", ".join(filter(None, (one.author or "no author", one.judge, one.version))),
             region=one.region,
             time=time_tag(one.recorded_at_us),
             trust=one.trust,
