@@ -52,6 +52,7 @@ _FEATURES: Final = {
     "rights-on-request": ("0.3.0", "answers requests for the rights of a budget"),
     "streams": ("0.3.0", "reads the datatype `stream`"),
     "subject-erasure": ("0.3.0", "carries out erasures, and reads the subjects of events"),
+    "verdicts": ("0.4.0", "reads the verdicts on pairs of facts"),
     "facts-per-user": ("0.4.0", "reads the facts in users' spaces as those of the space above"),
     "marked-copies": ("0.4.0", "marks its copies of an entry with the subjects of that entry"),
     "shards": ("0.4.0", "obeys the record of its shard, and drops the tenants of a split"),

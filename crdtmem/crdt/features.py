@@ -8,11 +8,12 @@ only the data that needs no feature. Every new datatype or resolver names its fe
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.entries import Field, as_siblings
 from crdtmem.crdt.policy import (
     ERASURES_SPACE,
     POLICIES_BELOW,
@@ -28,7 +29,7 @@ from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space
-from crdtmem.crdt.verdicts import VERDICTS
+from crdtmem.crdt.verdicts import VERDICTS, other_of
 
 RIGHTS_ON_REQUEST: Final = "rights-on-request"
 """Announced by members that answer requests for rights. No data needs it."""
@@ -80,6 +81,27 @@ def used_features(state: State) -> set[str]:
     system = state.find(SYSTEM_SPACE, REGISTER)
     shards = {SHARDS} if system is not None and SHARDS in system.slots else set()
     return datatypes | prolonging | policies | users | erasing | tasks | shards
+
+
+def unread_features(state: State, read: Collection[str]) -> list[str]:
+    """Return the features of a state that a newcomer does not ``read``.
+
+    Only for a newcomer without ``VERDICTS`` does this look at the fields of all facts.
+    """
+    judged = {VERDICTS} if VERDICTS not in read and _has_verdict(state) else set()
+    return sorted((used_features(state) | judged).difference(read))
+
+
+def _has_verdict(state: State) -> bool:
+    for space in state.index.spaces(FACT):
+        table = state.tables[space, FACT]
+        if table.packed is None:
+            fields: Iterable[Iterable[Field]] = table.slots.values()
+        else:
+            fields = (columns.fields or () for columns in table.packed.columns())
+        if any(other_of(field) for some in fields for field in some):
+            return True
+    return False
 
 
 def needs_scheduling(value: object) -> bool:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from crdtmem.crdt.features import FEATURES, used_features
+from crdtmem.crdt.features import FEATURES, unread_features
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.resolvers import BY_TRUST
 from crdtmem.crdt.version_vector import VersionVector
@@ -339,7 +339,7 @@ class Membership:
         newcomer = hello.replica
         if newcomer in self.epoch.records or newcomer in self._sponsored:
             return []
-        unread = sorted(used_features(self.replica.state) - set(hello.features))
+        unread = unread_features(self.replica.state, hello.features)
         if unread:
             message = (
                 f"{newcomer:016x} cannot read {', '.join(unread)}, which this cluster uses: "

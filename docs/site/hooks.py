@@ -47,7 +47,7 @@ _OUTSIDE: Final = {
 _TOPICS: Final = {
     "synchronous": ("Without await", "synchronous"),
     "errors": ("Exceptions", "errors"),
-    "facts": ("Facts and recall", "api.facts replica.facts"),
+    "facts": ("Facts and recall", "api.facts replica.facts recall"),
     "files": ("Files and blobs", "api.files api.blob"),
     "streams": ("Streams and views", "api.streams crdt.streams"),
     "tasks": ("Tasks", "api.tasks replica.tasks"),

@@ -67,6 +67,7 @@ nav:
   - Tasks:
       - Remember:
           - facts.md
+          - verdicts.md
           - users.md
           - conversations.md
           - datatypes.md

@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 
 from crdtmem import ConditionFailed, InvalidValue, LimitExceeded, Policy, UnknownName, settle
 from crdtmem.api.export import record_transaction
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.features import FEATURES, unread_features
 from crdtmem.crdt.verdicts import MOST_VERDICTS, RELATIONS
 from tests.facts.regions import in_regions
 from tests.memories import fresh_url, opened
@@ -488,6 +490,25 @@ async def test_verdict_commits_with_the_other_writes_of_a_transaction(memory):
         with pytest.raises(InvalidValue, match="transaction"):
             await inside.add(PARIS, nearest=3)
     assert await relations(facts, rome) == {oslo: "replaced_by"}
+
+
+@in_both_layouts
+async def test_newcomer_needs_the_feature_once_a_verdict_is_stored_also_in_a_packed_table(memory):
+    facts, state, older = alice(memory), memory.engine.replica.state, FEATURES - {"verdicts"}
+    rome, oslo = await added(facts, ROME, OSLO)
+    assert unread_features(state, older) == []
+    await facts.relate(oslo, "conflicts", rome)
+    assert unread_features(state, older) == ["verdicts"]
+    listed = await memory.conflicts()
+    state.packing.allowance_bytes = 0
+    while memory.engine.replica.pack():
+        continue
+    assert all(
+        table.packed for table in state.tables.values() if table.datatype == FACT and table.size
+    )
+    assert unread_features(state, older) == ["verdicts"]
+    assert await memory.conflicts() == listed
+    assert len(await memory.space("team").facts.conflicts(everybody=True)) == 1
 
 
 # ------------------------------------------------------------------ convergence
