@@ -47,6 +47,7 @@ CHECKS: Final = MappingProxyType({
     ),
     "budgets": ("budget_stranded",),
     "erasures": ("erasure_pending",),
+    "judge": ("judge",),
     "versions": ("member_older",),
     "clocks": ("clock_skew",),
     "shards": ("shard", "split_unfinished"),

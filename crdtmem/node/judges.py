@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.node.health.alarms import WARNING, Finding
@@ -80,6 +79,9 @@ class NodeJudges:
         return engine.replica.writable and not engine.membership.state_wait.is_waiting
 
     async def _judge(self, space: SpaceName) -> None:
+        # Imported late, so that a node is ready sooner.
+        from crdtmem.api.facts.judge_lease import takeover_after
+
         settings = self._settings
 
         def note(counts: Judged) -> None:

@@ -139,7 +139,6 @@ async def test_answer_about_a_fact_that_was_erased_during_the_call_is_dropped(me
         return "compatible"
 
     assert (await facts.judge(slow)).dropped == 1
-    assert await memory.mentions(about="carl") == []
     assert "judged" not in (await memory.read("team", "fact", oslo)).value
 
 

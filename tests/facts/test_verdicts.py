@@ -403,6 +403,19 @@ async def test_erasure_of_either_claim_takes_the_verdict_from_the_other_fact(mem
 
 
 @in_both_layouts
+async def test_verdict_makes_the_other_fact_no_part_of_a_persons_mentions_or_export(memory):
+    facts = alice(memory)
+    (rome,) = await added(facts, ROME)
+    about_carl = (await facts.add("Carl says that she lives in Oslo.", about=["carl"])).id
+    await facts.relate(about_carl, "conflicts", rome)
+    exported = [record["key"] async for record in memory.export(about="carl", history=True)]
+    mentions = await memory.mentions(about="carl")
+    assert {*exported} == {mention.key for mention in mentions} == {about_carl}
+    await memory.erase("carl", reason="asked", places=mentions, derived=True)
+    assert await texts(facts) == [ROME]
+
+
+@in_both_layouts
 async def test_export_and_import_keep_the_verdict_that_rules(memory):
     facts = alice(memory)
     rome, oslo, paris = await added(facts, ROME, OSLO, PARIS)

@@ -40,6 +40,7 @@ from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
 from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
 
@@ -306,7 +307,10 @@ def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> Mention 
 
 
 def _entries(table: Table, key: str) -> list[tuple[Field | None, Entry]]:
-    """Return the entries of a key with their fields, but for the events of a stream."""
+    """Return the entries of a key with their fields, but for a stream's events and verdicts.
+
+    A verdict holds no text. As a mention it would make an erasure take the fact that stores it.
+    """
     slot = table.slots.get(key)
     slot = without_pending(slot) if table.datatype == FactType.code else slot
     fields = (slot or {}).items() if table.nested else [(None, slot)]
@@ -314,6 +318,7 @@ def _entries(table: Table, key: str) -> list[tuple[Field | None, Entry]]:
         (name, entry)
         for name, held in fields
         if not (table.datatype == StreamType.code and name == EVENT)
+        and not (table.datatype == FactType.code and other_of(name))
         for entry in as_siblings(held)
     ]
 

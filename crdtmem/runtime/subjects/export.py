@@ -28,8 +28,9 @@ from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.streams.event import EventRow, event_of, subjects_of_event
 from crdtmem.crdt.subjects import SUBJECTS, subjects_of
 from crdtmem.crdt.table import State
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
-from crdtmem.replica.subjects.erased import ErasedSubjects
+from crdtmem.replica.subjects.erased import ErasedSubjects, Found
 from crdtmem.replica.subjects.mentions import is_sought
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.subjects.requests import (
@@ -81,7 +82,7 @@ async def export_subject(
     found = [
         place
         for place in await places_about(runtime, turns, name)
-        if is_sought(place[0], space, among)
+        if is_sought(place[0], space, among) and not _has_only_verdicts(place)
     ]
     if history:
         async for part in _past_versions(runtime, name, found):
@@ -89,6 +90,7 @@ async def export_subject(
                 record
                 for one in part
                 if is_sought(one.space, space, among)
+                and not (one.datatype == FACT and other_of(one.field))
                 for record in overwritten_records(*one)
             ]
     replica = runtime.engine.replica
@@ -101,6 +103,11 @@ async def export_subject(
     async for rows in stored_events(runtime, name):
         sought = [row for row in rows if is_sought(row.space, space, among)]
         yield _records_about(name, sought, replica.erased)
+
+
+def _has_only_verdicts(place: Found) -> bool:
+    """Return whether a place is another person's fact, with verdicts on the subject's facts."""
+    return place[1] == FACT and all(map(other_of, place[3]))
 
 
 def _records_about(name: str, rows: Iterable[EventRow], erased: ErasedSubjects) -> list[Record]:
