@@ -71,12 +71,15 @@ def judge_command(
     """Ask a model how each fact of SPACE relates to its nearest ones, and store the verdicts.
 
     Pairs that have a verdict are not asked again, so an interrupted run loses nothing. The author
-    of the verdicts is `judge` unless you name one: `crdtmem undo` takes them back.
+    of the verdicts is `judge`, unless --author or an API key names one. `crdtmem undo` takes
+    them back.
 
     \b
     crdtmem judge team --everybody --url http://127.0.0.1:11434/v1 --model llama3.2
     crdtmem facts conflicts team --everybody
     """
+    if not url.startswith(("http://", "https://")):
+        raise click.BadParameter("begin it with http:// or https://", param_hint="--url")
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
     judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms)
     chosen = {name: given.pop(name) for name in ("nearest", "below", "everybody")}
@@ -113,6 +116,8 @@ def judge_command(
 
     counts = ask_facts(space, given, judge_all)
     print_result(counts.as_value(), _summary(counts), as_json=as_json)
+    if counts.complete and not counts.facts and not as_json:
+        click.echo("there are no facts in this space and scope", err=True)
     if not counts.complete and not as_json:
         click.echo("--calls are used up: run the command again for the older facts", err=True)
 
@@ -125,4 +130,6 @@ def _summary(counts: Judged) -> str:
         found.append(f"{counts.spared:,} pairs skipped")
     if counts.dropped:
         found.append(f"{counts.dropped:,} not stored")
-    return f"{counted(counts.facts, 'fact')}, {counted(counts.calls, 'call')}: {', '.join(found)}"
+    return (
+        f"{counted(counts.facts, 'fact')} done, {counted(counts.calls, 'call')}: {', '.join(found)}"
+    )

@@ -45,7 +45,7 @@ MOST_VERDICTS: Final = 64
 """The most facts on which one fact stores verdicts."""
 
 _LONGEST_CHAIN: Final = 64
-"""The most facts that are visited on the way from an outdated fact to the one that holds."""
+"""The most facts that are visited along a chain of replacements."""
 
 _NAME_LETTERS: Final = 200
 _DIGEST_BYTES: Final = 8
@@ -182,15 +182,17 @@ class Rulings:
         """Return the ids of the facts to which a fact has a relation."""
         return [one for one, said in self._with_effect(key).items() if said["relation"] == relation]
 
-    def holding(self, key: str) -> list[str]:
-        """Return the facts at the ends of the chains of replacements that begin at a fact."""
+    def chain(self, key: str, relation: str) -> list[str]:
+        """Return the facts that a relation leads to from a fact, step by step, nearest first."""
         visited = [key]
         for one in visited:
             if len(visited) < _LONGEST_CHAIN:
-                visited += [
-                    later for later in self.others(one, REPLACED_BY) if later not in visited
-                ]
-        return [one for one in visited[1:] if not self.others(one, REPLACED_BY)]
+                visited += [other for other in self.others(one, relation) if other not in visited]
+        return visited[1:]
+
+    def holding(self, key: str) -> list[str]:
+        """Return the facts at the ends of the chains of replacements that begin at a fact."""
+        return [one for one in self.chain(key, REPLACED_BY) if not self.others(one, REPLACED_BY)]
 
     def contradicting(self, key: str) -> list[str]:
         """Return the ids of the facts that conflict with a fact, and are not replaced."""

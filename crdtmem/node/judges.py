@@ -92,7 +92,7 @@ class NodeJudges:
         await session.space(*space).facts.keep_judging(
             ModelJudge(settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms),
             takeover_ms=takeover_after(settings.timeout_ms),
-            nearest=settings.nearest,
+            nearest=settings.nearest_facts,
             calls_per_hour=settings.calls_per_hour,
             screen=await asyncio.to_thread(_new_screen) if settings.screen else None,
             below=True,

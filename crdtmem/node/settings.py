@@ -272,7 +272,7 @@ class JudgeSettings(Section):
     spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
     """The spaces to judge, such as team/notes, each with all spaces below it."""
 
-    nearest: Annotated[int, Field(ge=1, le=20)] = 3
+    nearest_facts: Annotated[int, Field(ge=1, le=20)] = 3
     """Number of earlier facts that each fact is compared with, by one call each."""
 
     calls_per_hour: Annotated[int, Field(ge=1, le=1_000_000)] = 1_000

@@ -2,10 +2,10 @@
 
 A hit brings the facts with it that a reader must not miss: the fact that replaces it, the facts
 that conflict with it, and for a question about the past those that it replaces. Each is raised to
-the score of that hit by the part ``verdict``, also if it shares no word with the question. For a
-question about the present a replacement comes before the hit; all others come just after it. If
-both the hit and its replacement match, they support each other: the replacement gets the higher
-score and half of the lower one.
+the score of that hit by the part ``verdict``, also if it shares no word with the question. A
+replacement comes before the hit for a question about the present, and a replaced fact for one about
+the past; all others come just after it. If both the hit and its replacement match, they support
+each other: the replacement gets the higher score and half of the lower one.
 
 Invariant: the result is a pure function of the hits and of the facts that the ``Rulings`` read.
 """
@@ -18,12 +18,23 @@ from typing import Final
 
 from crdtmem.api.facts.search_query import RecallHit, RecallQuery
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.verdicts import CONFLICTS, JUDGED, REPLACED_BY, REPLACES, Rulings, has_effects
+from crdtmem.crdt.verdicts import (
+    CONFLICTS,
+    JUDGED,
+    REPLACED_BY,
+    REPLACES,
+    SAME,
+    Rulings,
+    has_effects,
+)
 from crdtmem.recall.cues import wanted
 from crdtmem.replica.facts.index import FactQuery, look_up
 
 _MOST_BROUGHT: Final = 3
 """The most facts that a hit brings for one relation, so that no hit crowds out all others."""
+
+_INTERMEDIATE: Final = "intermediate"
+"""The relation to a fact that replaced the hit and was replaced in turn."""
 
 
 def with_verdicts(
@@ -53,12 +64,16 @@ def with_verdicts(
             if key not in ranked and hit.score > 0 and matches(look_up({**shown(key), "id": key})):
                 fact = rulings.fact(key) or {}
                 ranked[key] = RecallHit(key, parse_dot(fact["dot"]) or 0, 0, {}, fact)
-            if key not in ranked:
+            if key not in ranked or key == hit.id:
                 continue
             score = hit.score - 1
             if is_present and relation == REPLACED_BY:
                 lower, higher = sorted((hit.score, scores.get(key, 0)))
                 score = higher + max(lower, 0) // 2 + 1
+            elif relation == REPLACES:
+                score = hit.score + 1
+            elif relation == _INTERMEDIATE:
+                score = hit.score
             ranked[key] = _raised(ranked[key], score)
             if relation == REPLACED_BY:
                 instead.setdefault(key, hit.id)
@@ -79,12 +94,19 @@ def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
 
 def _brought(key: str, rulings: Rulings, *, is_present: bool) -> Iterator[tuple[str, str]]:
     """Yield the ids of the facts that a hit brings, each with the hit's relation to it."""
-    for holding in rulings.holding(key)[:_MOST_BROUGHT]:
+    trust = (rulings.fact(key) or {})["trust"]
+    equals = [
+        one for one in rulings.others(key, SAME) if (rulings.fact(one) or {})["trust"] >= trust
+    ]
+    replacing = [holding for one in (key, *equals) for holding in rulings.holding(one)]
+    for holding in replacing[:_MOST_BROUGHT]:
         yield holding, REPLACED_BY
         yield from [(one, CONFLICTS) for one in rulings.rivals(holding)[:_MOST_BROUGHT]]
     yield from [(one, CONFLICTS) for one in rulings.contradicting(key)[:_MOST_BROUGHT]]
     if not is_present:
-        yield from [(one, REPLACES) for one in rulings.others(key, REPLACES)[:_MOST_BROUGHT]]
+        yield from [(one, REPLACES) for one in rulings.chain(key, REPLACES)[:_MOST_BROUGHT]]
+        between = [one for one in rulings.chain(key, REPLACED_BY) if one not in replacing]
+        yield from [(one, _INTERMEDIATE) for one in between[:_MOST_BROUGHT]]
 
 
 def _raised(hit: RecallHit, score: int) -> RecallHit:

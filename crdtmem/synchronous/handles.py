@@ -976,7 +976,8 @@ class SyncFacts(SyncFactsRead):
         claims of higher trust stay.
 
         A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
-        and none is deleted. ``dot`` may be that of a rival.
+        and none is deleted. ``dot`` may be that of a rival, and a new statement becomes a new fact
+        unless this one has a key. The result has the id of the fact that holds.
 
         Raises ``UnknownName`` if there is no such fact or claim, and ``InvalidValue`` with neither
         a dot nor a field.

@@ -82,6 +82,7 @@ _QUERIES: Final = {
          "facts_disagreements"),
         "everybody=true",
     ),
+    "facts_verdict": "other=" + "1" * 26,
     "find_moment": "at_us=1",
     "mem0_delete_all": "user_id=ada",
 }  # fmt: skip

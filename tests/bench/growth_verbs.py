@@ -33,6 +33,7 @@ APART: Final = {
         ),
         "makes an object, and looks at nothing",
     ),
+    "Facts.keep_judging": "does what Facts.judge does, and never returns",
     "MemoryProtocol.now_us": "reads the clock",
     "MemoryProtocol.receipt": "reads one record, after an erasure",
     "MemoryProtocol.move_facts": "rewrites every fact of a space, once",
@@ -92,6 +93,15 @@ async def _disagreements(world: World) -> None:
 
 async def _settled(world: World) -> None:
     await world.facts.resolve(next(reversed(world.ids)), text=world.new())
+
+
+async def _related(world: World) -> None:
+    first, second = [(await world.facts.add(world.new())).id for _ in range(2)]
+    await world.facts.relate(second, "compatible", first)
+
+
+async def _judged_once(world: World) -> None:
+    await world.facts.judge(lambda earlier, later: "compatible", max_calls=1)
 
 
 async def _delete_new_fact(world: World) -> None:
@@ -360,6 +370,7 @@ def _of_facts() -> list[Case]:
         Case("Facts.count", lambda w: w.facts.count()),
         Case("Facts.count", lambda w: w.facts.count(where={"contested": True}), "contested ones"),
         Case("Facts.conflicts", lambda w: w.facts.conflicts(), whole=True),
+        Case("Facts.conflicts_page", lambda w: w.facts.conflicts_page(limit=PAGE)),
         Case("Facts.disagreements", _disagreements),
         Case("Facts.drift_filter", lambda w: w.facts.drift_filter()),
         Case("Facts.drift", lambda w: w.facts.drift(), whole=True),
@@ -367,6 +378,10 @@ def _of_facts() -> list[Case]:
         Case("Facts.recall", lambda w: w.facts.recall(words)),
         Case("MemoryProtocol.recall", lambda w: w.memory.recall(_SPACE, RecallQuery(words, None))),
         Case("Facts.assemble", lambda w: w.facts.assemble(words, budget_tokens=500)),
+        Case("Facts.nearest", lambda w: w.facts.nearest(one(w))),
+        Case("Facts.relate", _related),
+        Case("Facts.verdict", lambda w: w.facts.verdict(one(w), w.ids[-1])),
+        Case("Facts.judge", _judged_once, "one pair", once=True),
         Case("Facts.as_of", _facts_of_moment, whole=True),
     ]  # fmt: skip
 

@@ -138,7 +138,7 @@ def test_page_settles_a_conflict_by_verdict_and_overrules_the_result(tmp_path):
         path = (await look(served, "/cluster", scripts=1)).links[f"{OSLO} or <b>Rome</b>"]
         page = await look(served, path)
         assert "2 claims that differ" in page.text
-        assert "conflicts with <b>Rome</b>Judged by ada, <i> in" in page.text
+        assert "conflicts with <b>Rome</b>Judged by ada (with <i>) in" in page.text
         (conflict,) = await facts.conflicts()
         form = {"observed": str(conflict.observed), "once": "1", "claim": conflict.rivals[rome].dot}
         assert (await press(served, path, form)).status == 303

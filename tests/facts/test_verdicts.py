@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -15,7 +16,7 @@ from crdtmem.crdt.features import FEATURES, unread_features
 from crdtmem.crdt.verdicts import MOST_VERDICTS, RELATIONS
 from tests.facts.regions import in_regions
 from tests.memories import fresh_url, opened
-from tests.waiting import eventually_answered
+from tests.waiting import eventually, eventually_answered
 
 ROME, OSLO, PARIS = "Alice lives in Rome.", "Her flat is by the Oslo fjord.", "Paris is her home."
 WHERE = "Where does Alice live?"
@@ -93,15 +94,20 @@ async def test_question_about_the_past_shows_the_replaced_fact_behind_its_replac
 
 
 @in_both_layouts
-async def test_chain_of_replacements_leads_to_its_end_and_a_circle_hides_not_all(memory):
+async def test_chain_of_replacements_leads_to_its_end_and_back_to_a_fact_that_holds_again(memory):
     facts = alice(memory)
     rome, oslo, paris = await added(facts, ROME, OSLO, PARIS)
     await facts.relate(oslo, "replaces", rome)
     await facts.relate(paris, "replaces", oslo)
     assert await texts(facts, count=1) == [PARIS]
     assert len((await prompt(facts)).splitlines()) == 1
+    past = await prompt(facts, "Where did Alice live first?")
+    assert past.startswith(f"- {PARIS}")
+    assert past.count("before: ") == 2
     await facts.relate(rome, "replaces", paris)
-    assert "outdated" in await prompt(facts)
+    (line,) = (await prompt(facts)).splitlines()
+    assert line.startswith(f"- {ROME}")
+    assert "outdated" not in line
 
 
 @in_both_layouts
@@ -275,6 +281,117 @@ async def test_settle_passes_both_claims_to_a_function_written_for_keyed_facts(m
         settling.cancel()
     (line,) = (await prompt(facts)).splitlines()
     assert line.startswith(f"- {ROME}")
+
+
+async def settled_by(facts, choose, is_done):
+    """Run ``settle`` until a condition holds and its own writes are read; return its calls."""
+    calls = []
+
+    async def judge(fact):
+        calls.append([str(claim) for claim in fact.claims])
+        return {"text": choose(fact.claims).text} if fact.user == "alice" else None
+
+    async with await facts.disagreements(everybody=True) as feed:
+        settling = asyncio.create_task(settle(facts, judge, feed))
+        await eventually_answered(is_done, "the settlement")
+        # The feed keeps its order, so the judge gets this conflict last.
+        bobs = facts.of(user="bob")
+        await bobs.relate((await bobs.add("Yes.")).id, "conflicts", (await bobs.add("No.")).id)
+        await eventually(lambda: "Yes." in calls[-1], "the last conflict")
+        settling.cancel()
+    return calls[:-1]
+
+
+@in_both_layouts
+async def test_settle_leaves_one_fact_of_a_chain_of_conflicts(memory):
+    facts = alice(memory)
+    rome, oslo, paris = await added(facts, ROME, OSLO, PARIS)
+    await facts.relate(oslo, "conflicts", rome)
+    await facts.relate(paris, "conflicts", oslo)
+
+    async def is_done():
+        return await relations(facts, paris) == {oslo: "replaces", rome: "replaces"}
+
+    newest = partial(max, key=lambda claim: claim.order)
+    calls = await settled_by(memory.space("team").facts, newest, is_done)
+    assert calls == [[PARIS, OSLO], [PARIS, ROME]]
+    assert await facts.count() == 3
+
+
+@pytest.mark.parametrize("is_keyed", [False, True])
+def test_settle_asks_once_about_a_conflict_for_which_it_lacks_the_trust(is_keyed):
+    async def run():
+        async with await opened(fresh_url()) as memory:
+            facts, key = alice(memory), "home" if is_keyed else None
+            rome = await alice(memory, "clerk", 1).add(ROME, key=key)
+            oslo = await facts.add(OSLO, key=key)
+            if not is_keyed:
+                await facts.relate(oslo.id, "conflicts", rome.id)
+            before = await memory.joined()
+
+            async def has_written():
+                return await memory.joined() != before
+
+            newest = partial(max, key=lambda claim: claim.order)
+            assert len(await settled_by(memory.space("team").facts, newest, has_written)) == 1
+            assert len(await facts.conflicts()) == 1
+
+    asyncio.run(run())
+
+
+@in_both_layouts
+async def test_settlement_by_text_chooses_the_side_that_has_it_or_adds_a_fact(memory):
+    facts = alice(memory)
+    rome, oslo = await added(facts, ROME, OSLO)
+    await facts.relate(oslo, "conflicts", rome)
+    assert ((await facts.resolve(oslo, text=ROME)).id, await facts.count()) == (rome, 2)
+    assert (await facts.add(ROME)).reason == "it is already known"
+    await facts.add(OSLO)
+    paris = (await facts.resolve(oslo, text=PARIS)).id
+    assert await relations(facts, paris) == {rome: "replaces", oslo: "replaces"}
+    assert ((await facts.add(PARIS)).id, str(await facts.get(oslo))) == (paris, OSLO)
+    await facts.add(OSLO)
+    assert await conflicts(facts) == [sorted([OSLO, PARIS])]
+
+
+@in_both_layouts
+async def test_settlement_by_text_keeps_the_key_of_a_fact(memory):
+    facts = alice(memory)
+    (rome,), oslo = await added(facts, ROME), (await facts.add(OSLO, key="home")).id
+    await facts.relate(oslo, "conflicts", rome)
+    await facts.resolve(oslo, text=PARIS)
+    assert str(await facts.get(key="home")) == PARIS
+    assert await relations(facts, oslo) == {rome: "replaces"}
+
+
+@in_both_layouts
+async def test_verdict_outlasts_another_case_and_an_end_of_validity(memory):
+    facts = alice(memory)
+    rome, oslo = await added(facts, ROME, OSLO)
+    await alice(memory, "carol", 5).relate(oslo, "replaces", rome)
+    await alice(memory, "bob").add(OSLO.upper())
+    await facts.update(rome, invalid_at="2020-01-01T00:00:00Z")
+    assert await relations(facts, rome) == {oslo: "replaced_by"}
+
+
+@in_both_layouts
+async def test_fact_is_replaced_together_with_the_one_that_says_the_same(memory):
+    facts = alice(memory)
+    rome, again, oslo = await added(facts, ROME, "Alice's home is in Rome.", OSLO)
+    await facts.relate(again, "same", rome)
+    await facts.relate(oslo, "replaces", rome)
+    assert "Rome" not in await prompt(facts, "Where is Alice's home?")
+
+
+@in_both_layouts
+async def test_prompt_quotes_no_rival_that_the_filter_or_the_budget_excludes(memory):
+    facts = alice(memory)
+    (rome,), (oslo,) = await added(alice(memory, "clerk", 1), ROME), await added(facts, OSLO)
+    await facts.relate(oslo, "conflicts", rome)
+    filtered = await prompt(facts, where={"trust": {"gte": 1}})
+    assert filtered.startswith(f"- {ROME}")
+    assert filtered.endswith(", contested)")
+    assert (await facts.assemble(WHERE, budget_tokens=16)).text == filtered
 
 
 @in_both_layouts

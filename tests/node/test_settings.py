@@ -295,12 +295,14 @@ def test_http_accepts_loopback_addresses(address: str) -> None:
 
 def test_setting_names_end_in_their_unit() -> None:
     for name, value in ((row.name, row.value) for row in explain(Settings())):
-        if type(value) is int and name != "shards.number":  # That one names a shard.
+        # A shard's number is a name, and trust is a rank.
+        if type(value) is int and name not in ("shards.number", "judge.trust"):
             assert name.endswith(
                 (
                     *("_bytes", "_ms", "_days", "deltas", "siblings", "_per_peer", "members"),
                     *("connections", "transactions", "waiters"),
                     *("operations", "streams", "_per_client", "dimensions"),
+                    *("_facts", "calls_per_hour"),
                 )
             ), f"{name} is a number of what?"
 

@@ -291,10 +291,10 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
         config={
             **_CUT_LOGS,
             "sync.chunk_entries": 3,
-            "sync.turn_bytes": 500,
+            "sync.turn_bytes": 200,
             "sync.reconcile_from": 0,
             "sync.capture_bytes": 2_000,
-            "sync.push_us": 300_000,
+            "sync.push_us": 20_000,
             "sync.relay_us": 5_000,
         },
     ),

@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast, overload
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said, require_order
@@ -36,15 +35,15 @@ from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.reader import FactsRead, missing
-from crdtmem.api.facts.verdicts import verdict_writes
+from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.datatypes.fact import CONTENT, FactType, content_of, repeats
+from crdtmem.crdt.datatypes.fact import CONTENT, FactType, claim_digest, content_of, repeats
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.spelling import is_within, same_text
-from crdtmem.crdt.verdicts import CONFLICTS, RELATIONS, REPLACED_BY, REPLACES, VERDICTS
+from crdtmem.crdt.verdicts import RELATIONS
 from crdtmem.crdt.version_vector import AnyObserved, Context, Observed, VersionVector
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -340,33 +339,25 @@ class Facts(FactsRead):
             operation = self._operation_of(statement, proposal, decision, target, record)
             if operation is None:
                 return Remembered(decision.id, decision.action, decision.reason)
-            written = await self._commit(operation, is_last=attempt == attempts - 1)
+            is_restated = target is not None and is_restatement(target, proposal.claim)
+            beside = await self._verdicts().reopening(target) if is_restated and target else []
+            written = await self._commit(operation, beside, is_last=attempt == attempts - 1)
             if not isinstance(written, Context):
                 done = self._outcome(decision.id, decision.action, decision.reason, target, written)
-                is_undated = not statement.said.keys() & {"valid_at", "invalid_at"}
-                is_restated = decision.action == "noop" and is_undated
-                return await self._reopen(done, target) if is_restated and target else done
+                return await self._with_state(done) if is_restated else done
             since = written
         raise AssertionError("the last attempt makes no condition")
 
-    async def _reopen(self, done: Remembered, restated: Fact) -> Remembered:
-        """Put a replaced fact that was stated again into conflict with the facts that replace it.
-
-        Otherwise "Alice lives in Rome" would stay out of all prompts after she has moved back.
-        """
-        if not restated.replaced_by or self._in_transaction:
+    async def _with_state(self, done: Remembered) -> Remembered:
+        """Add to the reason of a write whether the fact is still outdated, or now in conflict."""
+        now = None if done.committed is None else await self.get(done.id)
+        if now is None or not (others := ", ".join(now.replaced_by or now.rivals)):
             return done
-        replacing = [one for one in restated.verdicts if one.relation == REPLACED_BY]
-        if all(one.trust <= self._trust for one in replacing):
-            holding = await self._stored().ruled(methodcaller("holding", done.id))
-            for other_id in dict.fromkeys([*holding, *restated.replaced_by]):
-                # The other fact may have changed or gone, which ends the verdict as well.
-                with suppress(ConditionFailed, UnknownName):
-                    await self.relate(done.id, CONFLICTS, other_id)
-        now = await self.get(done.id) or restated
         state = "is outdated by" if now.replaced_by else "now conflicts with"
-        others = ", ".join(now.replaced_by or now.rivals)
-        return replace(done, reason=f"{done.reason}, and {state} {others}") if others else done
+        return replace(done, reason=f"{done.reason}, and {state} {others}")
+
+    def _verdicts(self) -> VerdictWrites:
+        return VerdictWrites(self._stored(), self._operation, self._trust)
 
     async def _needs_dated_id(self, proposal: Proposal, dated: str, since: Context | None) -> bool:
         """Return whether a proposal must use the id ``dated`` instead of its own.
@@ -456,7 +447,9 @@ class Facts(FactsRead):
             options = replace(options, observed=None, conditional=False)
         return Operation(self._space, FactType.code, identity, name, arguments, options)
 
-    async def _commit(self, operation: Operation, *, is_last: bool) -> Committed | Context | None:
+    async def _commit(
+        self, operation: Operation, verdicts: Sequence[Operation] = (), *, is_last: bool
+    ) -> Committed | Context | None:
         """Write on a condition; if it fails, return the context to read before the next attempt.
 
         The last attempt has no condition: the claim is written beside those that it did not
@@ -465,6 +458,10 @@ class Facts(FactsRead):
         if is_last and operation.options is not None:
             operation = replace(operation, options=replace(operation.options, conditional=False))
         try:
+            if verdicts and not self._in_transaction:
+                # Their other fact may have gone meanwhile, or have no room: the claim counts more.
+                with suppress(UnknownName, LimitExceeded):
+                    return await self._apply_all([operation, *verdicts])
             return await self._apply(operation)
         except ConditionFailed as error:
             if "observed" not in error.details:
@@ -686,7 +683,8 @@ class Facts(FactsRead):
         claims of higher trust stay.
 
         A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
-        and none is deleted. ``dot`` may be that of a rival.
+        and none is deleted. ``dot`` may be that of a rival, and a new statement becomes a new fact
+        unless this one has a key. The result has the id of the fact that holds.
 
         Raises ``UnknownName`` if there is no such fact or claim, and ``InvalidValue`` with neither
         a dot nor a field.
@@ -700,43 +698,61 @@ class Facts(FactsRead):
                 "a settlement without a claim", hint="pass the dot of a claim, or fields"
             )
         seen = fact.as_conflict().observed if expect is None else Observed.of(expect)
-        chosen = fact if dot is None else claims[dot]
-        for other_id, rival in fact.rivals.items():
-            if rival.dot == dot:
-                fact = await self._require(other_id)
         await self._check_evidence(said.get("evidence", ()), fact.context or Context())
-        steps = self._settlement(fact, chosen, said, seen)
-        done = self._outcome(fact.id, "update", "settled", fact, await self._apply_all(steps))
-        if fact.rivals and done.committed is not None:
-            now = await self.get(fact.id, at_least=done.committed.context)
-            if now is not None and now.rivals:
-                left = f"still conflicts with {', '.join(now.rivals)}: that needs more trust"
-                return replace(done, reason=f"it {left}, or was not observed")
+        rivals = {name: one for name, one in fact.rivals.items() if parse_dot(one.dot) in seen.dots}
+        stated = CheckedStatement(said, fact.scopes).claim if dot is None else {}
+        if rivals and stated.keys() & {"text", "object"}:
+            # A text that one side has already chooses that side, and is not written twice.
+            known = [one for one in claims.values() if repeats(stated, one.as_value())]
+            dot = known[0].dot if known else None
+            said = {} if known and said.keys() <= set(CONTENT) else said
+        losers = {fact.id: fact, **rivals}
+        chosen = fact if dot is None else claims[dot]
+        for other_id in [name for name, rival in fact.rivals.items() if rival.dot == dot]:
+            fact = await self._require(other_id)
+        winner, steps = self._holding(fact, chosen, said, seen, has_rivals=len(losers) > 1)
+        if winner is not None:
+            losers.pop(winner[0], None)
+            steps += await self._verdicts().settlement(winner, losers)
+        settled = fact.id if winner is None else winner[0]
+        done = self._outcome(settled, "update", "settled", fact, await self._apply_all(steps))
+        now = await self.get(settled) if fact.rivals and done.committed is not None else None
+        if now is not None and now.rivals:
+            return replace(done, reason=f"the fact still conflicts with {', '.join(now.rivals)}")
         return done
 
-    def _settlement(self, fact: Fact, chosen: Claim, said: Said, seen: Observed) -> list[Operation]:
-        """Return the operations by which a claim holds against a fact's others and its rivals."""
-        rivals = {name: one for name, one in fact.rivals.items() if parse_dot(one.dot) in seen.dots}
-        own = fact.claims or (fact,)
-        steps: list[Operation] = []
-        if said or fact.contested or not rivals:
-            upon: Said = {"evidence": [claim.dot for claim in own][:MOST_EVIDENCE], **said}
-            operation = self._update_of(fact, chosen, upon, _own_claims(seen, fact))
-            assert operation is not None
-            assert operation.options is not None
-            # A claim that arrived meanwhile stays beside it, as a new conflict.
-            steps.append(replace(operation, options=replace(operation.options, conditional=False)))
-            written = operation.arguments[0]["claim"]
-            if fact.trust > self._trust and content_of(written) != content_of(fact.as_value()):
-                # The fact goes on showing its trusted claim, so its conflicts stay as they are.
-                return steps
-            about = tuple(operation.options.metadata.get("s", ()))
-            chosen = Claim.of({**written, "about": about, "trust": max(fact.trust, self._trust)})
-        for other_id, rival in rivals.items():
-            sides = (fact.id, chosen), (other_id, rival)
-            for key, changes, options in verdict_writes(*sides, REPLACES, trust=self._trust):
-                steps.append(self._operation(key, "write", changes, options=options))
-        return steps
+    def _holding(
+        self, fact: Fact, chosen: Claim, said: Said, seen: Observed, *, has_rivals: bool
+    ) -> tuple[Side | None, list[Operation]]:
+        """Return the id and the claim that hold after a settlement, and the write of that claim.
+
+        There is none if the fact goes on showing a claim of higher trust.
+        """
+        if has_rivals and not (said or fact.contested):
+            return (fact.id, fact), []
+        upon: Said = {
+            "evidence": [one.dot for one in fact.claims or (fact,)][:MOST_EVIDENCE],
+            **said,
+        }
+        operation = self._update_of(fact, chosen, upon, _own_claims(seen, fact))
+        assert operation is not None
+        assert operation.options is not None
+        # A claim that arrived meanwhile stays beside it, as a new conflict.
+        options, written = (
+            replace(operation.options, conditional=False),
+            operation.arguments[0]["claim"],
+        )
+        is_other = claim_digest(written) != claim_digest(fact.as_value())
+        key, trust = fact.id, max(fact.trust, self._trust)
+        if has_rivals and is_other and not fact.contested and _own_id(fact.as_value()) == fact.id:
+            # The id stands for the old statement, which would overwrite this one if added again.
+            key, trust, options = _own_id(written), self._trust, replace(options, observed=None)
+            written["created_at_us"] = self._backend.now_us()
+        steps = [replace(operation, key=key, options=options)]
+        if is_other and trust > self._trust:
+            return None, steps
+        about = tuple(options.metadata.get("s", ()))
+        return (key, Claim.of({**written, "about": about, "trust": trust})), steps
 
     async def _apply_all(self, steps: Sequence[Operation]) -> Committed | None:
         """Commit operations as one transaction, or add them to the open one."""
@@ -782,14 +798,7 @@ class Facts(FactsRead):
                 "a verdict on one fact" if first.id == second.id else "a verdict across two users",
                 hint="name two different facts of the same user",
             )
-        pair = (first.id, first), (second.id, second)
-        writes = verdict_writes(*pair, relation, trust=self._trust, judge=judge, version=version)
-        steps = []
-        for side, (key, changes, options) in zip(sides, writes, strict=True):
-            verdicts = {**await self._stored().ended(key), **changes[VERDICTS]}
-            seen = _own_claims(side.observed, side).dots
-            options = replace(options, observed=seen, conditional=True)
-            steps.append(self._operation(key, "write", {VERDICTS: verdicts}, options=options))
+        steps = await self._verdicts().relating(first, relation, second, judge, version)
         committed = await self._apply_all(steps)
         reason = ""
         if committed is not None:
@@ -797,7 +806,10 @@ class Facts(FactsRead):
             if ruling is None:
                 reason = "the verdict does not hold: a claim has higher trust, or has changed"
             elif ruling.relation != relation:
-                reason = f"a claim or verdict of higher trust makes the relation {ruling.relation}"
+                reason = (
+                    "the verdict has too little trust for a claim or for another verdict: "
+                    f"the relation is {ruling.relation}"
+                )
         return Remembered(first.id, "update", reason, committed)
 
     async def judge(
@@ -871,17 +883,40 @@ async def settle(facts: Facts, judge: Judge, disagreements: Disagreements) -> No
     ``disagreements`` is the feed that ``facts.disagreements()`` opened. The call runs until it is
     cancelled or the feed raises an error, such as ``Closed``.
     """
+    # The claims of the conflicts that a settlement has left open, for lack of trust.
+    left: dict[str, set[str]] = {}
     for fact in await facts.conflicts(everybody=not facts.scopes):
-        await _settle_one(facts, judge, fact)
+        await _settle_one(facts, judge, fact.id, left)
     async for event in disagreements:
-        if event.fact is not None and event.kind != "settled":
-            await _settle_one(facts, judge, event.fact)
+        await _settle_one(facts, judge, event.id, left)
 
 
-async def _settle_one(facts: Facts, judge: Judge, fact: Fact) -> None:
-    said = await judge(fact)
-    if said is not None:
-        await facts.resolve(fact.id, expect=fact.observed, **said)
+async def _settle_one(facts: Facts, judge: Judge, fact_id: str, left: dict[str, set[str]]) -> None:
+    """Settle a conflict as it is now: an earlier settlement may have changed or ended it."""
+
+    async def read() -> tuple[Fact | None, set[str]]:
+        fact = await facts.get(fact_id)
+        if fact is None or not (fact.contested or fact.heads_conflict):
+            return None, set()
+        fact = fact.as_conflict()
+        return fact, {content_of(claim.as_value()).hex() for claim in fact.claims}
+
+    fact, claims = await read()
+    if fact is None:
+        left.pop(fact_id, None)
+    elif claims != left.get(fact_id) and (said := await judge(fact)) is not None:
+        await facts.resolve(fact_id, expect=fact.observed, **said)
+        _, now = await read()
+        trusts = [one.trust for one in fact.verdicts] + [one.trust for one in fact.claims]
+        if now and max(trusts) > facts._trust:
+            left[fact_id] = now
+
+
+def _own_id(claim: Mapping[str, Any]) -> str:
+    """Return the id that a claim gets if it is added without a key."""
+    stated = {name: claim[name] for name in CONTENT if name in claim and not name.endswith("_us")}
+    is_named = "text" in stated or "predicate" in stated
+    return CheckedStatement(cast("Said", stated), {}).identity(None) if is_named else ""
 
 
 def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:

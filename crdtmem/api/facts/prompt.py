@@ -8,7 +8,7 @@ as the caller counts tokens. It names the context that it was made from.
 A fact that a better answer replaces is left out. If it is itself the better answer, the question
 asks for the past: then it stands in brackets behind the fact that holds now. Of facts that a
 verdict calls the same, the most trusted stands for all. Facts that conflict by a verdict share a
-line, so that no budget can keep one side and drop the other.
+line; if that does not fit, the first one is marked as contested.
 
 Events of a stream may follow the facts, the oldest first. They get at most half of the budget, and
 the older ones are left out, as are those that an undo event among them takes back.
@@ -17,7 +17,7 @@ the older ones are left out, as are those that an undo event among them takes ba
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from typing import Any, Final, cast, overload
@@ -35,7 +35,8 @@ _LETTERS_PER_TOKEN: Final = 4
 _RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
 """The parts of a score that relate a text to the question."""
 _QUOTED_LETTERS: Final = 300
-_QUOTED_RIVALS: Final = 3
+_MOST_QUOTED: Final = 3
+"""The most rivals, and the most replaced facts, in the line of a fact."""
 _ONE_STATEMENT_LETTERS: Final = 300
 """A longer text says more than the thing that was replaced, so it stays, marked as outdated."""
 
@@ -192,28 +193,28 @@ def assembled(
         return count("\n".join((*above, *recent)))
 
     hits, former = _resolve_superseded_hits(recalled.hits)
-    quoted: set[str] = set()
+    admitted, quoted = {hit.fact.id for hit in recalled.hits}, set[str]()
     for hit in hits:
         fact = hit.fact
         if fact.id in quoted:
             continue
-        origin = _provenance_text(fact) + _disagreement_text(fact)
-        if fact.replaced_by:
-            origin += ", outdated"
-        if before := former.get(fact.id):
-            origin += f"; before: {one_line(str(before))}, {_provenance_text(before)}"
-        said = one_line(str(fact))
-        line = f"- {said} ({origin})"
-        size = size_with(*lines, line)
+        # A rival that the question's filter excludes is no hit, and must not be quoted either.
+        rivals = dict([one for one in fact.rivals.items() if one[0] in admitted][:_MOST_QUOTED])
+        said, before = one_line(str(fact)), former.get(fact.id, ())
+        line = f"- {said} ({_notes(fact, rivals.values(), before)})"
+        if (size := size_with(*lines, line)) > budget_tokens and rivals:
+            rivals, line = {}, f"- {said} ({_notes(fact, (), before)})"
+            size = size_with(*lines, line)
         if size > budget_tokens and hit is hits[0]:
-            line = _cut(said, f" ({origin})", budget_tokens, size_with)
+            line = _cut(said, f" ({_notes(fact, (), before)})", budget_tokens, size_with)
             size, cut = size_with(line), bool(line)
         if line and size <= budget_tokens:
             lines.append(line)
             facts.append(fact)
             tokens = size
-            rivals = [*fact.rivals.items()][:_QUOTED_RIVALS]
-            quoted.update([name for name, one in rivals if len(str(one)) <= _QUOTED_LETTERS])
+            quoted.update(
+                [name for name, one in rivals.items() if len(str(one)) <= _QUOTED_LETTERS]
+            )
     skipped = len({hit.fact.id for hit in hits} - quoted - {fact.id for fact in facts})
     text = "\n".join((*lines, *recent))
     shown = list(events[len(events) - len(recent) :])
@@ -222,34 +223,42 @@ def assembled(
 
 def _resolve_superseded_hits(
     hits: Sequence[Recollection],
-) -> tuple[list[Recollection], dict[str, Fact]]:
+) -> tuple[list[Recollection], dict[str, list[Fact]]]:
     """Replace each hit by the hit that supersedes it, if that is among the hits too.
 
-    Returns the remaining hits, and a dict of superseded facts by the id of their replacement. The
-    dict only has facts that ranked above their replacement, which then takes over their rank.
+    Returns the remaining hits, and the superseded facts by the id of the hit that remains of them.
+    These are only facts that ranked above that hit, which then takes over their rank.
     """
     places = {hit.fact.id: at for at, hit in enumerate(hits)}
-    replacing = {hit.instead_of: hit for hit in reversed(hits) if hit.instead_of in places}
-    for hit in hits:
-        for newer_id in hit.fact.replaced_by:
-            if newer_id in places:
-                replacing.setdefault(hit.fact.id, hits[places[newer_id]])
-    for hit in hits:
-        if hit.fact.replaced_by and len(str(hit.fact)) > _ONE_STATEMENT_LETTERS:
-            replacing.pop(hit.fact.id, None)
-    former: dict[str, Fact] = {}
+    replacing = _replacements({hit.fact.id: hit for hit in hits})
+    former: dict[str, list[Fact]] = {}
     kept: dict[str, Recollection] = {}
-    for at, hit in enumerate(hits):
-        # Bounded, since two facts with several claims each may replace each other.
-        for _ in hits:
-            newer = replacing.get(hit.fact.id)
-            if newer is None:
-                break
-            if places[newer.fact.id] > at:
-                former[newer.fact.id] = hit.fact
+    for at, first in enumerate(hits):
+        hit, passed = first, {first.fact.id}
+        while (newer := replacing.get(hit.fact.id)) is not None and newer.fact.id not in passed:
             hit = newer
+            passed.add(hit.fact.id)
+        if newer is not None:
+            # Facts that replace each other in a circle all stay.
+            hit = first
+        if places[hit.fact.id] > at and len(former.setdefault(hit.fact.id, [])) < _MOST_QUOTED:
+            former[hit.fact.id].append(first.fact)
         kept.setdefault(hit.fact.id, hit)
     return _most_trusted_first(kept), former
+
+
+def _replacements(hits: dict[str, Recollection]) -> dict[str, Recollection]:
+    """Return the hit that supersedes each hit: by a verdict, or else by the guess of recall."""
+    replacing = {hit.instead_of: hit for hit in reversed(hits.values()) if hit.instead_of in hits}
+    for name, hit in hits.items():
+        equals = [one.fact_id for one in hit.fact.verdicts if one.relation == SAME]
+        facts = [hits[one].fact for one in (name, *equals) if one in hits]
+        newer = [one for fact in facts if fact.trust >= hit.fact.trust for one in fact.replaced_by]
+        if hit.fact.verdicts and len(str(hit.fact)) > _ONE_STATEMENT_LETTERS:
+            replacing.pop(name, None)
+        elif found := [hits[one] for one in newer if one in hits and one != name]:
+            replacing.setdefault(name, found[0])
+    return replacing
 
 
 def _most_trusted_first(hits: dict[str, Recollection]) -> list[Recollection]:
@@ -271,16 +280,19 @@ def _most_trusted_first(hits: dict[str, Recollection]) -> list[Recollection]:
     return list(kept.values())
 
 
-def _disagreement_text(fact: Fact) -> str:
-    """Return the claims that conflict with a fact by a verdict, to follow its provenance."""
-    text, rivals = "", [*fact.rivals.values()]
-    for claim in rivals[:_QUOTED_RIVALS]:
+def _notes(fact: Fact, rivals: Collection[Claim], before: Sequence[Fact]) -> str:
+    """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
+    notes = [_provenance_text(fact)]
+    if len(rivals) < len(fact.rivals) and not fact.contested:
+        notes[0] += ", contested"
+    if fact.replaced_by:
+        notes[0] += ", outdated"
+    for claim in rivals:
         said = str(claim)
         said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
-        text += f"; contradicted by: {said}, {_origin_text(claim, (claim.author,))}"
-    if len(rivals) > _QUOTED_RIVALS:
-        text += f"; and by {len(rivals) - _QUOTED_RIVALS} more"
-    return one_line(text)
+        notes.append(f"contradicted by: {said}, {_origin_text(claim, (claim.author,))}")
+    notes += [f"before: {one}, {_provenance_text(one)}" for one in before]
+    return one_line("; ".join(notes))
 
 
 def _origin_text(claim: Claim, authors: Sequence[str]) -> str:

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from crdtmem.api.facts.fact import Claim
+from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.crdt.datatypes.fact import claim_digest
+from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.spelling import is_within
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.verdicts import (
     COMPATIBLE,
+    CONFLICTS,
     JUDGED,
     MOST_VERDICTS,
+    REPLACED_BY,
+    REPLACES,
     VERDICTS,
     Rulings,
     Value,
     allowed,
     opposite,
 )
-from crdtmem.replica.transaction import Options
+from crdtmem.replica.transaction import Operation, Options
 
 if TYPE_CHECKING:
     from crdtmem.replica.read_results import Reading
@@ -61,34 +68,114 @@ class StoredFacts:
             is_shown = reading.exists and is_within(self._scopes, reading.value)
             self._values[key] = reading.value if is_shown else None
 
-    async def ended(self, key: str) -> dict[str, None]:
-        """Return the removals of a fact's verdicts that have ended, once it has no room for more.
 
-        Until then they stay, since the undo of a change of the other fact revives them.
+def is_restatement(fact: Fact, claim: Mapping[str, Any]) -> bool:
+    """Return whether a claim says a replaced fact again, as something that holds now."""
+    if not fact.replaced_by or claim.keys() & {"valid_at_us", "invalid_at_us"}:
+        return False
+    said = {**fact.as_value(), **claim}
+    return claim_digest(said) == claim_digest(fact.as_value())
+
+
+class VerdictWrites:
+    """Makes the operations that store the verdicts of one session, for one transaction."""
+
+    def __init__(
+        self, stored: StoredFacts, operation: Callable[..., Operation], trust: int
+    ) -> None:
+        self._stored = stored
+        self._operation = operation
+        self._trust = trust
+
+    async def relating(
+        self, first: Fact, relation: str, second: Fact, judge: str, version: str
+    ) -> list[Operation]:
+        """Return the writes of a verdict, on the condition that both facts have these claims.
+
+        A fact that replaces the end of its own chain of replacements holds again, so it also
+        replaces its successors: otherwise all facts of the circle would be outdated.
         """
+        steps = await self._pair((first.id, first), relation, (second.id, second), judge, version)
+        for at, fact in enumerate((first, second)):
+            own = fact.observed.dots - {parse_dot(rival.dot) for rival in fact.rivals.values()}
+            options = replace(steps[at].options or Options(), observed=own, conditional=True)
+            steps[at] = self._operation(fact.id, "write", *steps[at].arguments, options=options)
+        successors = {name: one for name, one in first.replaced_by.items() if name != second.id}
+        for name, claim in successors.items() if relation == REPLACES else ():
+            if second.id in await self._stored.ruled(methodcaller("chain", name, REPLACED_BY)):
+                steps += await self._pair(
+                    (first.id, first), REPLACES, (name, claim), judge, version
+                )
+        return steps
 
-        def find(rulings: Rulings) -> dict[str, None]:
-            others = {one["fact_id"] for one in (rulings.fact(key) or {}).get(JUDGED, ())}
-            if len(others) < MOST_VERDICTS:
-                return {}
-            return {other: None for other in sorted(others) if not rulings.between(key, other)}
+    async def settlement(self, winner: Side, losers: Mapping[str, Claim]) -> list[Operation]:
+        """Return the writes by which a claim replaces others, and takes over their other rivals.
 
-        return await self.ruled(find)
+        Otherwise a fact that contradicted only a loser would stand beside the winner, unnoticed.
+        """
+        steps: list[Operation] = []
+        inherited: dict[str, None] = {}
+        for loser in losers.items():
+            steps += await self._pair(winner, REPLACES, loser)
+            if loser[1].trust <= self._trust:
+                inherited |= dict.fromkeys(
+                    await self._stored.ruled(methodcaller("rivals", loser[0]))
+                )
+        for name in [name for name in inherited if name != winner[0] and name not in losers]:
+            if not await self._stored.ruled(methodcaller("between", winner[0], name)):
+                steps += await self._pair(winner, CONFLICTS, await self._side(name))
+        return steps
+
+    async def reopening(self, restated: Fact) -> list[Operation]:
+        """Return the writes that put a replaced fact into conflict with the facts that replace it.
+
+        Otherwise "Alice lives in Rome" would stay out of all prompts after she has moved back.
+        """
+        if any(
+            one.relation == REPLACED_BY and one.trust > self._trust for one in restated.verdicts
+        ):
+            return []
+        holding = await self._stored.ruled(methodcaller("holding", restated.id))
+        steps: list[Operation] = []
+        for name in dict.fromkeys([*holding, *restated.replaced_by]):
+            steps += await self._pair((restated.id, restated), CONFLICTS, await self._side(name))
+        return steps
+
+    async def _side(self, key: str) -> Side:
+        return key, Claim.of(await self._stored.ruled(methodcaller("fact", key)) or {})
+
+    async def _pair(
+        self, first: Side, relation: str, second: Side, judge: str = "", version: str = ""
+    ) -> list[Operation]:
+        """Return the writes with which each of two facts stores a verdict.
+
+        The verdict is about the persons of both claims, so that an erasure of either takes it. The
+        second write of ``compatible`` removes the twin of an earlier verdict, and fails if its fact
+        was deleted or erased meanwhile.
+        """
+        relation = allowed(relation, self._trust, first[1].trust, second[1].trust)
+        options = Options(metadata=with_persons({}, {*first[1].about, *second[1].about}))
+        own, other = (claim_digest(claim.as_value()) for _, claim in (first, second))
+        stated = {"judge": judge, "version": version}
+        verdict = {**stated, "relation": relation, "own": own, "other": other}
+        twin = {**stated, "relation": opposite(relation), "own": other, "other": own}
+        steps = []
+        for key, verdicts in (
+            (first[0], {second[0]: verdict}),
+            (second[0], {first[0]: None if relation == COMPATIBLE else twin}),
+        ):
+            ended = await self._stored.ruled(partial(_ended, key))
+            changes = {VERDICTS: {**dict.fromkeys(ended), **verdicts}}
+            steps.append(self._operation(key, "write", changes, options=options))
+        return steps
 
 
-def verdict_writes(
-    first: Side, second: Side, relation: str, *, trust: int, judge: str = "", version: str = ""
-) -> Iterator[tuple[str, dict[str, Any], Options]]:
-    """Yield the id, the changes and the options with which each of two facts stores a verdict.
+def _ended(key: str, rulings: Rulings) -> list[str]:
+    """Return the facts on which a fact's verdicts have ended, once it has no room for more.
 
-    The verdict is about the persons of both claims, so that an erasure of either takes it. The
-    second write of ``compatible`` removes the twin of an earlier verdict, and fails if its fact was
-    deleted or erased meanwhile.
+    Until then they stay, since the undo of a change of the other fact revives them.
     """
-    relation = allowed(relation, trust, first[1].trust, second[1].trust)
-    options = Options(metadata=with_persons({}, {*first[1].about, *second[1].about}))
-    own, other = (claim_digest(claim.as_value()) for _, claim in (first, second))
-    verdict = {"relation": relation, "own": own, "other": other, "judge": judge, "version": version}
-    twin = {**verdict, "relation": opposite(relation), "own": other, "other": own}
-    yield first[0], {VERDICTS: {second[0]: verdict}}, options
-    yield second[0], {VERDICTS: {first[0]: None if relation == COMPATIBLE else twin}}, options
+    others = {one["fact_id"] for one in (rulings.fact(key) or {}).get(JUDGED, ())}
+    if len(others) < MOST_VERDICTS:
+        return []
+    return [other for other in sorted(others) if not rulings.between(key, other)]

@@ -306,8 +306,18 @@ class FactType(NestedType):
 
 
 def claim_digest(claim: Mapping[str, Any]) -> str:
-    """Return the name by which verdicts refer to a claim."""
-    return digest_of(content_of(claim))
+    """Return the name by which verdicts refer to a claim.
+
+    Like the id of a fact it ignores case and spacing. It also ignores the end of the validity,
+    which is often set once a claim was replaced.
+    """
+    text = claim.get("text")
+    plain = {
+        **claim,
+        "text": normalised(text) if type(text) is str else None,
+        "invalid_at_us": None,
+    }
+    return digest_of(content_of(plain))
 
 
 def _stored_verdicts(place: FieldSlots, reader: Reader) -> list[dict[str, Any]]:

@@ -46,7 +46,8 @@ def test_server_of_one_user_marks_all_that_it_writes(tmp_path: Path) -> None:
     run(stranger)
     with Shared(store) as memory:
         erase_alice(memory, tmp_path)
-        assert not any(b"alice" in path.read_bytes() for path in tmp_path.glob("agents.db*"))
+        files = [path for path in tmp_path.rglob("*") if path.is_file()]
+        assert not [path for path in files if b"alice" in path.read_bytes()]
     run(after)
 
 

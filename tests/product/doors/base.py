@@ -114,7 +114,7 @@ def parts_of(call: Call) -> Parts:
         elif name == "space":
             space = args
         elif name == "of":
-            scopes = kwargs
+            scopes = {**scopes, **kwargs}
         elif name in HANDLES and space and not names:
             datatype, key = name, args[0]
             for option in filter(kwargs.get, kwargs):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
 from crdtmem.api.export import to_json
-from crdtmem.api.facts import Claim, Fact, Recalled, Recollection
+from crdtmem.api.facts import Claim, Fact, Recalled, Recollection, Verdict
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -304,6 +304,11 @@ _RELATIONS: Final = {
 }
 
 
+def _judge_text(verdict: Verdict) -> str:
+    version = f", version {verdict.version}" if verdict.version else ""
+    return f" (with {verdict.judge}{version})" if verdict.judge else ""
+
+
 def _verdicts(space: SpaceName, fact: Fact, once: str) -> Markup:
     """Return the verdicts of a fact, each with a form that overrules it."""
     forms = [
@@ -314,7 +319,7 @@ def _verdicts(space: SpaceName, fact: Fact, once: str) -> Markup:
             "</label>{writer}</div>{hidden}<button>Overrule</button></form>",
             relation=_RELATIONS[one.relation],
             other=link_to(path_to(space, one.fact_id), str(one.claim)[:_LISTED_LETTERS]),
-            judge=", ".join(filter(None, (one.author or "no author", one.judge, one.version))),
+            judge=f"{one.author or 'no author'}{_judge_text(one)}",
             region=one.region,
             time=time_tag(one.recorded_at_us),
             trust=one.trust,

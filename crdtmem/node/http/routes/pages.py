@@ -324,7 +324,9 @@ async def _overrule(exchange: HttpExchange, form: Settle) -> web.StreamResponse:
         first, second = shown[::-1] if is_reversed else shown
         return await facts.relate(first, REPLACES if is_reversed else form.relation, second)
 
-    await remember(exchange, relate(), options, Remembered(exchange.key, "update"))
+    done = await remember(exchange, relate(), options, Remembered(exchange.key, "update"))
+    if done.reason:
+        raise ConditionFailed(done.reason, hint="go back, and give a higher trust")
     return _redirect(path_to(exchange.space, exchange.key))
 
 
