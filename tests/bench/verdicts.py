@@ -14,11 +14,14 @@ from itertools import combinations, product
 from time import process_time
 from typing import Any
 
+from threadpoolctl import threadpool_limits
+
 from crdtmem import Fact, Facts, Memory, PairScreen
 from tests.bench.report import Row
 from tests.recall.dialogues import HITS, TUNED, Talks, talks
 
 NEWER_FIRST_MISSED_LIMIT = 0.10
+UNJUDGED_MISSED_LIMIT = 0.45
 SCREEN_ASKED_LIMIT = 0.5
 SCREEN_LOST_LIMIT = 0.05
 
@@ -44,7 +47,9 @@ async def written(memory: Memory, each: Talks) -> Facts:
     return memory.space("talks").facts.of(user=each.name)
 
 
-async def _judged(each: Talks, nearest: int, found: dict[str, list[float]], pairs: list[Any]):
+async def _judged(
+    each: Talks, nearest: int | None, found: dict[str, list[float]], pairs: list[Any]
+):
     labels = labels_of(each)
 
     async def by_labels(earlier: Fact, later: Fact) -> str:
@@ -58,7 +63,7 @@ async def _judged(each: Talks, nearest: int, found: dict[str, list[float]], pair
             counts = await facts.judge(by_labels, nearest=nearest)
             found["calls"].append(counts.calls / counts.facts)
             found["proposed"].append((counts.calls - counts.verdicts["compatible"]) / len(labels))
-        else:
+        elif nearest == 0:
             held = {fact.metadata["n"]: fact async for fact in facts.every()}
             for pair, relation in labels.items():
                 earlier, later = sorted(map(held.get, pair), key=lambda fact: fact.valid_at_us)
@@ -77,12 +82,17 @@ async def _judged(each: Talks, nearest: int, found: dict[str, list[float]], pair
             )
 
 
-def measure(users: list[Talks], nearest: int) -> tuple[dict[str, float], list[Any]]:
-    """Return the mean of each measure, and all judged pairs with whether they are findings."""
+def measure(users: list[Talks], nearest: int | None) -> tuple[dict[str, float], list[Any]]:
+    """Return the mean of each measure, and all judged pairs with whether they are findings.
+
+    With ``nearest`` 0 all labels are stored as verdicts, and with ``None`` none is.
+    """
     found: dict[str, list[float]] = defaultdict(list)
     pairs: list[Any] = []
-    for each in users:
-        asyncio.run(_judged(each, nearest, found, pairs))
+    # Idle threads of BLAS spin for a while, which would count as processor time of the searches.
+    with threadpool_limits(1):
+        for each in users:
+            asyncio.run(_judged(each, nearest, found, pairs))
     return {name: sum(values) / len(values) for name, values in found.items()}, pairs
 
 
@@ -105,14 +115,14 @@ def verdicts() -> list[Row]:
     english = [each for each in talks() if each.language == "en"]
     held_out = [each for each in english if each.name not in TUNED]
     rows, pairs = [], {}
-    for nearest, how in ((0, "all labels"), (3, "3 nearest judged"), (10, "10 nearest judged")):
+    ways = {None: "no judge", 0: "all labels", 3: "3 nearest judged", 10: "10 nearest judged"}
+    for nearest, how in ways.items():
         found, pairs[nearest] = measure(held_out, nearest)
         extra = {name: round(value, 2) for name, value in found.items()}
         name = f"missed, held out, {how}: what holds now, before what is outdated"
         missed = 1 - found["newer first"]
-        rows.append(
-            Row(name, missed, "of questions", "limit", NEWER_FIRST_MISSED_LIMIT, extra=extra)
-        )
+        limit = UNJUDGED_MISSED_LIMIT if nearest is None else NEWER_FIRST_MISSED_LIMIT
+        rows.append(Row(name, missed, "of questions", "limit", limit, extra=extra))
     _, learned = measure([each for each in english if each.name in TUNED], 3)
     asked, lost = screened(learned, pairs[3])
     return [
