@@ -238,11 +238,12 @@ def _resolve_superseded_hits(
         while (newer := replacing.get(hit.fact.id)) is not None and newer.fact.id not in passed:
             hit = newer
             passed.add(hit.fact.id)
+        later = hit.fact.id
         if newer is not None:
             # Facts that replace each other in a circle all stay.
-            hit = first
-        if places[hit.fact.id] > at and len(former.setdefault(hit.fact.id, [])) < _MOST_QUOTED:
-            former[hit.fact.id].append(first.fact)
+            hit, later = first, replacing[first.fact.id].fact.id
+        if places[later] > at and len(former.setdefault(later, [])) < _MOST_QUOTED:
+            former[later].append(first.fact)
         kept.setdefault(hit.fact.id, hit)
     return _most_trusted_first(kept), former
 

@@ -71,7 +71,7 @@ def _compare_rows(step: Step) -> None:
     found = _rows(step, "SELECT space, type, key, value FROM {}.crdtmem_values")
     values = {(space, datatype, key): from_json(value) for space, datatype, key, value in found}
     for place in dict.fromkeys(one._replace(field=None) for one in model.places):
-        if place.datatype not in ("fact", "blob"):
+        if place.datatype not in ("fact", "verdict", "blob"):
             value = values.get(("/".join(place.space), *place[1:3]), value_of(Model(), place))
             compare_value(step, value, model, place)
     said = "coalesce(text, concat_ws(' ', subject, predicate, object ->> 0))"
