@@ -14,7 +14,7 @@ from tests.product.doors.mcp import STREAM
 from tests.product.model import TAG, Event, Space, tag_prefix
 from tests.product.product import Moment
 from tests.product.rules.archive import check_archived
-from tests.product.rules.facts import check_facts, check_prompt, compare_facts
+from tests.product.rules.facts import check_facts, check_prompt, compare_facts, compare_verdicts
 from tests.product.rules.files import adopt_files, check_files
 from tests.product.rules.following import check_followed
 from tests.product.rules.groups import check_groups
@@ -27,7 +27,7 @@ from tests.product.step import SPACES, Step, rule
 from tests.product.stories import PERSONS, changes_of
 from tests.waiting import wait_until
 
-_KEYED = ("fact", "blob")
+_KEYED = ("fact", "verdict", "blob")
 
 
 def check_everything(step: Step) -> None:
@@ -231,6 +231,8 @@ def export_and_import(step: Step) -> None:
         if place.datatype not in _KEYED:
             compare_value(step, step.product.embedded(handle(there, place).get()), copied, place)
     for user in PERSONS:
-        compare_facts(step, step.read(there.facts.of(user=user).get_all()), copied, target, user)
+        found = step.read(there.facts.of(user=user).get_all())
+        compare_facts(step, found, copied, target, user)
+        compare_verdicts(found, step.model, step.labels, user)
     for path, content in step.model.files[step.labels].items():
         step.expect(step.read(there.files.read(path)), content)

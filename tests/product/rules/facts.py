@@ -30,8 +30,12 @@ def compare_facts(step: Step, found: Any, model: Model, space: Space, user: str)
 def check_facts(step: Step, space: Space, user: str) -> None:
     found = step.read(MEMORY.space(*space).facts.of(user=user).get_all())
     compare_facts(step, found, step.model, space, user)
+    compare_verdicts(found, step.model, space, user)
+
+
+def compare_verdicts(found: Any, model: Model, space: Space, user: str) -> None:
     shown = {(fact.id, one.fact_id): one.relation for fact in found for one in fact.verdicts}
-    certain, possible = step.model.verdicts(space, user)
+    certain, possible = model.verdicts(space, user)
     assert certain.items() <= shown.items() <= possible.items(), (certain, shown, possible)
 
 
