@@ -111,15 +111,18 @@ crdtmem.node.http crdtmem.node.http tls_handshakes=tls
 crdtmem.node.http crdtmem.node.http.models fact_models=facts mem0_models=mem0
 crdtmem.node.http crdtmem.node.http.models request_models=requests response_models=responses
 crdtmem.node.http crdtmem.node.http.pages docs_page=docs html_cluster=cluster
-crdtmem.node.http crdtmem.node.http.pages html_cluster_map=cluster html_conflict=spaces
+crdtmem.node.http crdtmem.node.http.pages html_cluster_map=cluster_map
+crdtmem.node.http crdtmem.node.http.pages html_conflict=conflicts routes_pages=table
+crdtmem.node.http crdtmem.node.http.pages routes_cluster=cluster routes_conflicts=conflicts
 crdtmem.node.http crdtmem.node.http.pages html_pages=spaces html_parts=parts
 crdtmem.node.http crdtmem.node.http.routes durable_streams mem0 mem0_memories=mem0
 crdtmem.node.http crdtmem.node.http.routes mem0_projects=mem0 recall_models=recall
-crdtmem.node.http crdtmem.node.http.routes routes_access=access routes_activity=activity
-crdtmem.node.http crdtmem.node.http.routes routes_blobs=blobs routes_bulk=bulk routes_cluster=pages
-crdtmem.node.http crdtmem.node.http.routes routes_conflicts=pages routes_facts=facts
+crdtmem.node.http crdtmem.node.http.routes routes_access=access
+crdtmem.node.http crdtmem.node.handlers routes_activity=activity
+crdtmem.node.http crdtmem.node.http.routes routes_blobs=blobs routes_bulk=bulk
+crdtmem.node.http crdtmem.node.http.routes routes_facts=facts
 crdtmem.node.http crdtmem.node.http.routes routes_facts_past=facts routes_history=history
-crdtmem.node.http crdtmem.node.http.routes routes_node=node routes_pages=pages routes_recall=recall
+crdtmem.node.http crdtmem.node.http.routes routes_node=node routes_recall=recall
 crdtmem.node.http crdtmem.node.http.routes routes_select=bulk routes_streams=streams
 crdtmem.node.http crdtmem.node.http.routes routes_subjects=subjects routes_tasks=tasks
 crdtmem.node.http crdtmem.node.http.routes routes_values=values
@@ -150,10 +153,10 @@ crdtmem.server crdtmem.node.http http=server idempotency=exchange metering=webso
 crdtmem.server crdtmem.node.http negotiation openapi problems question=handler_call
 crdtmem.server crdtmem.node.http routes=route_table routes_about=route_table routing websocket
 crdtmem.server crdtmem.node.http.models answers=responses fact_bodies=facts operations=requests
-crdtmem.server crdtmem.node.http.pages docs markup=parts pages=spaces
+crdtmem.server crdtmem.node.http.pages docs markup=parts pages=spaces routes_pages=table
 crdtmem.server crdtmem.node.http.routes recall_bodies=recall routes_facts=facts
 crdtmem.server crdtmem.node.http.routes routes_facts_past=facts routes_history=history
-crdtmem.server crdtmem.node.http.routes routes_many=bulk routes_node=node routes_pages=pages
+crdtmem.server crdtmem.node.http.routes routes_many=bulk routes_node=node
 crdtmem.server crdtmem.node.http.routes routes_recall=recall routes_values=values
 crdtmem.store crdtmem.store continuity=identity_check failures=error_translation
 crdtmem.store crdtmem.store pending=open_transaction

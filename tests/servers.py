@@ -39,6 +39,7 @@ _CONDA_PACKAGES: Final = {
 }
 _KAFKA: Final = "4.1.0"
 _SCHEMA_REGISTRY: Final = "2.3.1.Final"
+_AXE: Final = "4.14.1"
 _MCP_MEMORY: Final = "2026.8.31"
 _START_S: Final = 150
 JAVA: Final = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
@@ -111,17 +112,26 @@ def schema_registry_jar() -> Path:
     return home / "program" / f"apicurio-registry-app-{_SCHEMA_REGISTRY}-runner.jar"
 
 
-def mcp_memory_script() -> Path:
-    """Return the script of MCP's reference memory server, for Node.js."""
+def _from_npm(name: str, package: str, version: str) -> Path:
+    """Return the folder of a package of npm."""
     needs("npm")
-    package = "@modelcontextprotocol/server-memory"
 
     def install(home: Path) -> None:
         home.mkdir()
-        _run("npm", "install", "--prefix", home, f"{package}@{_MCP_MEMORY}")
+        _run("npm", "install", "--prefix", home, f"{package}@{version}")
 
-    home = cached(f"mcp-memory-{_MCP_MEMORY}", install)
-    return home / "node_modules" / package / "dist" / "index.js"
+    return cached(f"{name}-{version}", install) / "node_modules" / package
+
+
+def mcp_memory_script() -> Path:
+    """Return the script of MCP's reference memory server, for Node.js."""
+    package = _from_npm("mcp-memory", "@modelcontextprotocol/server-memory", _MCP_MEMORY)
+    return package / "dist" / "index.js"
+
+
+def axe_script() -> str:
+    """Return axe-core, which checks a page's accessibility in the browser."""
+    return (_from_npm("axe", "axe-core", _AXE) / "axe.min.js").read_text(encoding="utf-8")
 
 
 def gguf_file(model: str = CHAT_MODEL) -> Path:

@@ -64,6 +64,7 @@ COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
             "crdtmem.cli.demo.command", "Run three regions, cut a link, and compare them."
         ),
         "node": CommandEntry("crdtmem.cli.node", "Run a node in the foreground."),
+        "console": CommandEntry("crdtmem.cli.console", "Open the pages of a store in a browser."),
         "get": CommandEntry("crdtmem.cli.values", "Read one key."),
         "set": CommandEntry("crdtmem.cli.values", "Write one key."),
         "list": CommandEntry("crdtmem.cli.list_keys", "List the spaces, or the keys of one."),

@@ -12,9 +12,8 @@ import click
 from crdtmem.cli.base import ask, json_option, node_options
 from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import call_with_progress
-from crdtmem.cli.times import size_text
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.counted import counted, size_text
 from crdtmem.errors import InvalidValue, StoreCorrupt
 from crdtmem.store import open_store
 

@@ -303,6 +303,12 @@ def crdtmem_command() -> list[str]:
     return [str(program)] if program.exists() else [sys.executable, "-m", "crdtmem"]
 
 
+def unserved_store(config_path: str | None) -> str | None:
+    """Return the URL of the store that commands would use here, if no node serves it."""
+    store = _store_without_node(_configured_url(config_path), config_path)
+    return store and f"sqlite:///{store}"
+
+
 def _store_without_node(socket: str, config_path: str | None) -> str | None:
     """Return the store in the settings; without one the first of this folder, or the user's own.
 

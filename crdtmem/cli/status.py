@@ -14,9 +14,9 @@ from crdtmem.cli.base import ask, named_store, node_options, request
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
-from crdtmem.cli.times import local_time, size_text
+from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.counted import counted, size_text
 from crdtmem.errors import MalformedFrame, StoreLocked
 
 _QUEUES: Final = {

@@ -6,13 +6,13 @@ import asyncio
 import secrets
 import sys
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from crdtmem.api.shard_answers import LACKING
+from crdtmem.api.subject_entries import entries_about
 from crdtmem.cli.base import ask, node_options
 from crdtmem.cli.exit_codes import (
     EXIT_FOUND,
@@ -41,25 +41,6 @@ _find_option = click.option(
     help='Also include entries that contain these words but are not marked with the '
 'person; repeatable. Up to four letters match only as a whole word.',
 )  # fmt: skip
-
-
-async def _entries_about(client: Client, subject: str, words: Iterable[str]) -> list[Mention]:
-    """Return the entries that are about a subject or contain any of ``words``, without repeats.
-
-    Entries that were derived from those are included.
-    """
-    found = await client.mentions(about=subject)
-    for text in words:
-        found += await client.mentions(text)
-    if found:
-        found += await client.mentions(based_on=found)
-    entries: dict[tuple[Any, ...], Mention] = {}
-    for one in found:
-        known = entries.setdefault((one.space, one.key, one.dot), one)
-        if known is not one:
-            matched = tuple(dict.fromkeys([*known.matched, *one.matched]))
-            entries[one.space, one.key, one.dot] = replace(known, matched=matched)
-    return list(entries.values())
 
 
 async def _entries_with_names(
@@ -110,7 +91,7 @@ def subject_command(name: str, words: tuple[str, ...], as_json: bool, **where: A
     \b
     crdtmem subject alice --find "Alice Miller" --find alice@example.org
     """
-    found = ask(lambda client: _entries_about(client, name, words), **where)
+    found = ask(lambda client: entries_about(client, name, words), **where)
     if as_json:
         print_json({"subject": name, "entries": [one.as_value() for one in found]})
     elif found:
@@ -226,7 +207,7 @@ def _listing(
     keep the erasure from the others.
     """
     try:
-        return ask(lambda client: _entries_about(client, name, words), **where)
+        return ask(lambda client: entries_about(client, name, words), **where)
     except (Forbidden, Unreachable) as error:
         if not {"shard", "shards"} & error.details.keys():
             raise

@@ -62,13 +62,3 @@ def time_of(text: str) -> int:
 def take_time(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
     """Callback of options: return the given time as ISO 8601 text in UTC."""
     return None if value is None else as_text(time_of(value))
-
-
-def size_text(size_bytes: int) -> str:
-    """Return a size with the unit that leaves at most four digits before the point."""
-    size = float(size_bytes)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} TiB"

@@ -42,7 +42,12 @@ def total_counts(queues: CountsBySpace) -> Counter[str]:
 
 
 def worst_queues(queues: CountsBySpace) -> dict[str, dict[str, int]]:
-    """Return the counts of the spaces that need attention most, by the text of their names.
+    """Return the counts of the spaces that need attention most, by the text of their names."""
+    return {space_text(space): dict(queues[space]) for space in most_urgent(queues)}
+
+
+def most_urgent(queues: CountsBySpace) -> list[SpaceName]:
+    """Return the spaces whose queues need attention most.
 
     Half of the places go to the spaces with the most failed tasks, so that long waits elsewhere do
     not hide them. The order is by the longest wait.
@@ -59,4 +64,4 @@ def worst_queues(queues: CountsBySpace) -> dict[str, dict[str, int]]:
     failing = [space for space in queues if queues[space]["failed"]]
     shown = set(heapq.nlargest(QUEUES_SHOWN // 2, failing, lambda space: queues[space]["failed"]))
     shown.update(heapq.nsmallest(QUEUES_SHOWN - len(shown), queues.keys() - shown, urgency))
-    return {space_text(space): dict(queues[space]) for space in sorted(shown, key=urgency)}
+    return sorted(shown, key=urgency)

@@ -21,6 +21,7 @@ from crdtmem import Committed, CrdtmemError, HistoryGap, InvalidValue, Unauthent
 from crdtmem.api.shard_answers import own_parts
 from crdtmem.cli.demo.cluster import REGIONS, until
 from simulations.desk.app import SPACE, TOPICS, Desk, user_of
+from simulations.desk.console import OF_CUSTOMERS
 from simulations.desk.holdings import answers_about, imported_rows
 from simulations.desk.ledger import ErasedCustomer, Ledger, PlantedWrites
 from simulations.desk.regions import PATIENCE_S, Regions
@@ -148,6 +149,10 @@ async def erase(scene: Scene, _: Awaitable[None]) -> None:
         # A later write that a majority has proves that the erasure outlives this node.
         await desk.track("note", desk.space.counter("erasures").increment())
         erased.answers = await answers_about(desk, erased)
+        for path in OF_CUSTOMERS:
+            text = await scene.staff.open_page(desk, path)
+            if named := [name for name in (mail, erased.user) if name in text]:
+                erased.answers[path] = named[0]
 
 
 async def undo(scene: Scene, node_is_back: Awaitable[None]) -> None:

@@ -24,7 +24,7 @@ EXPLAINED: Final[Mapping[str, frozenset[str]]] = {
     "suspend": _LOST | {"not_covered", "durability_timeout"},
     "replace": _LOST | _JOINING,
     "restore": _LOST | _JOINING | {"closed"},
-    "split": _LOST | _JOINING,
+    "split": _LOST | _JOINING | {"wrong_shard"},
 }
 """For each kind of accident, the errors that it excuses in steps that needed its node."""
 

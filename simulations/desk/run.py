@@ -61,7 +61,7 @@ _AFTERMATH_S: Final = 2.0
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
-    "events_billed", "events_rejected", "facts_moved", "facts_replaced",
+    "events_billed", "events_rejected", "facts_moved", "facts_replaced", "pages",
 )  # fmt: skip
 """The counts that must not be 0 at the end of a run."""
 
@@ -405,6 +405,7 @@ class DeskRun:
         counts = {title: len(ledger.acknowledged(name)) for title, name in names.items()}
         recalls = [step.result for step in ledger.acknowledged("recall")]
         return counts | {
+            "pages": len(ledger.acknowledged("page")),
             "recalls": len(recalls),
             "recalls_with_instead_of": sum(any(old for _, old in hits) for hits in recalls),
             "pairs_judged": len(ledger.judged),

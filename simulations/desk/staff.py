@@ -19,6 +19,7 @@ from typing import Any, Final
 from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
+from simulations.desk.console import PAGES, open_page
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
 from simulations.desk.regions import Regions
@@ -32,6 +33,7 @@ _MOST_OPEN: Final = 100
 
 _SHIFT_S: Final = 20.0
 _ROUND_S: Final = 5.0
+_LOOK_S: Final = 1.0
 _FUNDED: Final = 0.9
 """The share of the tickets that the budget pays for, so that it runs out again and again."""
 
@@ -63,6 +65,7 @@ class Staff:
         self._trackers: dict[Client, Tracker] = {}
         self._open_calls: dict[str, float] = {}
         self._funded = 0
+        self._pages = cycle(PAGES)
         self.customers = [self._new_customer() for _ in range(_CUSTOMERS)]
         self.takes_mail = self.works = True
 
@@ -102,6 +105,7 @@ class Staff:
         jobs: dict[str, tuple[Job, list[Sequence[str]]]] = {
             "auditor": (self._audit, [[region] for region in REGIONS]),
             "manager": (self._manage, [[region] for region in REGIONS]),
+            "operator": (self._look, [[region] for region in REGIONS]),
             "clerk": (self._tidy, [[region] for region in REGIONS]),
         }
         for at, region in enumerate(REGIONS):
@@ -111,7 +115,9 @@ class Staff:
             for number in range(_AGENTS):
                 jobs[f"agent-{region}-{number}"] = Desk.work, [[region] if number else in_turn]
         # Only an admin may cancel and remove the tasks that other authors have added.
-        roles = dict.fromkeys(jobs, "write") | {"admin": "admin", "clerk": "admin"}
+        roles = dict.fromkeys(jobs, "write") | dict.fromkeys(
+            ("admin", "clerk", "operator"), "admin"
+        )
         await asyncio.gather(*[self.create_key_for(*named) for named in roles.items()])
         async with self.desk("admin", REGIONS[:1]) as desk:
             await desk.set_up()
@@ -157,6 +163,16 @@ class Staff:
             if number % 10 == 0:
                 await desk.ask_for_report()
         await asyncio.sleep(next_s - time.monotonic())
+
+    async def _look(self, desk: Desk, _: Shift) -> None:
+        user = user_of(self._chance.choice(self.customers))
+        await self.open_page(desk, next(self._pages).format(user=user))
+        await asyncio.sleep(_LOOK_S)
+
+    async def open_page(self, desk: Desk, path: str) -> str:
+        """Return a page of the console of a desk's node, as the operator sees it."""
+        address = self._regions.address(desk.memory.region)
+        return await desk.track("page", open_page(address, self._keys["operator"], path))
 
     async def _audit(self, desk: Desk, _: Shift) -> None:
         await desk.audit(self._open_calls)

@@ -31,6 +31,7 @@ SUITES = (
     "tenants",
     "shards",
     "access",
+    "console",
     "replacement",
 )
 

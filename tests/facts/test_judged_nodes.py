@@ -17,11 +17,11 @@ from tests.access.keyed import make_key
 from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode, unpacked
 from tests.compatibility.test_mixed_cluster import folder
+from tests.console.page_reader import look, press
 from tests.facts.test_judging import OSLO, ROME, Noting, judging
 from tests.facts.test_verdicts import added, alice, relations
 from tests.node.cluster import free_ports, make_cluster
 from tests.node.processes import NodeProcess
-from tests.server.page_reader import look, press
 from tests.server.serving import run
 from tests.servers import LlamaServer
 from tests.waiting import eventually, wait_until
@@ -138,7 +138,7 @@ def test_page_settles_a_conflict_by_verdict_and_overrules_the_result(tmp_path):
         path = (await look(served, "/cluster", scripts=1)).links[f"{OSLO} or <b>Rome</b>"]
         page = await look(served, path)
         assert "2 claims that differ" in page.text
-        assert "conflicts with <b>Rome</b>Judged by ada (with <i>) in" in page.text
+        assert "conflicts with <b>Rome</b> Judged by ada (with <i>) in" in page.text
         (conflict,) = await facts.conflicts()
         form = {"observed": str(conflict.observed), "once": "1", "claim": conflict.rivals[rome].dot}
         assert (await press(served, path, form)).status == 303

@@ -14,6 +14,7 @@ from hypothesis.stateful import rule as machine_rule
 
 from tests.product.product import Product, Record
 from tests.product.rules import (  # noqa: F401 - they import the rest
+    console,
     scheduling,
     sessions,
     shards,

@@ -23,8 +23,13 @@ class _KeyIndex(Protocol):
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]: ...
 
 
-async def audit(backend: Backend, space: SpaceName, correlation: str) -> list[dict[str, Any]]:
-    """Return the events with a key, and answers that have none: see ``Space.audit``."""
+async def audit(
+    backend: Backend, space: SpaceName, correlation: str, last: int | None = None
+) -> list[dict[str, Any]]:
+    """Return the events with a key, and answers that have none: see ``Space.audit``.
+
+    With ``last`` only so many of the latest are read and returned.
+    """
     found: list[tuple[str, Event]] = []
     for stream in await _streams_to_read(backend, space, correlation):
         # An answer without a key is found by the event that it answers.
@@ -32,14 +37,14 @@ async def audit(backend: Backend, space: SpaceName, correlation: str) -> list[di
         for key in keys:
             after, ended = None, False
             while not ended:
-                page = await backend.read_events(space, stream, key=key, after=after)
+                page = await backend.read_events(space, stream, key=key, after=after, last=last)
                 if page.lacking:
                     raise NotCaughtUp("this node still fetches older events", hint="retry later")
-                after, ended = page.cursor, page.ended
+                after, ended = page.cursor, page.ended or last is not None
                 keys += [event.dot for event in page.events]
                 found += [(stream, event) for event in page.events]
     told: dict[str, dict[str, Any]] = {}
-    for stream, event in sorted(found, key=lambda one: order_key(one[1])):
+    for stream, event in sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]:
         value = event.value
         text = value if type(value) is str else json.dumps(value, default=str, ensure_ascii=False)
         said = f"{event.kind or 'event'} by {event.author or 'nobody'}@{event.region}: {text:.400}"

@@ -344,6 +344,13 @@ _DECLARED: Final = (
          "it was granted or nil], context]"),
     Verb("usage", Access.SPACE, _SPACE, answer="a map: keys and entries, each with its quota",
          route="GET spaces/{space}/usage", about="Show what a space holds, and its quotas."),
+    Verb("contents", Access.SPACE, _SPACE, answer="a map: the number of keys of each datatype"),
+    Verb("queues", Access.LISTING, _ALL,
+         answer="[[[space, counts], …] of the task queues that need attention most, the number "
+         "of all queues]"),
+    Verb("activity", Access.LISTING, _ALL, Arg("before", NUMBER), Arg("until_us", NUMBER),
+         answer="a map: `rows` of what authors did, `older` with the next page's arguments or nil, "
+         "`omitted` and `gap_us`; the first page has 0 for both"),
     Verb("conflicts", Access.LISTING, _ALL, Arg("after", PLAIN, None),
          Arg("limit", _number("the limit of a page", 1, 1_000), None), lengths=(1, 3),
          form=Form(decode_conflict),
@@ -452,7 +459,10 @@ _DECLARED: Final = (
          answer="events: the bytes of a store for a new shard, then their number"),
     Verb("release", Access.OPERATOR, Arg("map_version", NUMBER),
          answer="nil; the shard drops the tenants that its split has given away"),
-    Verb("api_keys", Access.OPERATOR, answer="a list of maps"),
+    Verb("load", Access.OPERATOR,
+         answer="[[time_us, changes written here and received per second, lag_us, memory], …]"),
+    Verb("api_keys", Access.OPERATOR, Arg("used", FLAG, False), lengths=(0, 1),
+         answer="a list of maps, with `used_us` if that is asked for"),
     Verb("create_api_key", Access.OPERATOR, Arg("key"), Arg("secret", TEXT, ""), lengths=(1, 2),
          answer="a map; its `key` is the secret, which further shards are given"),
     Verb("revoke_api_key", Access.OPERATOR, Arg("id", TEXT), Arg("descendants", FLAG, False),
@@ -467,6 +477,8 @@ _DECLARED: Final = (
     Verb("erasures", Access.OPERATOR, answer="a list of maps, the newest erasure first"),
     Verb("audit", Access.OPERATOR, Arg("limit", NUMBER), Arg("action", TEXT, ""), lengths=(1, 2),
          answer="a list of maps, the newest record first"),
+    Verb("record", Access.OPERATOR, Arg("action", TEXT), Arg("details", TEXT), Arg("result", TEXT),
+         answer="nil; the audit log notes a change that `crdtmem console` has made"),
 )  # fmt: skip
 
 VERBS: Final[Mapping[str, Verb]] = {verb.name: verb for verb in _DECLARED}

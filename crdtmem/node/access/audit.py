@@ -266,6 +266,12 @@ class Audit:
 
         return end
 
+    def note_from_console(
+        self, action: str, details: str, grant: Grant | None
+    ) -> Callable[[str], None]:
+        """Record a change by a page, as ``note`` does. A prefix tells it from those of verbs."""
+        return self.note(f"console: {action[:60]}", _text(details), grant)
+
     def note_read(self, grant: Grant, details: str) -> None:
         """Record that a key has read a space."""
         self.note(_READ, details, grant)
@@ -304,6 +310,11 @@ class Audit:
             for entry in as_siblings(slot)
             if (record := record_of(entry)) is not None
         ]
+
+    def last_uses(self) -> dict[str, int]:
+        """Return the time of the latest record of each API key, by its id."""
+        times = sorted([(one["time_us"], str(one.get("key"))) for _, one in self._records()])
+        return {key_id: time_us for time_us, key_id in times}
 
     def latest(self, limit: int, action: str = "") -> list[dict[str, Any]]:
         """Return the latest ``limit`` records of all nodes, the newest first.

@@ -213,6 +213,7 @@ class Gate:
         # By key id, for keys with a rate: the count outlives the credential.
         self._rates: dict[str, Rate] = {}
         self._open_uses: dict[object, tuple[Credential, Callable[[], object]]] = {}
+        self._used_us: dict[str, int] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._file_due_s = 0.0
         self._file_watchers: list[Callable[[], None]] = []
@@ -266,6 +267,11 @@ class Gate:
         if known is None or not matches(token, known.digest):
             raise invalid_key_error()
         return known
+
+    def last_uses(self) -> dict[str, int]:
+        """Return when each API key was last used at this node; an open connection counts as now."""
+        connected = [credential.grant.key_id for credential, _ in self._open_uses.values()]
+        return self._used_us | dict.fromkeys(connected, now_us())
 
     def has_ended(self, key_id: str, was_used_here: bool = True) -> bool:
         """Return whether a key that was valid once is revoked, expired or deleted now.
@@ -408,7 +414,10 @@ class Gate:
 
     def unwatch_key(self, connection: object) -> None:
         """Remove a connection or request that is over. Idempotent."""
-        self._open_uses.pop(connection, None)
+        if (use := self._open_uses.pop(connection, None)) is not None:
+            if len(self._used_us) > MOST_KEYS:
+                del self._used_us[next(iter(self._used_us))]
+            self._used_us[use[0].grant.key_id] = now_us()
 
     def _schedule_check(self) -> None:
         if self._timer is None and (self._open_uses or self._file_watchers):

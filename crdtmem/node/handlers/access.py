@@ -38,9 +38,14 @@ class _AccessVerbs:
         self._gate, self._records = gate, gate.records
         self._audit = audit
 
-    def api_keys(self, request: VerbRequest) -> None:
+    def api_keys(self, request: VerbRequest, used: bool) -> None:
         records = sorted(self._records, key=lambda record: (record.created_us, record.key_id))
-        request.set_result(list(map(self._records.shown, records)))
+        shown = list(map(self._records.shown, records))
+        if used:
+            uses = self._gate.last_uses(), self._audit.last_uses()
+            for key in shown:
+                key["used_us"] = max(one.get(key["id"], 0) for one in uses) or None
+        request.set_result(shown)
 
     async def create_api_key(
         self, request: VerbRequest, wanted: Any, secret: str
@@ -74,3 +79,7 @@ class _AccessVerbs:
     def audit(self, request: VerbRequest, limit: int, action: str) -> None:
         require(0 < limit <= RING, "the limit of the audit log")
         request.set_result(self._audit.latest(limit, action))
+
+    def record(self, request: VerbRequest, action: str, details: str, result: str) -> None:
+        self._audit.note_from_console(action, details, request.grant)(result[:60])
+        request.set_result(None)

@@ -48,7 +48,7 @@ from crdtmem.api.wire.values import (
 )
 from crdtmem.api.wire.verbs import DATATYPE, TIMEOUT
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -61,6 +61,7 @@ from crdtmem.node.access.covered_parts import CoveredParts
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
 from crdtmem.node.access.workers import check_task_writes
 from crdtmem.node.containers import MOST_CONTAINERS, check_msgpack
+from crdtmem.node.handlers.activity import activity_verbs
 from crdtmem.node.handlers.request import (
     KEEP_ALIVE_S,
     LATER,
@@ -204,7 +205,12 @@ def _freeze(transaction: Transaction) -> None:
 
 def memory_verbs(memory: Memory) -> Mapping[str, Handler]:
     """Return the handlers that a memory alone can serve, by verb."""
-    return {**handlers_of(_MemoryVerbs(memory)), **select_verbs(memory), **task_verbs(memory)}
+    return {
+        **handlers_of(_MemoryVerbs(memory)),
+        **select_verbs(memory),
+        **task_verbs(memory),
+        **activity_verbs(memory),
+    }
 
 
 def quick_verbs(memory: Memory) -> Mapping[str, Quick]:
@@ -700,6 +706,15 @@ class _MemoryVerbs:
 
     def usage(self, _: VerbRequest, space: SpaceName) -> Work:
         return self._memory.usage(space)
+
+    def contents(self, request: VerbRequest, space: SpaceName) -> None:
+        replica = self._memory.engine.replica
+        name = replica.names.space(space)
+        tables = replica.state.in_space.get(name, {})
+        counts = {DATATYPES_BY_CODE[code].name: table.size for code, table in tables.items()}
+        # The remaining keys are the facts in the spaces of its users.
+        of_users = replica.held(name)[0] - sum(counts.values())
+        request.set_result({**counts, "fact": counts.get("fact", 0) + of_users})
 
     async def mentions(
         self,

@@ -42,6 +42,9 @@ class _NodeVerbs:
             found["alarms"] = []
         request.set_result(found)
 
+    def load(self, request: VerbRequest) -> None:
+        request.set_result([tuple(sample) for sample in self._node.health.load.samples])
+
     def peers(self, request: VerbRequest) -> None:
         request.set_result(self._node.peers.status())
 

@@ -13,6 +13,8 @@ from crdtmem.api.wire.values import encode_context, require
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
+from crdtmem.node.handlers.shard_guard import shown_spaces
+from crdtmem.node.task_counts import most_urgent
 from crdtmem.replica.tasks import SPACE_LABEL, STATES
 
 
@@ -41,6 +43,15 @@ class _TaskVerbs:
     def task_counts(self, _: VerbRequest, space: SpaceName) -> Work:
         _require_tasks(space)
         return self._with_context(self._reads.counts, space)
+
+    async def queues(self, request: VerbRequest, space: SpaceName | None) -> tuple[Any, int]:
+        shown = shown_spaces(self._memory, request.grant)
+        counts = {
+            name: counted
+            for name, counted in (await self._reads.all_counts()).items()
+            if space in (None, name) and (shown is None or shown((*name, SPACE_LABEL)))
+        }
+        return [(name, counts[name]) for name in most_urgent(counts)], len(counts)
 
     def task_home(self, _: VerbRequest, space: SpaceName) -> Work:
         return self._with_context(self._reads.oldest_home, space)

@@ -20,8 +20,10 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
 from crdtmem.memory import Memory
 from crdtmem.node.health.alarms import CRITICAL, AlarmBoard, Finding
+from crdtmem.node.health.load import LoadHistory
 from crdtmem.node.health.machine import CertificateLifetime, DiskUsage, measure_disk
 from crdtmem.node.settings import Settings
+from crdtmem.runtime.allocator import resident_bytes
 from crdtmem.wall_clock import elapsed_us, now_us
 
 _CHECK_S: Final = 1.0
@@ -116,6 +118,7 @@ class HealthWatch:
         self._joins = bool(settings.join)
         self.board = AlarmBoard()
         self.lag_clock = LagClock()
+        self.load = LoadHistory()
         self.catch_up = CatchUp(elapsed_us())
         self.connected_us: dict[int, int] = {}
         """By member, the elapsed time at which it joined, or a connection to it was last seen."""
@@ -168,6 +171,9 @@ class HealthWatch:
         # Durations do not follow the wall clock, which may be set.
         vector, passed_us = engine.state.vector, elapsed_us()
         self.lag_clock.note(vector, passed_us)
+        others = engine.epoch.members - {engine.replica_id}
+        if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):
+            self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
         met = {info.replica for info in engine.sync.info()} & engine.epoch.members
         if engine.epoch.is_member:
             # Count a new member's silence from when it joined, not from this node's start.

@@ -17,16 +17,19 @@ from typing import Any
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.listing import system_spaces
 from crdtmem.api.places import AnySpace, space_name
+from crdtmem.api.select import Item, Selected, encode_query
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.replica.facts.index import HeldScope
 from crdtmem.replica.read_results import Conflict, SpaceReader
+from crdtmem.replica.select.selection import Query
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from crdtmem.wall_clock import now_us
@@ -126,6 +129,14 @@ class RequestBackend(VerbReads):
         """Return the sorted spaces that hold anything; with ``system`` also those of crdtmem."""
         names: list[SpaceName] = await self._exchange.ask("spaces", ())
         return sorted([*names, *await system_spaces(self)]) if system else names
+
+    async def select(
+        self, prefix: SpaceName, *, datatype: str, after: str | None, limit: int
+    ) -> Selected:
+        """Return a page of the items of one datatype, as ``Memory.select`` does."""
+        query = Query(prefix, DATATYPES[datatype].code, after=after, limit=limit)
+        (items, cursor), _ = await self._exchange.ask("select", encode_query(query))
+        return Selected([Item(*item) for item in items], cursor)
 
     async def fact_scopes(self, space: SpaceName, most: int) -> list[HeldScope]:
         """Return the users, agents, sessions and runs that have facts; see ``FactIndex.scopes``."""

@@ -426,8 +426,8 @@ class HttpExchange:
             raise InvalidToken(f"{text!r:.60} is not a moment", hint=error.hint) from error
         if isinstance(asked, Context):
             return asked
-        found: Context = await self.ask("moment", tuple(asked))
-        return found
+        found = await self.ask("moment", tuple(asked))
+        return found if isinstance(found, Context) else decode_context(found)
 
     def timeout_ms(self) -> int:
         """Return the limit of all waiting in milliseconds."""

@@ -12,17 +12,16 @@ from aiohttp import web
 from crdtmem.node.http import server_sent_events, websocket
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
 from crdtmem.node.http.negotiation import JSON, encode
-from crdtmem.node.http.pages.parts import PAGE_HEADERS
+from crdtmem.node.http.pages.parts import page_headers
+from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.routes import (
     access,
-    activity,
     blobs,
     bulk,
     facts,
     groups,
     history,
     node,
-    pages,
     recall,
     streams,
     subjects,
@@ -58,7 +57,7 @@ async def _openapi(_: HttpExchange) -> web.StreamResponse:
 async def _docs(_: HttpExchange) -> web.StreamResponse:
     """Return the description for people."""
     body = await asyncio.to_thread(_description_page)
-    return web.Response(body=body, headers={**HEADERS, **PAGE_HEADERS})
+    return web.Response(body=body, headers={**HEADERS, **page_headers()})
 
 
 ROUTES: Final[tuple[Route, ...]] = (
@@ -76,9 +75,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *websocket.ROUTES,
     *node.ROUTES,
     *access.ROUTES,
-    *pages.ROUTES,
-    *pages.CONFLICT_ROUTES,
-    *activity.ROUTES,
+    *PAGE_ROUTES,
     Route(
         "GET", "/openapi.json", "openapi", "This description, for programs.", _openapi,
         tag="about", media=JSON,

@@ -47,8 +47,7 @@ from crdtmem.node.http.consumers import HttpConsumers
 from crdtmem.node.http.exchange import HEADERS, PARTLY_WRITTEN, HttpExchange, IdempotencyKeys
 from crdtmem.node.http.negotiation import encode
 from crdtmem.node.http.origins import Origins
-from crdtmem.node.http.pages.parts import PAGE_HEADERS
-from crdtmem.node.http.pages.spaces import problem_page
+from crdtmem.node.http.pages.parts import page_headers, render
 from crdtmem.node.http.problems import MEDIA_TYPE, Refusal, problem_of
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routes.blobs import BLOB_HELD_BYTES, is_blob_path
@@ -243,7 +242,7 @@ class HttpFace:
         """Return an error as the answer, and count it."""
         status, problem, headers = problem_of(error)
         self.errors[problem["code"]] += 1
-        return _problem(request, status, problem, headers)
+        return problem_answer(request, status, problem, headers)
 
     async def _answer_or_problem(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = request.protocol
@@ -497,16 +496,16 @@ def _is_local(url: str) -> bool:
     return name is not None and is_loopback(name)
 
 
-def _problem(
+def problem_answer(
     request: web.BaseRequest, status: int, problem: dict[str, Any], headers: dict[str, str]
 ) -> web.Response:
-    if "text/html" in request.headers.get("Accept", ""):
-        # Only browsers ask for HTML.
-        body, media = problem_page(problem), PAGE_HEADERS
+    """Return the answer to a failed request: a page for a browser, or else a problem document."""
+    # Only browsers ask for HTML.
+    if is_page := "text/html" in request.headers.get("Accept", ""):
+        body, media = render("problem", problem=problem), page_headers()
     else:
         body, media = encode(problem), {"Content-Type": MEDIA_TYPE}
     if status == 401:
-        is_page = media is PAGE_HEADERS
         headers = {**headers, "WWW-Authenticate": _CHALLENGES["text/html" if is_page else ""]}
     headers = {"X-Content-Type-Options": "nosniff", **headers}
     answer = web.Response(body=body, status=status, headers={**HEADERS, **media, **headers})

@@ -16,6 +16,7 @@ from tests.product.doors.mcp import STREAM
 from tests.product.model import Write
 from tests.product.product import Key
 from tests.product.rules.across import check_disks, check_everything
+from tests.product.rules.console import open_page
 from tests.product.step import AUTHORS, SHOP, Step, costly_rule, rule
 from tests.waiting import wait_until
 
@@ -181,7 +182,12 @@ def restore(step: Step) -> None:
 def _reclaim_budgets(step: Step) -> None:
     """Take back the rights of the former replica, which has spent nothing that the others lack."""
     stranded = step.read(MEMORY.call("stranded", ()), view=as_json)["stranded"]
-    if stranded:
+    if stranded and not step.cluster.is_sharded and step.one_of(True, False):
+        for path in [one for one in open_page(step, "/budgets").hrefs if "/reclaim?" in one]:
+            assert "stranded unit" in open_page(step, path).text
+            open_page(step, path, spent="0")
+        step.cluster.settle()
+    elif stranded:
         reclaimed = _command(step).run("budgets", "reclaim", all=True, spent=0)
         step.expect(reclaimed["returned"], stranded)
         step.cluster.settle()

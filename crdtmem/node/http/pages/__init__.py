@@ -1,4 +1,4 @@
-"""Renders the HTML pages of a node; their routes are in ``routes``."""
+"""The console: pages for people, with a module and some templates for each topic."""
 
 from __future__ import annotations
 

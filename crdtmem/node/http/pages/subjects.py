@@ -1,116 +1,125 @@
-"""Renders the page of persons: the entries about a subject, and the progress of all erasures."""
+"""The pages of persons: the entries about a subject, their erasure, and its progress."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
+from hashlib import sha256
 from typing import Any, Final
 
-from crdtmem.crdt.counted import counted
-from crdtmem.crdt.timestamps import as_text
-from crdtmem.node.http.pages.parts import (
-    Markup,
-    badge,
-    element,
-    fill,
-    frame,
-    link_to,
-    named_values,
-    path_to,
-    time_tag,
-)
+from aiohttp import web
+from pydantic import Field
+
+from crdtmem.api.subject_entries import entries_about
+from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.replica.subjects.mentions import Mention
 
-_ROWS: Final = 200
+_ERASURES: Final = 5
+_PATH: Final = "/persons/erase"
 
 
-def persons_page(
-    name: str,
-    words: str,
-    found: Sequence[Mention] | None,
-    erasures: Sequence[dict[str, Any]] | None,
-) -> bytes:
-    """Return the page, with ``name`` and ``words`` in its search form.
+class PersonsQuery(QueryModel):
+    """The search form of the page of persons."""
 
-    ``found`` is ``None`` before a search, ``erasures`` if the client's key may not list them.
+    name: str = Field("", description="A person whose data is held.")
+    words: str = Field("", description="A text in keys, fields, values and authors.")
+    first: int = Field(0, ge=0, le=1 << 31, description="The number of entries to skip.")
+    first_erasure: int = Field(0, ge=0, le=1 << 31, description="The number of erasures to skip.")
+
+
+class PreviewQuery(PersonsQuery):
+    """The erasure to preview: all about the person, and all entries with the words."""
+
+    name: str = Field(min_length=1, description="The person to erase.")
+    derived: bool = Field(False, description="Also the facts that were derived from the entries.")
+
+
+class EraseForm(QueryModel):
+    """The confirmed erasure."""
+
+    name: str = Field(min_length=1, description="The person to erase.")
+    words: str = Field("", description="As in the preview.")
+    derived: bool = Field(False, description="As in the preview.")
+    previewed: str = Field(description="The digest of the preview.")
+    repeated: str = Field(description="The name once more, as the operator has typed it.")
+    reason: str = Field(min_length=1, description="Why the data is erased.")
+    requested_by: str = Field("", description="Who has asked for it.")
+
+
+def _entries(visit: Visit, found: Sequence[Mention] | None, first: int) -> dict[str, Any]:
+    end = first + ROWS
+    return {
+        "section": "persons",
+        "total": None if found is None else len(found),
+        "entries": (found or [])[first:end],
+        "more": len(found or ()) > end and visit.path_with(first=end),
+    }
+
+
+async def _persons(visit: Visit) -> web.StreamResponse:
+    """Return what is held of a person, and the latest erasures."""
+    query: PersonsQuery = visit.query()
+    found = None
+    if query.name or query.words:
+        found = await visit.memory.mentions(query.words, about=query.name)
+    erasures, end = await visit.if_allowed("erasures"), query.first_erasure + _ERASURES
+    return await visit.reply(
+        "persons", query=query, **_entries(visit, found, query.first),
+        erasures=erasures and erasures[query.first_erasure : end],
+        more_erasures=len(erasures or ()) > end and visit.path_with(first_erasure=end),
+        is_shard=await visit.if_allowed("shards", 0) is not None,
+    )  # fmt: skip
+
+
+async def _erased_by(visit: Visit, asked: PreviewQuery | EraseForm) -> tuple[list[Mention], str]:
+    """Return the entries that an erasure removes, and a digest of those not about the person.
+
+    Entries about the person are erased whenever they were written. The others were found by words
+    or evidence, so only those that the operator has seen may be erased.
     """
-    return frame(
-        "Persons", _search_form(name, words), *_mention_list(found), *_erasure_list(erasures)
-    )
+    visit.exchange.require("erase", ())
+    await visit.require_whole_memory("crdtmem erase")
+    found = await entries_about(visit.memory, asked.name, filter(None, [asked.words]))
+    found = [one for one in found if asked.derived or one.matched != ("evidence",)]
+    # The entries that need a look come first.
+    found.sort(key=lambda one: asked.name in one.about)
+    others = sorted(one.dot for one in found if asked.name not in one.about)
+    return found, sha256(" ".join(others).encode()).hexdigest()[:32]
 
 
-def _search_form(name: str, words: str) -> Markup:
-    return fill(
-        '<h1>Persons</h1><form class="search"><label class="words">Data about'
-        '<input type="text" name="name" value="{name}" placeholder="alice"></label>'
-        '<label class="words">Words, also where nobody is named'
-        '<input type="search" name="words" value="{words}" placeholder="Alice Miller"></label>'
-        '<div class="last"><button>Search</button></div></form>',
-        name=name,
-        words=words,
-    )
+async def _preview(visit: Visit) -> web.StreamResponse:
+    """Return the entries that an erasure would remove, and the form that confirms it."""
+    query: PreviewQuery = visit.query()
+    found, digest = await _erased_by(visit, query)
+    return await visit.reply(
+        "erase", query=query, previewed=digest, **_entries(visit, found, query.first),
+        others=sum(query.name not in one.about for one in found),
+    )  # fmt: skip
 
 
-def _mention_list(found: Sequence[Mention] | None) -> Iterator[Markup]:
-    if found is None:
-        return
-    yield element("h2", counted(len(found), "entry"))
-    if not found:
-        return
-    rows = [
-        fill(
-            '<li>{text}<div class="soft">{badges}{space} · {kind} {key} · {author}, {time}</div>'
-            "</li>",
-            text=one.text or "(no text)",
-            badges=[badge(f"found by {name}") for name in one.matched],
-            space=link_to(path_to(one.space), " / ".join(one.space)),
-            kind=one.datatype,
-            key=element("code", one.key),
-            author=one.author or "no author",
-            time=time_tag(one.time_us),
+async def _erase(visit: Visit) -> web.StreamResponse:
+    """Erase what the preview showed; the verb writes the audit log."""
+    sent: EraseForm = await visit.form()
+    found, digest = await _erased_by(visit, sent)
+    if sent.repeated != sent.name:
+        raise InvalidValue("the typed name is not that of the preview", hint="go back, and type it")
+    if digest != sent.previewed:
+        raise ConditionFailed(
+            "the words now find other entries than in the preview", hint="go back, and reload"
         )
-        for one in found[:_ROWS]
-    ]
-    yield element("ul", rows, "list")
-    if len(found) > _ROWS:
-        yield element("p", f"These are the first {_ROWS}. `crdtmem subject` lists all.", "soft")
+    await visit.memory.erase(
+        sent.name, reason=sent.reason, requested_by=sent.requested_by, derived=sent.derived,
+        places=[one for one in found if sent.name not in one.about],
+    )  # fmt: skip
+    return redirect("/persons#erasures")
 
 
-def _erasure_list(listed: Sequence[dict[str, Any]] | None) -> Iterator[Markup]:
-    yield element("h2", "Erasures")
-    if listed is None:
-        yield element("p", "Only a key of an operator shows them.", "soft")
-    elif not listed:
-        yield element("p", "Nobody was erased yet: `crdtmem erase` does it.", "soft")
-    else:
-        yield element("ul", [_erasure_row(one) for one in listed], "list")
-
-
-def _erasure_row(one: Mapping[str, Any]) -> Markup:
-    members = one["members"]
-    waiting = [member for member in members if member["erased_us"] is None]
-    state = badge("bytes erased everywhere", "shown")
-    if waiting:
-        state = badge(f"waits for {len(waiting)} of {counted(len(members), 'member')}", "contested")
-    elif one["in_archive"]:
-        state = badge("waits for the archive", "contested")
-    rows = [
-        (
-            member["node"] or member["replica"],
-            "bytes erased " + as_text(member["erased_us"])[:19]
-            if member["erased_us"]
-            else f"no longer shows it; {member['waits']}"
-            if member["joined"]
-            else "away",
-        )
-        for member in members
-    ]
-    rows += [("archive", one["archive_waits"])] if one["in_archive"] else []
-    return fill(
-        '<li>{reason} {state}<div class="soft">{by}{time} · receipt: {command}</div>{rows}</li>',
-        reason=one["reason"] or "no reason given",
-        state=state,
-        by=f"requested by {one['requested_by']}, " if one["requested_by"] else "",
-        time=time_tag(one["time_us"]),
-        command=element("code", f"crdtmem receipt {one['id']}"),
-        rows=named_values(rows),
-    )
+ROUTES: Final = (
+    page(
+        "/persons", "page_of_persons", "What is held of a person, and erasures", _persons,
+        PersonsQuery,
+    ),
+    page(_PATH, "page_of_erasure", "What an erasure would remove", _preview, PreviewQuery),
+    form(_PATH, "erase_on_page", "Erase the data of a person", _erase, EraseForm),
+)  # fmt: skip

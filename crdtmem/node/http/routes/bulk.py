@@ -40,7 +40,6 @@ from crdtmem.node.http.models.responses import (
     Written,
 )
 from crdtmem.node.http.negotiation import encode
-from crdtmem.node.http.routes.pages import CONFLICT_FIELDS
 from crdtmem.node.http.routes.values import (
     READ_HEADERS,
     READ_REFUSALS,
@@ -65,6 +64,9 @@ NDJSON: Final = "application/x-ndjson"
 _MOST_READS: Final = 1_000
 _MOST_CONFLICTS: Final = 1_000
 _USUAL_CONFLICTS: Final = 100
+
+_CONFLICT_FIELDS: Final = ("space", "datatype", "key", "field", "resolver", "value", "siblings")
+"""The fields of a conflict, in the order of the verb's answer."""
 
 
 class SpaceQuery(QueryModel):
@@ -330,7 +332,7 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
     rows: list[dict[str, Any]] = []
 
     async def take(part: list[Any]) -> None:
-        rows.extend(dict(zip(CONFLICT_FIELDS, row, strict=True)) for row in part)
+        rows.extend(dict(zip(_CONFLICT_FIELDS, row, strict=True)) for row in part)
 
     last = await exchange.ask("conflicts", (_space(page.space), after, page.limit), take)
     cursor = None if last is None else cursor_of(last)

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from crdtmem.api.backend import Backend
 from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found, Remembered, containing, missing, place_of
 from crdtmem.api.facts.claim_input import CheckedStatement
@@ -235,7 +236,7 @@ async def _read(exchange: HttpExchange, **named: str) -> web.StreamResponse:
 
 
 async def remember(
-    exchange: HttpExchange,
+    memory: Backend,
     work: Awaitable[Remembered],
     options: WriteOptions,
     retry_outcome: Remembered,
@@ -248,18 +249,18 @@ async def remember(
     try:
         return await work
     except (UnknownName, ConditionFailed):
-        done = await _earlier_commit(exchange, options)
+        done = await _earlier_commit(memory, options)
         if done is None:
             raise
         return Remembered(retry_outcome.id, retry_outcome.action, retry_outcome.reason, done)
 
 
-async def _earlier_commit(exchange: HttpExchange, options: WriteOptions) -> Committed | None:
+async def _earlier_commit(memory: Backend, options: WriteOptions) -> Committed | None:
     """Return the result of an earlier write with the same operation id, if this node knows one."""
     if options.operation_id is None:
         return None
     # A transaction without steps changes nothing, and its id is not recorded.
-    committed = await RequestBackend(exchange).commit(Transaction(), options)
+    committed = await memory.commit(Transaction(), options)
     return committed if committed.repeated else None
 
 
@@ -317,7 +318,8 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     facts = facts_of(exchange, query, options)
     work = facts.update(identity, expect=expect, **body.said(exchange.plain))
     return await _outcome_response(
-        exchange, await remember(exchange, work, options, Remembered(identity, "update"))
+        exchange,
+        await remember(RequestBackend(exchange), work, options, Remembered(identity, "update")),
     )
 
 
@@ -340,7 +342,8 @@ async def _delete_one(exchange: HttpExchange, identity: str, **named: str) -> we
     await exchange.wait_for_context()
     work = facts_of(exchange, query, options).delete(**named, expect=expect)
     return await _outcome_response(
-        exchange, await remember(exchange, work, options, Remembered(identity, "delete"))
+        exchange,
+        await remember(RequestBackend(exchange), work, options, Remembered(identity, "delete")),
     )
 
 
@@ -372,7 +375,10 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     facts = facts_of(exchange, query, options)
     work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(
-        exchange, await remember(exchange, work, options, Remembered(identity, "update", "settled"))
+        exchange,
+        await remember(
+            RequestBackend(exchange), work, options, Remembered(identity, "update", "settled")
+        ),
     )
 
 
@@ -386,7 +392,8 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
         identity, body.relation, body.other, judge=body.judge, version=body.version
     )
     return await _outcome_response(
-        exchange, await remember(exchange, work, options, Remembered(identity, "update"))
+        exchange,
+        await remember(RequestBackend(exchange), work, options, Remembered(identity, "update")),
     )
 
 

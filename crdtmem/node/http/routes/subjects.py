@@ -8,15 +8,11 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.errors import Forbidden, InvalidValue
+from crdtmem.errors import InvalidValue
 from crdtmem.node.http.backend import RequestBackend
-from crdtmem.node.http.exchange import HEADERS, HttpExchange
-from crdtmem.node.http.models.requests import Body, QueryModel
+from crdtmem.node.http.exchange import HttpExchange
+from crdtmem.node.http.models.requests import Body
 from crdtmem.node.http.models.responses import AnswerModel, DotText, Open
-from crdtmem.node.http.pages.parts import (
-    PAGE_HEADERS,
-)
-from crdtmem.node.http.pages.subjects import persons_page
 from crdtmem.node.http.routes.values import READ_REFUSALS
 from crdtmem.node.http.routing import Route
 from crdtmem.replica.subjects.mentions import Mention
@@ -194,36 +190,7 @@ async def _list(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"erasures": await RequestBackend(exchange).erasures()})
 
 
-# ------------------------------------------------------------------ the page
-
-
-class PersonsQuery(QueryModel):
-    """The search form of the page of persons."""
-
-    name: str = Field("", description="A person whose data is held.")
-    words: str = Field("", description="A text in keys, fields, values and authors.")
-
-
-async def _page(exchange: HttpExchange) -> web.StreamResponse:
-    """Return the page: what is held of a person, and all erasures."""
-    asked: PersonsQuery = exchange.query()
-    memory = RequestBackend(exchange)
-    found: list[Mention] | None = None
-    if asked.name or asked.words:
-        found = await memory.mentions(asked.words, about=asked.name)
-    try:
-        erasures: list[dict[str, Any]] | None = await memory.erasures()
-    except Forbidden:
-        erasures = None
-    page = persons_page(asked.name, asked.words, found, erasures)
-    return web.Response(body=page, headers={**HEADERS, **PAGE_HEADERS})
-
-
 ROUTES: Final = (
-    Route(
-        "GET", "/persons", "page_of_persons", "What is held of a person, and erasures, as a page.",
-        _page, tag="pages", media="text/html", query=PersonsQuery, refusals=READ_REFUSALS | {413},
-    ),
     Route(
         "POST", "/v1/mentions", "find_mentions", "Find entries by person, author or text.", _find,
         tag="many", answer=Mentions, body=FindMentions, body_required=True, refusals=READ_REFUSALS,

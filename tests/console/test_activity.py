@@ -9,7 +9,7 @@ from pathlib import Path
 from crdtmem.client.client import connect
 from crdtmem.crdt.redaction import redact_batch
 from tests.access.keyed import bearer, make_key
-from tests.server.page_reader import Page, look
+from tests.console.page_reader import Page, look
 from tests.server.serving import Served, run
 
 _EVIL = "<script>alert(1)</script>\"'&{text}"
@@ -121,7 +121,28 @@ async def _write_and_redact(served: Served) -> None:
 def _rows(page: Page) -> list[str]:
     """Return the rows of a page without regions and times."""
     listed = page.text.partition("API key.")[2]
-    return re.split(r"local, \d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC", listed)[:-1]
+    rows = re.split(r"local, \d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC", listed)[:-1]
+    return [row.strip() for row in rows]
+
+
+def test_pages_of_activity_show_each_write_and_recall_once(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        wanted = []
+        for number in range(60):
+            await served.node.memory.session(author=f"a{number}").space("team").put("key", number)
+            asked = {"question": f"q{number}", "everybody": True}
+            await served.good("POST", "/v1/spaces/team/facts/recall", asked)
+            wanted += [
+                f"a{number} wrote key key of team",
+                f"no author recalled “q{number}” from team",
+            ]
+        pages = [await look(served, "/activity", scripts=1)]
+        while older := pages[-1].links.get("Older activity"):
+            pages.append(await look(served, older))
+        assert [row for page in pages for row in _rows(page)] == wanted[::-1]
+        assert max(len(_rows(page)) for page in pages) <= 40
+
+    run(tmp_path, scene)
 
 
 def test_activity_names_no_key_that_was_erased_by_its_place(tmp_path: Path) -> None:

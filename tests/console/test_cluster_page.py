@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from hashlib import sha256
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,10 @@ import pytest
 
 from crdtmem.api.space import Space
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.node.http.pages.cluster import cluster_page
-from crdtmem.node.http.pages.parts import duration_text
-from tests.server.page_reader import Page, look, press
+from crdtmem.node.http.pages.cluster import cluster_state
+from crdtmem.node.http.pages.cluster_map import cluster_map, regions_of
+from crdtmem.node.http.pages.parts import duration_text, render
+from tests.console.page_reader import Page, look, press
 from tests.server.serving import Served, run
 from tests.waiting import eventually_answered
 
@@ -42,10 +44,10 @@ def _row(region: str, **given: Any) -> dict[str, Any]:
 
 def _page(*rows: dict[str, Any], **health: Any) -> str:
     """Return the text of the page for these members."""
-    data = cluster_page(
-        [_row("home", here=True), *rows], {**_HEALTHY, **health}, [],
-        cluster="demo", now_us=1_800_000_000_000_000, more=False,
-    )  # fmt: skip
+    state = cluster_state([_row("home", here=True), *rows], {**_HEALTHY, **health})
+    data = render(
+        "cluster", script="live", name="demo", conflicts=[], now_us=1_800_000_000_000_000, **state
+    )
     return Page(data, scripts=1).text
 
 
@@ -90,7 +92,7 @@ def test_conflicting_values_are_settled_once_by_a_form(
         pressed = {**page.fields, "chosen": chosen, "author": "eve"}
         for _ in range(2):
             answer = await press(served, path, pressed)
-            assert (answer.status, answer.headers["location"]) == (303, "/cluster#conflicts")
+            assert (answer.status, answer.headers["location"]) == (303, "/conflicts")
         reading = await _space(served, "").handle(datatype, "a key").read()
         assert [(one.value, one.author) for one in reading.siblings] == [({"r": 1}, "eve")]
         assert "Nothing is contested here." in (await look(served, path)).text
@@ -123,7 +125,7 @@ def test_settled_file_can_be_read_and_shows_no_conflict(
         pressed["written"] = "new\r\ntext\r\n" if settled == "text" else ""
         for _ in range(2):
             answer = await press(served, path, {**page.fields, **pressed})
-            assert (answer.status, answer.headers["location"]) == (303, "/cluster#conflicts")
+            assert (answer.status, answer.headers["location"]) == (303, "/conflicts")
         wanted = {"latest": other, "former": one, "text": "new\ntext\n"}[settled]
         assert await space.files.read("logo") == wanted
         assert await space.conflicts() == []
@@ -184,17 +186,6 @@ def test_members_of_one_name_are_shown_with_their_ids() -> None:
     assert "home/one (" not in text
 
 
-def test_label_of_a_lost_link_fits_between_two_regions() -> None:
-    lost = _row("far", state="dead", since_us=119 * 60_000_000, lag=123_456)
-    data = cluster_page(
-        [_row("home", here=True), lost], _HEALTHY, [], cluster="demo", now_us=0, more=False
-    ).decode()
-    boxes = re.findall(r'<rect x="([\d.]+)" y="[\d.]+" width="([\d.]+)"', data)
-    label, *regions = [(float(x), float(x) + float(width)) for x, width in boxes]
-    left, right = sorted(regions)
-    assert left[1] + 10 < label[0] < label[1] < right[0] - 10
-
-
 def test_page_shows_an_alarm_with_its_remedy() -> None:
     alarm = {
         "severity": "critical", "message": "the disk is full", "remedy": "free <some> space",
@@ -205,19 +196,20 @@ def test_page_shows_an_alarm_with_its_remedy() -> None:
     assert "for 5 min" in text
 
 
-@pytest.mark.parametrize("count", [0, 1, 2, 5, 12])
-def test_regions_are_drawn_apart(count: int) -> None:
-    rows = [_row("home", here=True), *(_row(f"region-{number}") for number in range(count))]
-    data = cluster_page(rows, _HEALTHY, [], cluster="demo", now_us=0, more=False).decode()
-    box = r'</title><rect x="([\d.]+)" y="([\d.]+)" width="(\d+)" height="(\d+)"'
-    boxes = [tuple(map(float, found)) for found in re.findall(box, data)]
-    assert len(boxes) == count + 1
-    (size,) = re.findall(r'viewBox="0 0 (\d+) (\d+)"', data)
-    for number, (x, y, width, height) in enumerate(boxes):
-        assert x + width <= float(size[0])
-        assert y + height <= float(size[1])
-        for left, top, *_ in boxes[:number]:
-            assert abs(x - left) >= width or abs(y - top) >= height
+@pytest.mark.parametrize("state", ["alive", "dead"])
+@pytest.mark.parametrize("count", [0, 1, 2, 3, 12])
+def test_no_label_or_region_covers_another(count: int, state: str) -> None:
+    far = {"state": state, "since_us": 119 * 60_000_000, "lag": 123_456, "lag_us": 9_000_000}
+    rows = [_row(f"region-{at}", coordinate=(0.2 * at, 0.0, 0.0), **far) for at in range(count)]
+    drawn = cluster_map(regions_of([_row("home", here=True), *rows]))
+    assert (len(drawn.boxes), len(drawn.labels)) == (count + 1, count + (count == 2))
+    shapes = drawn.boxes + drawn.labels
+    for one in shapes:
+        assert one.width / 2 <= one.x <= drawn.width - one.width / 2
+        assert one.height / 2 <= one.y <= drawn.height - one.height / 2
+    for one, other in combinations(shapes, 2):
+        beside = abs(one.x - other.x) >= (one.width + other.width) / 2
+        assert beside or abs(one.y - other.y) >= (one.height + other.height) / 2, (one, other)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
 from tests.access.keyed import bearer, make_key
-from tests.server.page_reader import Page, look, press
+from tests.console.page_reader import Page, look, press
 from tests.server.serving import Served, run
 
 _EVIL = "<script>alert(1)</script>\"'&{text}"
@@ -37,12 +37,12 @@ async def _contested(served: Served, trust: int = 0) -> str:
 
 def test_pages_lead_from_spaces_to_author_of_each_claim(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
-        assert "crdtmem facts add" in (await look(served, "/")).text
+        assert "crdtmem facts add" in (await look(served, "/", scripts=1)).text
         first = await _facts(served, "eve").add("The sky is blue.", user="u1", tags=["colour"])
         evidence = [f"fact:{first.id}", "https://example.org/1", "javascript:alert(1)"]
         await _facts(served, "ada", 3).add("Grass is green.", confidence=0.7, evidence=evidence)
-        spaces = await look(served, "/")
-        facts = await look(served, spaces.links["team / a/b"])
+        spaces = await look(served, "/", scripts=1)
+        facts = await look(served, (await look(served, spaces.links["team / a/b"])).links["Facts"])
         assert "eve, local, " in facts.text
         fact = await look(served, facts.links["Grass is green."])
         for shown in ("ada", "local", "0.7", "trust", "javascript:alert(1)"):
@@ -63,14 +63,38 @@ def test_page_shows_many_spaces_of_an_adapter_as_one(tmp_path: Path) -> None:
                 opened.space("threads", f"{number:04}", "-").put("key", 1)
             for name in ("a", "zoo"):
                 opened.space(name).put("key", 1)
-        links = (await look(served, "/")).links
+        links = (await look(served, "/", scripts=1)).links
         assert {"a", "threads / …", "zoo"} <= links.keys()
         assert "threads / 0007 / -" not in links
-        below = (await look(served, links["threads / …"])).links
-        assert {"threads / 0000 / -", "threads / 0499 / -"} <= below.keys()
-        rest = (await look(served, below["More spaces"])).links
-        assert "threads / 1199 / -" in rest
-        assert not {"a", "zoo", "More spaces"} & rest.keys()
+        every = [f"threads / {number:04} / -" for number in range(1_200)]
+        assert await _names(served, links["threads / …"]) == every
+        assert await _names(served, "/?below=threads&after=threads,1197,-") == every[-2:]
+        assert await _names(served, "/spaces?name=threads/01") == every[100:200]
+        assert await _names(served, "/spaces?name=threads+/+0007/-") == [every[7]]
+        assert await _names(served, "/spaces?name=zoo") == ["zoo"]
+        assert await _names(served, "/spaces?name=th") == ["threads / …"]
+        assert await _names(served, "/spaces?name=b") == []
+
+    run(tmp_path, scene)
+
+
+async def _names(served: Served, path: str | None) -> list[str]:
+    """Return the spaces on a page and on those that follow it."""
+    names = []
+    while path is not None:
+        links = (await look(served, path)).links
+        names += [name for name in links if name.startswith(("threads", "zoo")) or name == "a"]
+        path = links.get("More spaces")
+    return names
+
+
+def test_pages_of_spaces_continue_behind_a_group(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with served.node.memory.transaction() as opened:
+            for number in range(70 * 21):
+                opened.space(f"threads{number // 21:02}", f"{number}").put("key", 1)
+        groups = [f"threads{number:02} / …" for number in range(70)]
+        assert await _names(served, "/spaces") == groups
 
     run(tmp_path, scene)
 
@@ -81,7 +105,9 @@ def test_page_searches_facts_by_words_and_scope(tmp_path: Path) -> None:
             await _facts(served, "ada").add(f"Fact {number}", user=f"u{number % 2}")
         path = "/facts/team,a%2Fb"
         page = await look(served, f"{path}?words=fact&user=u1&agent=&session=&run=")
-        assert sum(name.startswith("Fact") for name in page.links) == 30
+        older = await look(served, page.links["Older facts"])
+        shown = [name for name in (*page.links, *older.links) if name.startswith("Fact ")]
+        assert shown == [f"Fact {number}" for number in range(59, 0, -2)]
         assert (page.fields["words"], page.fields["user"]) == ("fact", "u1")
         seen: list[str] = []
         following: str | None = f"{path}?words=fact"
@@ -136,21 +162,12 @@ def test_page_of_weak_answers_shows_their_scores(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
-def test_stored_text_is_escaped_on_every_page(tmp_path: Path) -> None:
+def test_typed_text_is_escaped_in_search_forms(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
-        facts = served.node.memory.session(author=_EVIL).space(_EVIL).facts
-        said: dict[str, Any] = dict.fromkeys(("user", "agent", "session", "run", "source"), _EVIL)
-        made = await facts.add(
-            _EVIL, tags=[_EVIL], metadata={_EVIL: _EVIL}, evidence=[_EVIL], about=[_EVIL], **said
-        )
-        spaces = await look(served, "/")
-        (path,) = [href for href in spaces.links.values() if href.startswith("/facts/")]
-        assert _EVIL in spaces.text
-        assert _EVIL in (await look(served, path)).text
-        assert _EVIL in (await look(served, f"{path}/{made.id}")).text
-        asked = urlencode({"words": _EVIL, "user": _EVIL})
-        for each in (path, path.replace("/facts/", "/recall/")):
-            page = await look(served, f"{each}?{asked}")
+        await _facts(served, "ada").add(_EVIL, user=_EVIL)
+        for name in ("facts", "recall"):
+            asked = urlencode({"words": _EVIL, "user": _EVIL})
+            page = await look(served, f"/{name}/team,a%2Fb?{asked}")
             assert page.fields["user"] == _EVIL
             assert _EVIL in page.links
 
@@ -180,10 +197,11 @@ def test_page_of_events_leads_from_the_first_to_the_last(tmp_path: Path) -> None
             for number in range(700):
                 opened.space("team").stream("calls").publish(f"event {number}.")
         page = await look(served, "/events/team?stream=calls", scripts=1)
-        assert page.tags["li"] == 100
+        assert page.tags["li"] == 25
         assert "event 699." in page.text
         page = await look(served, page.links["First events"])
-        assert ("event 0." in page.text, page.tags["li"]) == (True, 500)
+        assert ("event 0." in page.text, page.tags["li"]) == (True, 25)
+        page = await look(served, "/events/team?stream=calls&after=&limit=500")
         page = await look(served, page.links["Later events"], scripts=1)
         assert ("event 699." in page.text, page.tags["li"]) == (True, 200)
         async with await connect(served.node.readiness()["control"]) as owner:

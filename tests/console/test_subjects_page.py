@@ -6,7 +6,7 @@ from pathlib import Path
 
 from crdtmem.client.client import connect
 from tests.access.keyed import bearer, make_key
-from tests.server.page_reader import look
+from tests.console.page_reader import look
 from tests.server.serving import Served, run
 
 _EVIL = "<script>alert(1)</script>"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html.parser
+import re
 from collections import Counter
 from urllib.parse import urlencode
 
@@ -22,10 +23,15 @@ class Page(html.parser.HTMLParser):
         self.tags: Counter[str] = Counter()
         self.links: dict[str, str] = {}
         self.fields: dict[str, str] = {}
+        self.first_fields: dict[str, str] = {}
         self.buttons: dict[str, str] = {}
         self.radios: list[str] = []
+        self.hrefs: list[str] = []
+        self.italic = ""
         self.text = ""
         self.feed(data.decode())
+        # As a browser shows it, except in preformatted text.
+        self.text = re.sub(r"\s*\n\s*", " ", self.text)
         assert self.open == []
         assert not set(self.tags) & {"link", "img", "iframe", "object"}
         assert self.tags["script"] == scripts
@@ -38,19 +44,24 @@ class Page(html.parser.HTMLParser):
             self.open.append(tag)
         if tag == "a":
             self._href = str(given["href"])
+            self.hrefs.append(self._href)
         if tag == "button":
             self._action = given.get("formaction") or ""
         if tag == "input" and given.get("type") == "radio":
             self.radios.append(str(given["value"]))
         elif tag == "input" and given.get("type") != "checkbox":
             self.fields[str(given["name"])] = given.get("value") or ""
+            self.first_fields.setdefault(str(given["name"]), given.get("value") or "")
 
     def handle_endtag(self, tag: str) -> None:
         assert self.open.pop() == tag
+        self.text += "\n" if tag in ("td", "th") else ""
 
     def handle_data(self, data: str) -> None:
         if not {"style", "script"} & set(self.open):
             self.text += data
+        if "i" in self.open:
+            self.italic += data
         if "a" in self.open:
             self.links[data] = self._href
         if "button" in self.open:

@@ -1,0 +1,30 @@
+"""Collects the entries that the preview of an erasure lists."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from crdtmem.api.wire.verb_reads import VerbReads
+    from crdtmem.replica.subjects.mentions import Mention
+
+
+async def entries_about(client: VerbReads, subject: str, words: Iterable[str]) -> list[Mention]:
+    """Return the entries that are about a subject or contain any of ``words``, without repeats.
+
+    Entries that were derived from those are included.
+    """
+    found = await client.mentions(about=subject)
+    for text in words:
+        found += await client.mentions(text)
+    if found:
+        found += await client.mentions(based_on=found)
+    entries: dict[tuple[Any, ...], Mention] = {}
+    for one in found:
+        known = entries.setdefault((one.space, one.key, one.dot), one)
+        if known is not one:
+            matched = tuple(dict.fromkeys([*known.matched, *one.matched]))
+            entries[one.space, one.key, one.dot] = replace(known, matched=matched)
+    return list(entries.values())

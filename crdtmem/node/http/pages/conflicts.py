@@ -1,0 +1,309 @@
+"""The list of all conflicts, and the pages that settle those of values and files.
+
+A form that settles a conflict sends the chosen value and the observed dots: sent twice, it writes
+once, and it does not supersede later writes. Facts are settled on their own page: see ``facts``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+from aiohttp import web
+from pydantic import Field
+
+from crdtmem.api.conflicts import file_version_text
+from crdtmem.api.export import from_json, from_text, to_json
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
+from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
+from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.entries import Entry, parse_dot, unpack_dot
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.errors import InvalidValue, LimitExceeded
+from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.parts import path_to, value_text
+from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, form, page, redirect
+from crdtmem.node.http.routes.values import cursor_of, position_of
+from crdtmem.replica.read_results import Conflict, Reading
+from crdtmem.replica.transaction import Operation, Options, WriteOptions, with_added_subjects
+
+if TYPE_CHECKING:
+    from crdtmem.api.files import Files
+    from crdtmem.api.files.reader import CompetingContent
+
+_LISTED: Final = 10
+_MOST_FORMS: Final = 50
+_MOST_REPLACED: Final = 64
+"""The most values of a form that are read from the history, because they were replaced after its
+page was shown."""
+
+_PATH: Final = "/conflicts/{space}/{key}"
+_Settled = Literal["register", "multi_value", "map"]
+
+
+class AllConflictsQuery(OfSpaceQuery):
+    """A page of the conflicts of one space, or of all."""
+
+    after: str = Field("", description="The position at the end of the previous page.")
+
+
+class SettlingForm(QueryModel):
+    """The fields of all forms that settle a conflict."""
+
+    author: str = Field("", description="The author of the settlement.")
+    trust: int = Field(0, ge=-(1 << 31), lt=1 << 31, description="The trust in the author.")
+    observed: str = Field(description="The observed token of the page.")
+    once: str = Field(
+        min_length=1,
+        max_length=64,
+        description="A random id of the form: sent twice, it counts once.",
+    )
+
+    def options(self, visit: Visit) -> WriteOptions:
+        """Return the options of the write that settles."""
+        author, once = self.author or visit.exchange.author, self.once.encode()
+        return WriteOptions(author, self.trust, operation_id=once, about=visit.exchange.about())
+
+
+class ConflictPageQuery(QueryModel):
+    """The datatype of the contested value under the key."""
+
+    datatype: _Settled = Field("register", description="The datatype of the contested value.")
+
+
+class SettleValue(SettlingForm):
+    """The form that settles a conflict."""
+
+    chosen: str = Field("", description="The chosen value, as JSON; empty if `written` is given.")
+    written: str = Field("", description="A new value instead, as JSON or text.")
+    member: str = Field("[]", description="The path of a map's member, as JSON.")
+    kind: Literal["register", "multi_value"] = Field(
+        "register", description="The datatype of a map's member."
+    )
+
+    def value(self) -> Any:
+        """Return the chosen or written value; raises ``InvalidValue``."""
+        if bool(self.chosen) == bool(self.written):
+            raise InvalidValue(
+                "a value was chosen, and another one written"
+                if self.chosen
+                else "no value was chosen, and none written",
+                hint="go back, and choose a value or write one",
+            )
+        return from_json(_parsed_json(self.chosen)) if self.chosen else from_text(self.written)
+
+    def operation(self, *, is_member: bool) -> tuple[str, tuple[Any, ...]]:
+        """Return the operation that writes the value, and its arguments."""
+        if not is_member:
+            return "set", (self.value(),)
+        path = _parsed_json(self.member)
+        if self.kind == "register":
+            return "set", (path, self.value())
+        return "apply", (path, self.kind, "set", self.value())
+
+
+# ------------------------------------------------------------------ the list
+
+
+class ListedConflict(NamedTuple):
+    """A conflict with the path of the page that settles it, and its claims by their texts."""
+
+    space: SpaceName
+    name: str
+    path: str
+    sides: Mapping[str, Mapping[str, Any]]
+
+
+async def listed_conflicts(
+    visit: Visit, space: SpaceName | None, after: Any, limit: int
+) -> tuple[list[ListedConflict] | None, Any]:
+    """Return a page of conflicts, and the position of the next page or ``None``."""
+    found, position = await visit.items("conflicts", space, after, limit)
+    return list(map(_listed, found)), position
+
+
+def _listed(conflict: Conflict) -> ListedConflict:
+    space, key, datatype = conflict.space, conflict.key, conflict.datatype
+    if datatype == "fact":
+        sides = {_claim_text(one["value"]): one for one in conflict.siblings}
+        return ListedConflict(space, "fact", path_to("facts", space, key), sides)
+    versions = [file_version_text(key, one["value"]) for one in conflict.siblings]
+    sides = {
+        version or value_text(one["value"]): one
+        for version, one in zip(versions, conflict.siblings, strict=True)
+    }
+    name = f"file {key.rpartition('//')[0]}" if any(versions) else f"{datatype} {key}"
+    path = path_to("conflicts", space, key, datatype=datatype)
+    return ListedConflict(space, ", ".join((name, *conflict.path)), path, sides)
+
+
+def _claim_text(value: Any) -> str:
+    names = ("text", "subject", "predicate", "object") if isinstance(value, dict) else ()
+    parts = [str(value[name]) for name in names if value.get(name) is not None]
+    return " ".join(parts) or value_text(value)
+
+
+async def _list(visit: Visit) -> web.StreamResponse:
+    """Return a page of the open conflicts, each with its claims side by side."""
+    query: AllConflictsQuery = visit.query()
+    space = query.labels()
+    begun = position_of(query.after or None, tuple)
+    conflicts, position = await listed_conflicts(visit, space, begun, _LISTED)
+    after = position and cursor_of(position)
+    return await visit.reply(
+        "conflicts", section="conflicts", space=space, conflicts=conflicts,
+        more=after and visit.path_with(after=after),
+    )  # fmt: skip
+
+
+# ------------------------------------------------------------------ one key
+
+
+class _Choice(NamedTuple):
+    """A conflict as a form shows it: its siblings, each with its text and its value as JSON."""
+
+    siblings: list[dict[str, Any]]
+    observed: Observed
+    member: tuple[str, ...]
+    kind: str
+
+
+def _choice(siblings: Sequence[Mapping[str, Any]], shown: Any, field: Any = None) -> _Choice:
+    member = None if field is None else parse_field(field)
+    return _Choice(
+        [
+            {
+                "text": one.get("text") or value_text(one["value"]),
+                **one,
+                "json": json.dumps(to_json(one["value"])),
+                "is_shown": one["value"] == shown,
+            }
+            for one in siblings
+        ],
+        Observed(dot for one in siblings if (dot := parse_dot(one["dot"])) is not None),
+        () if member is None else member.path,
+        "register" if member is None else DATATYPES_BY_CODE[member.datatype].name,
+    )
+
+
+def _file_choice(versions: Sequence[CompetingContent]) -> _Choice:
+    """Return the conflict between contents of a file; each is chosen by its hash."""
+
+    def text(one: CompetingContent) -> str:
+        content = one.content
+        return content if isinstance(content, str) else f"{len(content):,} bytes, {one.hash[:6]}"
+
+    siblings = [{**one.entry.as_value(), "value": one.hash, "text": text(one)} for one in versions]
+    return _choice(siblings, versions[-1].hash)
+
+
+def _parsed_json(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except ValueError as error:
+        raise InvalidValue(f"{text!r:.60} is not JSON", hint="reload the page") from error
+
+
+async def _file_under_key(visit: Visit, options: WriteOptions) -> tuple[Files, str] | None:
+    """Return the space's ``Files`` and the path of the file under the request's key, if any."""
+    if "//" not in visit.key:
+        return None
+    files = visit.opened(options).files
+    held = await files.reader.held(visit.key)
+    return None if held is None else (files, held.record.path)
+
+
+async def _conflicts(visit: Visit) -> web.StreamResponse:
+    """Return the page with the conflicts under a key."""
+    space, key, datatype = visit.space, visit.key, visit.query().datatype
+    if (file := await _file_under_key(visit, WriteOptions())) is not None:
+        versions = await file[0].reader.versions(key)
+        choices = [_file_choice(versions)] if versions else []
+    elif datatype == "map":
+        # The position without a field comes before all members of the map.
+        begun = (space, DATATYPES[datatype].code, key, None)
+        found, _ = await visit.items("conflicts", space, begun, _MOST_FORMS)
+        found = [one for one in found if (one.datatype, one.key) == (datatype, key)]
+        choices = [_choice(one.siblings, one.value, one.field) for one in found]
+    else:
+        reading = await visit.memory.read(space, datatype, key)
+        siblings = [sibling.as_value() for sibling in reading.siblings]
+        choices = [_choice(siblings, reading.value)] if reading.contested else []
+    return await visit.reply(
+        "conflict", section="conflicts", space=space, name=key if file is None else file[1],
+        choices=choices, is_file=file is not None,
+    )  # fmt: skip
+
+
+async def _settle(visit: Visit) -> web.StreamResponse:
+    """Write the value of the form, and redirect to the list of open conflicts."""
+    sent: SettleValue = await visit.form()
+    options = sent.options(visit)
+    async with visit.recorded("settle"):
+        file = await _file_under_key(visit, replace(options, operation_id=None))
+        await (_settle_file(visit, sent, *file) if file else _settle_value(visit, sent, options))
+    return redirect("/conflicts")
+
+
+async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) -> None:
+    datatype: str = visit.query().datatype
+    name, arguments = sent.operation(is_member=datatype == "map")
+    dots = Observed.parse(sent.observed).dots
+    shown = await _shown_entries(visit, sent, datatype, dots)
+    # The new value is about the subjects of the chosen entry. A typed value may contain parts of
+    # any shown entry, so it is about the subjects of all.
+    chosen = [one for one in shown if sent.chosen and thaw(one[1]) == arguments[-1]]
+    persons = {*options.about, *persons_of(chosen or shown)}
+    place = visit.space, DATATYPES[datatype].code, visit.key
+    transaction = options.transaction(options.operation_id)
+    transaction.add(with_added_subjects(Operation(*place, name, arguments, Options(dots)), persons))
+    await visit.memory.commit(transaction, options)
+
+
+async def _shown_entries(
+    visit: Visit, sent: SettleValue, datatype: str, dots: frozenset[int]
+) -> list[Entry]:
+    """Return the entries that the page of a form showed; from the history if they are gone."""
+    memory, place = visit.memory, (visit.space, datatype, visit.key)
+    read: Callable[..., Awaitable[Reading]] = partial(memory.read, *place)
+    if datatype == "map":
+        read = partial(memory.read_member, *place, _parsed_json(sent.member))
+    present = await read()
+    entries = {entry[0]: entry for entry in present.entries}
+    gone = [dot for dot in dots - entries.keys() if present.context.vector.covers(dot)]
+    if len(gone) > _MOST_REPLACED:
+        raise LimitExceeded(f"{len(gone)} values of the form are gone", hint="reload the page")
+    for dot in gone:
+        past = await read(as_of=await memory.moment(dot=str(unpack_dot(dot))))
+        entries.update({entry[0]: entry for entry in past.entries})
+    return [entry for dot, entry in entries.items() if dot in dots]
+
+
+async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str) -> None:
+    """Write the chosen or written content, unless the file was changed or settled meanwhile."""
+    chosen = sent.value() if sent.chosen or not sent.written else None
+    versions = await files.reader.versions(visit.key)
+    dots = [parse_dot(one.entry.dot) for one in versions]
+    if Observed(dot for dot in dots if dot is not None) != Observed.parse(sent.observed):
+        return
+    contents = {one.hash: one.content for one in versions}
+    # Browsers send the line breaks of a form as CRLF.
+    content = sent.written.replace("\r\n", "\n") if chosen is None else contents.get(chosen)
+    if content is None:
+        raise InvalidValue("this content is not among those of the file", hint="reload the page")
+    await files.write(path, content)
+
+
+ROUTES: Final = (
+    page("/conflicts", "page_of_all_conflicts", "The open conflicts", _list, AllConflictsQuery),
+    page(_PATH, "page_of_conflicts", "The conflicts under a key", _conflicts, ConflictPageQuery),
+    form(
+        _PATH, "settle_value_on_page", "Settle conflicting values", _settle, SettleValue,
+        ConflictPageQuery,
+    ),
+)  # fmt: skip

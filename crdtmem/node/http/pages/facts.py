@@ -1,0 +1,180 @@
+"""The pages of facts: their list, the answers to a question, and a fact with its forms."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from aiohttp import web
+from pydantic import Field
+
+from crdtmem.api.export import from_text
+from crdtmem.api.facts import Claim, Facts, Remembered, missing
+from crdtmem.api.facts.reader import IN_CONFLICT
+from crdtmem.api.facts.search_query import PARTS_EXPLAINED
+from crdtmem.crdt.datatypes.fact import SCOPES, content_of
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.conflicts import SettlingForm
+from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
+from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
+
+_HITS: Final = 10
+
+
+class AskingQuery(QueryModel):
+    """The fields of the search form, which browsers also send if they are empty."""
+
+    words: str = Field("", description="Words that a fact must contain, or a question.")
+    user: str = Field("", description="Only facts of this user.")
+    agent: str = Field("", description="Only facts of this agent.")
+    session: str = Field("", description="Only facts of this session.")
+    run: str = Field("", description="Only facts of this run.")
+    contested: bool = Field(False, description="Only contested facts.")
+
+    def scopes(self) -> dict[str, str]:
+        """Return the scopes by name; empty for the facts of all users."""
+        return {name: scope for name in SCOPES if (scope := getattr(self, name))}
+
+    def where(self) -> dict[str, Any]:
+        """Return the filter."""
+        return IN_CONFLICT if self.contested else {}
+
+
+class FactsPageQuery(AskingQuery):
+    """The search form, and the page of its results."""
+
+    cursor: str = Field("", description="The cursor of the previous page.")
+
+
+class RecallPageQuery(AskingQuery):
+    """The search form with a question, optionally about the past."""
+
+    as_of: str = Field("", description="A past moment, such as 2h, or an answer's context.")
+    budget: int = Field(500, ge=1, le=100_000, description="The prompt's size in tokens.")
+
+
+class Settle(SettlingForm):
+    """The form that settles the conflict of a fact."""
+
+    claim: str = Field("", description="The dot of the claim that holds; empty if none does.")
+    text: str = Field("", description="The new text, for a fact without a predicate.")
+    object: str = Field("", description="The new object, for a fact with a predicate.")
+    other: str = Field("", description="The id of another fact, to overrule the verdict on both.")
+    relation: str = Field("", description="What this fact is to that one, or replaced_by.")
+
+
+def _in_scope(visit: Visit, query: AskingQuery) -> Facts:
+    """Return the facts within the scopes of the form; without scopes, those of all users."""
+    facts, scopes = visit.opened().facts, query.scopes()
+    return facts.of(**scopes) if scopes else facts
+
+
+async def _facts(visit: Visit) -> web.StreamResponse:
+    """Return a page of a space's facts."""
+    query: FactsPageQuery = visit.query()
+    facts, after = _in_scope(visit, query), position_after(query.cursor or None)
+    asked: dict[str, Any] = {"where": query.where(), "after": after, "limit": ROWS}
+    if query.words.strip():
+        found = await facts.search(query.words, everybody=True, **asked)
+    else:
+        found = await facts.get_all(everybody=True, **asked)
+    cursor = cursor_after(found)
+    return await visit.reply(
+        "facts", tab="facts", query=query, facts=found.facts,
+        more=cursor and visit.path_with(cursor=cursor),
+    )  # fmt: skip
+
+
+async def _recall(visit: Visit) -> web.StreamResponse:
+    """Return the best answers to a question, the parts of their scores, and the prompt."""
+    query: RecallPageQuery = visit.query()
+    # Without a question no verb is called, so the visitor's rights are checked here.
+    visit.exchange.require("keys", (visit.space,))
+    found = prompt = None
+    if query.words.strip():
+        facts, as_of = _in_scope(visit, query), await visit.moment(query.as_of)
+        asked: dict[str, Any] = {"where": query.where(), "as_of": as_of, "everybody": True}
+        found = await facts.recall(query.words, count=_HITS, **asked)
+        prompt = await facts.assemble(query.words, budget_tokens=query.budget, **asked)
+    hits = [] if found is None else found.hits
+    return await visit.reply(
+        "recall", tab="recall", query=query, found=found, prompt=prompt, parts=PARTS_EXPLAINED,
+        longest=max([sum(max(one, 0) for one in hit.parts.values()) for hit in hits], default=0),
+        used={name for hit in hits for name in hit.parts},
+        again=found is not None and found.context and visit.path_with(as_of=str(found.context)),
+    )  # fmt: skip
+
+
+async def _fact(visit: Visit) -> web.StreamResponse:
+    """Return the page of a fact: its claims by content, and its verdicts."""
+    held = await visit.opened().facts.get(visit.key)
+    if held is None:
+        raise missing(visit.key)
+    fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
+    for claim in fact.claims or (fact,):
+        groups.setdefault(content_of(claim.as_value()), []).append(claim)
+    pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in fact.verdicts]
+    return await visit.reply(
+        "fact", tab="facts", fact=fact, groups=groups,
+        # A resolver may choose a value that equals no claim, or none at all.
+        shown=None if fact.rivals else content_of(fact.as_value()),
+        verdicts=[(one, Observed(filter(None, dots))) for one, dots in pairs],
+    )  # fmt: skip
+
+
+async def _change(visit: Visit) -> web.StreamResponse:
+    """Settle a conflict or overrule a verdict, and redirect to the fact."""
+    sent: Settle = await visit.form()
+    async with visit.recorded("overrule" if sent.other else "settle"):
+        await (_overrule if sent.other else _settle)(visit, sent)
+    return redirect(path_to("facts", visit.space, visit.key))
+
+
+async def _settle(visit: Visit, sent: Settle) -> None:
+    said = {name: value for name in ("text", "object") if (value := getattr(sent, name))}
+    if sent.claim and said:
+        raise InvalidValue(
+            "a claim was chosen, and another one written",
+            hint="go back, and choose “None of these” if what you wrote holds",
+        )
+    if "object" in said:
+        said["object"] = from_text(said["object"])
+    options = sent.options(visit)
+    work = visit.opened(options).facts.resolve(
+        visit.key, dot=sent.claim or None, expect=Observed.parse(sent.observed), **said
+    )
+    await remember(visit.memory, work, options, Remembered(visit.key, "update", "settled"))
+
+
+async def _overrule(visit: Visit, sent: Settle) -> None:
+    """Store the verdict of the form, unless one of its claims has changed since the page."""
+    options, seen = sent.options(visit), Observed.parse(sent.observed).dots
+    facts = visit.opened(options).facts
+
+    async def relate() -> Remembered:
+        pair = [await facts.get(name) for name in (visit.key, sent.other)]
+        shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
+        if len(shown) < len(pair):
+            raise ConditionFailed("one of the facts has changed", hint="go back, and reload")
+        is_reversed = sent.relation == REPLACED_BY
+        first, second = shown[::-1] if is_reversed else shown
+        return await facts.relate(first, REPLACES if is_reversed else sent.relation, second)
+
+    done = await remember(visit.memory, relate(), options, Remembered(visit.key, "update"))
+    if done.reason:
+        raise ConditionFailed(done.reason, hint="go back, and give a higher trust")
+
+
+ROUTES: Final = (
+    page("/facts/{space}", "page_of_facts", "A space's facts", _facts, FactsPageQuery),
+    page("/recall/{space}", "page_of_recall", "What answers a question", _recall, RecallPageQuery),
+    page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact),
+    form(
+        "/facts/{space}/{id}", "settle_on_page", "Settle a conflict, or overrule a verdict,",
+        _change, Settle,
+    ),
+)  # fmt: skip

@@ -1,0 +1,25 @@
+"""The table of the console's routes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtmem.node.http.pages import (
+    access,
+    activity,
+    budgets,
+    cluster,
+    conflicts,
+    facts,
+    spaces,
+    streams,
+    subjects,
+    tasks,
+    values,
+)
+
+_TOPICS: Final = (
+    cluster, spaces, facts, values, streams, tasks, budgets, conflicts, activity, access, subjects,
+)  # fmt: skip
+
+PAGE_ROUTES: Final = tuple([route for topic in _TOPICS for route in topic.ROUTES])

@@ -1,0 +1,198 @@
+"""One request for a page, and the routes of pages and forms.
+
+A page reads and writes only through verbs, so it has the rights and limits of its visitor's API
+key, and ``crdtmem console`` can serve it over a client. Forms are the one kind of write that a
+foreign web page can make a browser send: see ``HttpExchange.form``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import parse_qsl
+
+from aiohttp import web
+from pydantic import BaseModel, Field
+
+from crdtmem.api.session import Session
+from crdtmem.api.space import Space
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import ConditionFailed, ConfigError, CrdtmemError, Forbidden
+from crdtmem.node.access.grant import Role
+from crdtmem.node.http.backend import RequestBackend
+from crdtmem.node.http.exchange import HEADERS, HttpExchange
+from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
+from crdtmem.node.http.routing import Route, space_of
+from crdtmem.replica.transaction import WriteOptions
+
+if TYPE_CHECKING:
+    from crdtmem.client.client import Client
+
+ROWS: Final = 25
+"""The rows of a list, so that a page has a few screens."""
+
+_READ_REFUSALS: Final = frozenset({404, 409, 410, 413, 429, 503, 504})
+_WRITE_REFUSALS: Final = _READ_REFUSALS | {412, 422, 507}
+
+
+class OfSpaceQuery(QueryModel):
+    """The query of a page that shows one space, or all."""
+
+    space: str = Field("", description="A space, as in paths; empty for all spaces.")
+
+    def labels(self) -> SpaceName | None:
+        """Return the labels of the space."""
+        return space_of(self.space) if self.space else None
+
+
+class ClientExchange(HttpExchange):
+    """A request to ``crdtmem console``, whose verbs go to a ``client``."""
+
+    __slots__ = ("client",)
+    client: Client
+
+    async def ask(
+        self, verb: str, body: Any, on_part: Callable[[Any], Awaitable[None]] | None = None
+    ) -> Any:
+        """Call a verb, and return its answer as plain values."""
+        if on_part is None:
+            return await self.client.call(verb, body)
+        async for part in await self.client.events(verb, body):
+            await on_part(part)
+        return None
+
+    def release_admission(self) -> None:
+        """Do nothing: this server has no admission."""
+
+
+class Visit:
+    """One request for a page, or one sent form. ``memory`` has the rights of the visitor."""
+
+    def __init__(self, exchange: HttpExchange) -> None:
+        self.exchange = exchange
+        self.query, self.form = exchange.query, exchange.form
+        self.memory = (
+            exchange.client if isinstance(exchange, ClientExchange) else RequestBackend(exchange)
+        )
+        self._has_node = not isinstance(exchange, ClientExchange)
+
+    @property
+    def space(self) -> SpaceName:
+        """The space in the path."""
+        return self.exchange.space
+
+    @property
+    def key(self) -> str:
+        """The key or id in the path."""
+        return self.exchange.key
+
+    def opened(self, options: WriteOptions | None = None) -> Space[Any]:
+        """Return the space in the path; by default it is written as the author of the API key."""
+        options = options or WriteOptions(self.exchange.author)
+        return Session(self.memory, options).space(*self.space)
+
+    async def call(self, verb: str, *body: Any) -> Any:
+        """Call a verb whose answer is plain values."""
+        return await self.exchange.ask(verb, body)
+
+    async def items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
+        """Call a verb that answers in parts; return their items, and the result at the end."""
+        return await self.memory._items(verb, *values)
+
+    async def if_allowed(self, verb: str, *body: Any) -> Any:
+        """Call a verb; return ``None`` if the visitor may not, or if it needs a missing node."""
+        try:
+            return await self.call(verb, *body)
+        except (Forbidden, ConfigError):
+            return None
+
+    async def moment(self, text: str) -> Context | None:
+        """Return the context of a moment that a visitor has typed, ``None`` for an empty text."""
+        return await self.exchange.moment(text.strip())
+
+    async def require_whole_memory(self, command: str) -> None:
+        """Raise ``ConditionFailed`` on a shard, for a change that has to reach all shards."""
+        if await self.if_allowed("shards", 0) is not None:
+            raise ConditionFailed(
+                "this node has one shard of the memory, and the others would not be changed",
+                hint=f"use `{command}`, which reaches all shards",
+            )
+
+    @asynccontextmanager
+    async def recorded(self, action: str, details: str = "") -> AsyncIterator[None]:
+        """Note a change of the space in the audit log. No key is named: it may name a person."""
+        details = ", ".join(filter(None, (f"space {space_text(self.space)}", details)))
+        end, result = None, "cancelled"
+        if self._has_node:
+            audit = self.exchange.face.node.audit
+            end = audit.note_from_console(action, details, self.exchange.grant)
+        try:
+            yield
+            result = "done"
+        except CrdtmemError as error:
+            result = error.code
+            raise
+        finally:
+            if end is not None:
+                end(result)
+            else:
+                # A store without a node has no audit log.
+                with suppress(ConfigError):
+                    await self.call("record", action, details, result)
+
+    def path_with(self, **changes: Any) -> str:
+        """Return the address of this page, with some fields of its query changed."""
+        path = self.exchange.request.rel_url.raw_path
+        return path + path_to("", **dict(parse_qsl(self.exchange.target.query)) | changes)[1:]
+
+    async def reply(self, template: str, *, script: str = "", **values: Any) -> web.Response:
+        """Render a page on a thread, so that other requests are served meanwhile."""
+        grant = self.exchange.grant
+        role = Role.ADMIN if grant is None else grant.role
+        is_operator = grant is None or grant.is_operator
+        rights = role >= Role.WRITE, role is Role.ADMIN, is_operator
+        values["viewer"] = Viewer(*rights, self._has_node, self.exchange.author)
+        if "{space}" in self.exchange.route.path:
+            values = {"space": self.space, "section": "spaces", **values}
+        body = await asyncio.to_thread(render, template, script=script, **values)
+        return web.Response(body=body, headers={**HEADERS, **page_headers(script)})
+
+
+PageHandler = Callable[[Visit], Awaitable[web.StreamResponse]]
+
+
+def redirect(path: str) -> web.Response:
+    """Return the answer to a form, after which the browser opens another page."""
+    return web.Response(status=303, headers={**HEADERS, "Location": path})
+
+
+def page(
+    path: str, name: str, shown: str, handler: PageHandler, query: type[BaseModel] | None = None
+) -> Route:
+    """Return the route of a page."""
+    return Route(
+        "GET", path, name, f"{shown}, as a page.", lambda exchange: handler(Visit(exchange)),
+        tag="pages", media="text/html", query=query, refusals=_READ_REFUSALS,
+    )  # fmt: skip
+
+
+def form(
+    path: str,
+    name: str,
+    change: str,
+    handler: PageHandler,
+    body: type[BaseModel],
+    query: type[BaseModel] | None = None,
+) -> Route:
+    """Return the route to which a page sends its form."""
+    return Route(
+        "POST", path, name, f"{change} by a page's form.", lambda sent: handler(Visit(sent)),
+        tag="pages", media="text/html", body=body, is_form=True, status=303, query=query,
+        description="Accepted only from pages of this node: programs use the operations of `/v1`.",
+        refusals=_WRITE_REFUSALS,
+    )  # fmt: skip

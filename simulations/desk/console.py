@@ -1,0 +1,41 @@
+"""The operator, who opens the pages of the console while the desk works."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import aiohttp
+
+from crdtmem.errors import CrdtmemError, Unreachable, error_from_code
+from simulations.desk.app import SPACE
+
+OF_CUSTOMERS: Final = (
+    f"/facts/{SPACE}", f"/tasks/{SPACE}?state=all", f"/events/{SPACE}?stream=calls",
+    f"/runs/{SPACE}", "/conflicts", "/activity",
+)  # fmt: skip
+"""The pages that name customers without being asked for one."""
+
+PAGES: Final = (
+    *OF_CUSTOMERS, "/", "/cluster", "/work", "/budgets", "/access", "/access/audit", "/persons",
+    f"/spaces/{SPACE}", f"/values/{SPACE}", f"/runs/{SPACE}?key={{user}}",
+    f"/recall/{SPACE}?user={{user}}&words=budget",
+)  # fmt: skip
+"""What the operator opens; ``{user}`` stands for a customer."""
+
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=30)
+
+
+async def open_page(address: str, key: str, path: str) -> str:
+    """Return a page of a node. Raises the node's error, or ``Unreachable``."""
+    headers = {"Authorization": f"Bearer {key}"}
+    try:
+        async with aiohttp.request(
+            "GET", f"http://{address}{path}", headers=headers, timeout=_TIMEOUT
+        ) as answer:
+            if answer.ok:
+                return await answer.text()
+            problem = await answer.json(content_type=None)
+    except (aiohttp.ClientError, TimeoutError) as error:
+        raise Unreachable(f"{path}: {error!r}") from error
+    failed: CrdtmemError = error_from_code(problem["code"], f"{path}: {problem['detail']}", "", {})
+    raise failed

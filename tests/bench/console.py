@@ -1,0 +1,125 @@
+"""Measures the console's pages on a node with many spaces, events and tasks.
+
+The node is a process of its own. While each page is fetched, a client reads a key again and again:
+its longest wait shows whether the page holds up others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import statistics
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from typing import Any
+
+import aiohttp
+
+from crdtmem import connect
+from tests.bench.report import Row
+from tests.console.furnished import furnish
+
+PAGE_LIMIT_MS = 300
+_PER_TRANSACTION = 1_000
+_PATHS = (
+    "/", "/spaces", "/spaces?below=threads", "/spaces?name=threads/99", "/spaces/team",
+    "/facts/team", "/recall/team?words=Where+does+Eve+live", "/values/team", "/files/team",
+    "/events/team", "/events/team?stream=calls", "/events/team?stream=calls&words=999",
+    "/events/team?stream=calls&key=run-7", "/runs/team", "/runs/team?key=run-7", "/work",
+    "/tasks/team", "/tasks/team?state=waiting", "/tasks/team?state=waiting&words=none",
+    "/conflicts", "/budgets", "/activity", "/cluster", "/access", "/access/audit", "/persons",
+    "/persons?name=eve", "/persons?words=miller", "/persons/erase?name=eve",
+)  # fmt: skip
+_OF_A_KEY = ("/", "/work", "/budgets", "/conflicts", "/activity")
+"""Pages over all spaces, for a key that sees one."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The sizes of the node, and how often each page is fetched."""
+
+    spaces: int = 100_000
+    events: int = 1_000_000
+    tasks: int = 100_000
+    rounds: int = 5
+    directory: str = ""
+
+    @classmethod
+    def quick(cls) -> Plan:
+        return cls(1_000, 10_000, 1_000, 1)
+
+
+async def fill(client: Any, plan: Plan) -> None:
+    await furnish(client, "eve", "team")
+    for first in range(0, max(plan.spaces, plan.events, plan.tasks), _PER_TRANSACTION):
+        async with client.session(author="ada").transaction() as opened:
+            team = opened.space("team")
+            for number in range(first, first + _PER_TRANSACTION):
+                if number < plan.spaces:
+                    opened.space("threads", str(number)).put("state", number)
+                if number < plan.tasks:
+                    await team.tasks.add({"mail": number}, kind="ticket")
+                if number < plan.events:
+                    call = {"tool": "search", "number": number}
+                    team.stream("calls").publish(call, kind="call", key=f"run-{number % 1_000}")
+    for name, shared in (("auditors", False), ("billing", True), ("mailing", True)):
+        async with (
+            await client.space("team").stream("calls").subscribe(name, shared=shared) as group
+        ):
+            await group.take(10)
+            await group.commit()
+
+
+async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "") -> Row:
+    waits_s, times_ms = [0.0], []
+
+    async def read_on() -> None:
+        while True:
+            began_s = time.perf_counter()
+            await client.space("team").get("city")
+            waits_s.append(time.perf_counter() - began_s)
+            await asyncio.sleep(0.005)
+
+    reading = asyncio.create_task(read_on())
+    for _ in range(rounds + 1):
+        began_s = time.perf_counter()
+        async with http.get(path, headers={"Authorization": f"Bearer {key}"}) as answer:
+            size = len(await answer.read())
+        times_ms.append(1_000 * (time.perf_counter() - began_s))
+    reading.cancel()
+    extra = {"first ms": round(times_ms[0]), "longest wait ms": round(1_000 * max(waits_s))}
+    name, median_ms = path + (", for a key" if key else ""), statistics.median(times_ms[1:])
+    return Row(name, median_ms, "ms", "limit", PAGE_LIMIT_MS, extra={**extra, "KiB": size >> 10})
+
+
+async def measure(ready: dict[str, Any], plan: Plan) -> list[Row]:
+    async with (
+        connect(ready["control"], timeout_ms=120_000) as client,
+        aiohttp.ClientSession(ready["http"], raise_for_status=True) as http,
+    ):
+        if not await client.space("team").keys():
+            await fill(client, plan)
+        wanted = {"name": "bot", "author": "bot", "role": "read", "spaces": (("team",),)}
+        key = (await client.call("create_api_key", (wanted,)))["key"]
+        rows = [await _measured(http, client, path, plan.rounds) for path in _PATHS]
+        return rows + [await _measured(http, client, path, plan.rounds, key) for path in _OF_A_KEY]
+
+
+async def _with_node(folder: str, plan: Plan) -> list[Row]:
+    flags = "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--log-level=error", "--json"
+    command = sys.executable, "-m", "crdtmem", "node", *flags
+    node = await asyncio.create_subprocess_exec(*command, cwd=folder, stdout=-1)
+    try:
+        ready = json.loads(await node.stdout.readline())
+        return await measure({**ready, "control": f"{folder}/crdtmem.sock"}, plan)
+    finally:
+        node.terminate()
+        await node.communicate()
+
+
+def run(plan: Plan) -> list[Row]:
+    """Return a row for each page. A store that ``plan.directory`` has already is used again."""
+    with tempfile.TemporaryDirectory() as folder:
+        return asyncio.run(_with_node(plan.directory or folder, plan))

@@ -1,0 +1,126 @@
+"""A change by a page needs its role, asks first, and is in the audit log."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from crdtmem.client.client import connect
+from tests.access.keyed import bearer, make_key
+from tests.console.furnished import furnish
+from tests.console.page_reader import look, press
+from tests.server.serving import Served, run
+from tests.waiting import eventually, eventually_answered
+
+
+async def _key(served: Served, role: str, *spaces: str, **more: Any) -> Any:
+    async with await connect(served.node.readiness()["control"]) as owner:
+        return await make_key(owner, role, *spaces, **more)
+
+
+async def _recorded(served: Served, action: str, result: str = "done") -> dict[str, Any]:
+    def found() -> Any:
+        records = served.node.audit.latest(10, action)
+        return next((one for one in records if one.get("result") == result), None)
+
+    return await eventually(found, f"record of {action}")
+
+
+@pytest.mark.parametrize(
+    ("state", "do", "after"), [("failed", "retry", "waiting"), ("waiting", "cancel", "cancelled")]
+)
+def test_task_is_changed_after_a_question(state: str, do: str, after: str, tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await furnish(served.node.memory, "mail", "team")
+        tasks = served.node.memory.space("team").tasks
+        (task,) = await tasks.list(state)
+        path = f"/tasks/team/{task.id}"
+        listed = await look(served, f"/tasks/team?state={state}")
+        asking = await look(served, listed.links[f"{do.capitalize()}…"])
+        assert f"{do.capitalize()} this task?" in asking.text
+        reader, admin = [await _key(served, role, "team") for role in ("read", "admin")]
+        assert (await press(served, path, asking.fields, **bearer(reader))).status == 403
+        assert (await tasks.get(task.id)).state == state
+        assert (await press(served, path, asking.fields, **bearer(admin))).status == 303
+        assert (await tasks.get(task.id)).state == after
+        record = await _recorded(served, f"console: {do} task")
+        assert (record["key"], record["details"]) == (admin["id"], "space team")
+        assert (await press(served, "/tasks/team/none", {"do": do})).code == "condition_failed"
+        await _recorded(served, f"console: {do} task", "condition_failed")
+
+    run(tmp_path, scene)
+
+
+def test_settlements_are_recorded_without_their_keys(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await furnish(served.node.memory, "alice", "team")
+        reader = bearer(await _key(served, "read", "team"))
+        while paths := [one for one in (await look(served, "/conflicts")).hrefs if "/team/" in one]:
+            page = await look(served, paths[0])
+            assert "Settle this?" in page.text
+            choice = "claim" if paths[0].startswith("/facts/") else "chosen"
+            fields = {**page.fields, choice: page.radios[0]}
+            fields = {name: value for name, value in fields.items() if name != "other"}
+            fields["observed"] = page.first_fields["observed"]
+            assert (await press(served, paths[0], fields, **reader)).status == 403
+            assert (await press(served, paths[0], fields)).status == 303
+        await eventually(
+            lambda: len(served.node.audit.latest(9, "console: settle")) == 3, "records"
+        )
+        assert (await _recorded(served, "console: settle"))["details"] == "space team"
+        assert "console: settle" in (await look(served, "/access/audit?words=SETTLE")).text
+
+    run(tmp_path, scene)
+
+
+def test_key_shows_its_last_use_and_is_revoked_by_an_operator(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        key = await _key(served, "admin", "team", name="mailroom")
+        page = await look(served, "/access")
+        assert "not seen never" in page.text
+        await served.good("PUT", "/v1/spaces/team/register/city", {"value": 1}, **bearer(key))
+        assert "not seen never" not in (await look(served, "/access")).text
+        asking = await look(served, page.links["Revoke…"])
+        assert "Revoke this key?" in asking.text
+        assert (await press(served, "/access/revoke", asking.fields, **bearer(key))).status == 403
+        assert (await press(served, "/access/revoke", asking.fields)).status == 303
+        assert (await served.ask("GET", "/spaces", headers=bearer(key))).status == 401
+        assert (await _recorded(served, "revoke key"))["details"] == key["id"]
+        assert "Revoke…" not in (await look(served, "/access")).links
+
+    run(tmp_path, scene)
+
+
+def test_erasure_removes_what_its_preview_showed_and_nothing_else(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory, path = served.node.memory, "/persons/erase"
+        await memory.session(about="alice").space("team").put("city", "Oslo")
+        await memory.space("team").put_many({"t1": "Miller called", "menu": "soup"})
+        found = await look(served, "/persons?name=alice")
+        assert b"Oslo" in (await served.ask("GET", found.links["Export"])).value
+        assert "Erase 1 entry from" in (await look(served, found.links["Erase…"])).text
+
+        async def previewed() -> dict[str, str]:
+            page = await look(served, f"{path}?name=alice&words=miller")
+            assert "Miller called" in page.text
+            return {**page.fields, "reason": "asked", "repeated": "alice"}
+
+        fields = await previewed()
+        admin = bearer(await _key(served, "admin", "team"))
+        assert (await press(served, path, fields, **admin)).status == 403
+        assert (await press(served, path, {**fields, "repeated": "bob"})).code == "invalid_value"
+        await memory.space("team").put("t2", "Miller wrote")
+        assert (await press(served, path, fields)).code == "condition_failed"
+        assert await memory.erasures() == []
+        assert (await press(served, path, await previewed())).status == 303
+        assert await memory.space("team").keys() == ["menu"]
+        await _recorded(served, "erase")
+
+        async def is_complete() -> bool:
+            return "bytes erased everywhere" in (await look(served, "/persons")).text
+
+        await eventually_answered(is_complete, "end of the erasure")
+
+    run(tmp_path, scene)
