@@ -266,8 +266,8 @@ class Backend(Protocol):
     ) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
-        Files whose concurrent edits were merged need no decision, and are listed only with
-        ``merged``.
+        Tasks, and files whose concurrent edits were merged, need no decision, and are listed only
+        with ``merged``.
         """
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:

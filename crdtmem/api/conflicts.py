@@ -1,9 +1,10 @@
-"""Separates conflicts that need a decision from files whose concurrent changes merged.
+"""Separates conflicts that need a decision from files and tasks whose changes merge.
 
 Each change of a file writes its record (see ``api.files.records``), so concurrent edits of a text
 leave several records although the text holds all the edits. These records are no disagreement. A
 file is in conflict only where one content replaced another: a binary file, a large one, or a text
-that became a binary file meanwhile.
+that became a binary file meanwhile. Records of tasks and of workers' requests are chosen by the
+rules of ``replica.tasks``, and a person's choice among them could hand a task out twice.
 """
 
 from __future__ import annotations
@@ -12,13 +13,22 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from crdtmem.replica.read_results import Conflict
+from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, TASK_PREFIX, current_record
 
 
 def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
-    """Yield conflicts without those of files that merged."""
+    """Yield conflicts without those of tasks, and of files that merged."""
     for conflict in conflicts:
-        if conflict.datatype != "register" or "//" not in conflict.key or not _merged(conflict):
+        if conflict.datatype != "register" or not (
+            _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
+        ):
             yield conflict
+
+
+def _is_of_queue(conflict: Conflict) -> bool:
+    key = conflict.key
+    is_named = conflict.space[-1] == SPACE_LABEL and key.startswith((TASK_PREFIX, REQUEST_PREFIX))
+    return is_named and all(current_record(key, [one["value"]]) for one in conflict.siblings)
 
 
 def file_version_text(key: str, value: Any) -> str | None:

@@ -101,6 +101,7 @@ nav:
           - kafka.md
   - Operation:
       - operation.md
+      - console.md
       - access.md
       - scale.md
       - upgrade.md

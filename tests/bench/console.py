@@ -12,12 +12,12 @@ import statistics
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import aiohttp
 
-from crdtmem import connect
+from crdtmem import Policy, connect
 from tests.bench.report import Row
 from tests.console.furnished import furnish
 
@@ -30,8 +30,10 @@ _PATHS = (
     "/events/team?stream=calls&key=run-7", "/runs/team", "/runs/team?key=run-7", "/work",
     "/tasks/team", "/tasks/team?state=waiting", "/tasks/team?state=waiting&words=none",
     "/conflicts", "/budgets", "/activity", "/cluster", "/access", "/access/audit", "/persons",
-    "/persons?name=eve", "/persons?words=miller", "/persons/erase?name=eve",
+    "/persons?name=eve",
 )  # fmt: skip
+_WALKS = ("/persons?words=miller", "/persons/erase?name=eve")
+"""Pages that read all data, and are fetched only twice."""
 _OF_A_KEY = ("/", "/work", "/budgets", "/conflicts", "/activity")
 """Pages over all spaces, for a key that sees one."""
 
@@ -53,6 +55,7 @@ class Plan:
 
 async def fill(client: Any, plan: Plan) -> None:
     await furnish(client, "eve", "team")
+    await client.space("team").set_policy(Policy())
     for first in range(0, max(plan.spaces, plan.events, plan.tasks), _PER_TRANSACTION):
         async with client.session(author="ada").transaction() as opened:
             team = opened.space("team")
@@ -104,6 +107,7 @@ async def measure(ready: dict[str, Any], plan: Plan) -> list[Row]:
         wanted = {"name": "bot", "author": "bot", "role": "read", "spaces": (("team",),)}
         key = (await client.call("create_api_key", (wanted,)))["key"]
         rows = [await _measured(http, client, path, plan.rounds) for path in _PATHS]
+        rows += [await _measured(http, client, path, 1) for path in _WALKS]
         return rows + [await _measured(http, client, path, plan.rounds, key) for path in _OF_A_KEY]
 
 
@@ -119,7 +123,7 @@ async def _with_node(folder: str, plan: Plan) -> list[Row]:
         await node.communicate()
 
 
-def run(plan: Plan) -> list[Row]:
+def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Return a row for each page. A store that ``plan.directory`` has already is used again."""
     with tempfile.TemporaryDirectory() as folder:
-        return asyncio.run(_with_node(plan.directory or folder, plan))
+        return asyncio.run(_with_node(plan.directory or folder, plan)), asdict(plan)

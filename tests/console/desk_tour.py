@@ -113,7 +113,7 @@ class Operator:
 
 async def overview(operator: Operator) -> None:
     """Is all well, and how busy is it?"""
-    await operator.sees(re.compile("^All 3 members"), "from other nodes", "of the slowest member")
+    await operator.sees(re.compile("^All 3 members"), "from other nodes", "slowest member")
     assert await operator.tab.get_by_role("img", name="Regions and links").is_visible()
     assert await operator.tab.locator(".chart polyline").count() == 4
 

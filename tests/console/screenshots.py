@@ -6,6 +6,7 @@ With a folder, all tours are pictured there instead, each wide and narrow, light
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 import tempfile
 from pathlib import Path
@@ -36,4 +37,6 @@ async def picture(target: Path | None) -> None:
 
 
 if __name__ == "__main__":
+    # Some of the desk's tasks fail on purpose.
+    logging.disable(logging.ERROR)
     asyncio.run(picture(Path(sys.argv[1]) if sys.argv[1:] else None))

@@ -5,9 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from crdtmem import Policy
+from crdtmem.api.conflicts import open_conflicts
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.health.load import STEP_US, LoadHistory
 from crdtmem.node.http.pages.charts import charts_of
+from crdtmem.replica.read_results import Conflict
 from tests.console.furnished import furnish
 from tests.console.page_reader import Page, look
 from tests.server.serving import Served, run
@@ -130,6 +132,32 @@ def test_tasks_begin_with_failed_ones_and_are_searched(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_records_of_a_queue_are_no_conflicts_to_settle(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await served.node.memory.space("team").tasks.add("mail")
+        queue = served.node.memory.space("team", "tasks")
+        (key,) = await queue.keys()
+        record = await queue.get(key)
+
+        def is_open(space: tuple[str, ...], other: object) -> bool:
+            siblings = [{"value": record}, {"value": other}]
+            return any(open_conflicts([Conflict(space, "register", key, None, "", 1, siblings)]))
+
+        assert not is_open(("team", "tasks"), {**record, "state": "cancelled"})
+        assert is_open(("team", "tasks"), "written by another program")
+        assert is_open(("team",), {**record, "state": "cancelled"})
+
+    run(tmp_path, scene)
+
+
+def test_person_shows_a_fact_with_a_predicate_as_a_sentence(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await served.node.memory.space("team").facts.of(user="eve").set("eve", "likes", "tea")
+        assert "eve likes tea" in (await look(served, "/persons?name=eve")).text
+
+    run(tmp_path, scene)
+
+
 def test_prompt_is_that_of_assemble_now_and_then(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         facts = served.node.memory.space("team").facts.of(user="eve")
@@ -153,6 +181,6 @@ def test_charts_show_rates_and_the_longest_lag_of_each_step_for_an_hour() -> Non
     assert len(history.samples) * STEP_US == 3_600_000_000
     writes, lag, memory = charts_of(history.samples, 4_000_000_000)
     assert [line.latest for line in writes.lines] == ["20/s", "5.0/s"]
-    assert (lag.lines[0].highest, memory.top) == ("7 s", "1.0 GiB")
+    assert (lag.lines[0].highest, memory.lines[0].latest) == ("7 s", "1.0 GiB")
     assert lag.lines[0].points.startswith("0.0,100.0 ")
-    assert lag.lines[0].points.endswith(" 100.0,0.0")
+    assert lag.lines[0].points.endswith(" 100.0,20.0")

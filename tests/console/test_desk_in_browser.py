@@ -16,7 +16,7 @@ from tests.console import desk_tour
 from tests.console.desk_tour import TOURS, Operator, running_desk, take
 from tests.servers import axe_script
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("console")]
+pytestmark = [pytest.mark.slow]
 
 needs("browser", "npm")
 
@@ -24,9 +24,8 @@ _LOOKS = (("light", 1_280), ("dark", 320))
 _SCREENS_PX = 4 * 900
 
 
-@pytest.fixture(scope="module")
-def desk() -> Iterator[Any]:
-    """Yield a function that runs a scene with the desk, which all tests share."""
+def _desk() -> Iterator[Any]:
+    """Yield a function that runs a scene with the desk."""
     with TemporaryDirectory() as folder, asyncio.Runner() as runner:
         opening = running_desk(Path(folder))
         running = runner.run(opening.__aenter__())
@@ -34,6 +33,10 @@ def desk() -> Iterator[Any]:
             yield lambda scene: runner.run(scene(running))
         finally:
             runner.run(opening.__aexit__(None, None, None))
+
+
+desk = pytest.fixture(_desk, scope="module", name="desk")
+own_desk = pytest.fixture(_desk, name="own_desk")
 
 
 async def check_look(tab: Any) -> None:
@@ -71,7 +74,7 @@ def test_other_pages_fit_and_pass_axe(desk: Any) -> None:
     desk(scene)
 
 
-def test_changes_ask_first_and_reach_the_audit_log(desk: Any) -> None:
+def test_changes_ask_first_and_reach_the_audit_log(own_desk: Any) -> None:
     async def confirm(operator: Operator, button: str) -> None:
         await check_look(operator.tab)
         await operator.use(button, "button")
@@ -104,4 +107,4 @@ def test_changes_ask_first_and_reach_the_audit_log(desk: Any) -> None:
                 "console: retry task", "console: settle", "console: overrule", "erase"
             )
 
-    desk(scene)
+    own_desk(scene)

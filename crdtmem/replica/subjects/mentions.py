@@ -411,6 +411,8 @@ def _mention_if_words_match(
     if type(value) is dict and type(value.get("text")) is str:
         # Facts, messages and notes have what people read under this name.
         text = value["text"]
+    elif datatype == "fact" and type(value) is dict and "predicate" in value:
+        text = " ".join([_text(value.get(name)) for name in ("subject", "predicate", "object")])
     return Mention(
         space, datatype, key, field, text[:_SHOWN_CHARACTERS],
         author, region, time_us, dot, tuple(subjects), tuple(matched),

@@ -9,8 +9,9 @@ from crdtmem.crdt.counted import size_text
 from crdtmem.node.health.load import SPAN_US, Sample
 from crdtmem.node.http.pages.parts import duration_text
 
-_SHORTEST_US: Final = 300_000_000
-"""A node that has just started shows five minutes, not a dot at the end of an empty hour."""
+_HEADROOM: Final = 1.25
+_SHORTEST_US: Final = 120_000_000
+"""A node that has just started shows two minutes, not a dot at the end of an empty hour."""
 
 
 class Line(NamedTuple):
@@ -35,6 +36,11 @@ def _rate_text(rate: float) -> str:
     return f"{rate:,.0f}/s" if rate >= 9.5 or not rate else f"{rate:.1f}/s"
 
 
+def _lag_text(lag_us: float) -> str:
+    """Return a lag, which a node measures once a second."""
+    return "under 1 s" if lag_us < 1_000_000 else duration_text(lag_us)
+
+
 def charts_of(rows: Sequence[Sequence[Any]], now_us: int) -> list[Chart]:
     """Return the charts of the answer of the verb ``load``; none before its first sample."""
     samples = [Sample(*row) for row in rows if 0 <= now_us - row[0] <= SPAN_US]
@@ -44,7 +50,7 @@ def charts_of(rows: Sequence[Sequence[Any]], now_us: int) -> list[Chart]:
 
     def chart(title: str, text: Callable[[Any], str], least: float, **fields: str) -> Chart:
         series = {name: [getattr(one, field) for one in samples] for field, name in fields.items()}
-        top = max(least, *map(max, series.values()))
+        top = max(least, _HEADROOM * max(map(max, series.values())))
         across = [100 - 100 * (now_us - one.time_us) / span_us for one in samples]
         lines = []
         for name, values in series.items():
@@ -55,6 +61,6 @@ def charts_of(rows: Sequence[Sequence[Any]], now_us: int) -> list[Chart]:
 
     return [
         chart("Writes", _rate_text, 1, written="here", received="from other nodes"),
-        chart("Lag", duration_text, 1_000_000, lag_us="of the slowest member"),
-        chart("Memory", size_text, 1, memory_bytes="of this node"),
+        chart("Lag", _lag_text, 5_000_000, lag_us="slowest member"),
+        chart("Memory", size_text, 1, memory_bytes="here"),
     ]

@@ -131,7 +131,10 @@ def _listed(conflict: Conflict) -> ListedConflict:
     space, key, datatype = conflict.space, conflict.key, conflict.datatype
     if datatype == "fact":
         sides = {_claim_text(one["value"]): one for one in conflict.siblings}
-        return ListedConflict(space, "fact", path_to("facts", space, key), sides)
+        first = conflict.siblings[0]["value"]
+        user = first.get("user") if isinstance(first, dict) else None
+        name = f"fact of user {user}" if user else "fact"
+        return ListedConflict(space, name, path_to("facts", space, key), sides)
     versions = [file_version_text(key, one["value"]) for one in conflict.siblings]
     sides = {
         version or value_text(one["value"]): one
