@@ -11,15 +11,17 @@ if TYPE_CHECKING:
     from crdtmem.replica.subjects.mentions import Mention
 
 
-async def entries_about(client: VerbReads, subject: str, words: Iterable[str]) -> list[Mention]:
+async def entries_about(
+    client: VerbReads, subject: str, words: Iterable[str], *, derived: bool = True
+) -> list[Mention]:
     """Return the entries that are about a subject or contain any of ``words``, without repeats.
 
-    Entries that were derived from those are included.
+    With ``derived``, entries that name one of those as evidence are included.
     """
     found = await client.mentions(about=subject)
     for text in words:
         found += await client.mentions(text)
-    if found:
+    if found and derived:
         found += await client.mentions(based_on=found)
     entries: dict[tuple[Any, ...], Mention] = {}
     for one in found:

@@ -2227,8 +2227,8 @@ class SyncMemoryProtocol(Shell):
     def conflicts(self, space: AnySpace | None = None, *, merged: bool = False) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
-        Files whose concurrent edits were merged need no decision, and are listed only with
-        ``merged``.
+        Tasks, and files whose concurrent edits were merged, need no decision, and are listed only
+        with ``merged``.
         """
 
     def usage(self, space: AnySpace) -> dict[str, int | None]:

@@ -64,6 +64,21 @@ def test_lists_show_each_row_once_across_their_pages(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_few_budgets_among_many_spaces_are_listed_in_order(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with served.node.memory.transaction() as opened:
+            for number in reversed(range(1_500)):
+                opened.space("threads", f"{number:04}").put("key", 1)
+                if number % 50 == 0:
+                    opened.space("threads", f"{number:04}").bounded_counter("tokens").mint(1)
+        await served.node.memory.space("threads", "0050").bounded_counter("tokens").delete()
+        pages = await _pages(served, "/budgets", "More budgets")
+        listed = [name for page in pages for name in page.links if name.startswith("threads")]
+        assert listed == [f"threads / {number:04}" for number in (0, *range(100, 1_500, 50))]
+
+    run(tmp_path, scene)
+
+
 def test_renamed_file_is_found_by_its_present_path(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         space = served.node.memory.space("team")

@@ -71,6 +71,7 @@ Page = tuple[list[Item], str | None]
 
 _READINGS_PER_SLICE: Final = 200
 _SPACES_AT_ONCE: Final = 100
+_FEW_SPACES: Final = 1_000
 _SPACES_OF_USE: Final = 8
 """A selection of more spaces unpacks none of them."""
 _LISTING: Final = "keep_all"  # Shows a single value as a list, too.
@@ -194,7 +195,14 @@ class Scan:
 
         The state may change while the iterator waits.
         """
-        for name in spaces_below(self.replica, self.query.prefix, home_of(first)):
+        state, begin = self.replica.state, home_of(first)
+        names: Iterable[SpaceName | None] = spaces_below(self.replica, self.query.prefix, begin)
+        if not self.query.prefix and len(state.in_space) > _FEW_SPACES:
+            # The few budgets or streams among many spaces are found without a walk through all.
+            having = state.index.spaces(self.query.datatype)
+            if len(having) <= _FEW_SPACES:
+                names = [name for name in sorted(set(map(home_of, having))) if name >= begin]
+        for name in names:
             if name is None:
                 yield None
             elif self.is_below(name):

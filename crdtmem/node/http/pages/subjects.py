@@ -80,8 +80,8 @@ async def _erased_by(visit: Visit, asked: PreviewQuery | EraseForm) -> tuple[lis
     """
     visit.exchange.require("erase", ())
     await visit.require_whole_memory("crdtmem erase")
-    found = await entries_about(visit.memory, asked.name, filter(None, [asked.words]))
-    found = [one for one in found if asked.derived or one.matched != ("evidence",)]
+    words = filter(None, [asked.words])
+    found = await entries_about(visit.memory, asked.name, words, derived=asked.derived)
     # The entries that need a look come first.
     found.sort(key=lambda one: asked.name in one.about)
     others = sorted(one.dot for one in found if asked.name not in one.about)
