@@ -83,6 +83,9 @@ _QUERIES: Final = {
         "everybody=true",
     ),
     "facts_verdict": "other=" + "1" * 26,
+    **dict.fromkeys(("page_of_reclaim", "reclaim_on_page"), "key=k"),
+    "page_of_erasure": "name=alice",
+    "page_of_revocation": "id=0",
     "find_moment": "at_us=1",
     "mem0_delete_all": "user_id=ada",
 }  # fmt: skip

@@ -144,7 +144,7 @@ def test_every_route_that_waits_ends_with_its_key(tmp_path: Path) -> None:
         assert statuses.count(401) > len(samples) * 2 // 3
         assert not {429, 500} & set(statuses)
 
-    run(tmp_path, scene)
+    run(tmp_path, scene, http__connections=1_000)
 
 
 @pytest.mark.parametrize("door", ["control", "http"])

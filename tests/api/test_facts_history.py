@@ -13,7 +13,7 @@ from crdtmem.memory import Memory
 from tests.facts.regions import Regions, in_regions
 from tests.facts.test_keeping import facts_of, required
 from tests.memories import fresh_url, with_memory
-from tests.waiting import eventually
+from tests.waiting import eventually, eventually_answered
 
 
 def test_facts_as_of_moment_exclude_later_ones() -> None:
@@ -137,11 +137,7 @@ def test_slow_judge_settles_present_and_later_disagreements() -> None:
                 await eu.conflicts() == []
             )
 
-        for _ in range(1_000):
-            if await settled():
-                break
-            await asyncio.sleep(0)
-        assert await settled()
+        await eventually_answered(settled, "end of both conflicts")
         judging.cancel()
         await eventually(judging.done, "the judge has ended")
 

@@ -16,6 +16,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import aiohttp
+import psutil
 
 from crdtmem import Policy, connect
 from tests.bench.report import Row
@@ -97,6 +98,14 @@ async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "
     return Row(name, median_ms, "ms", "limit", PAGE_LIMIT_MS, extra={**extra, "KiB": size >> 10})
 
 
+async def _await_rest(pid: int) -> None:
+    """Wait until the node has indexed what it has loaded or received; at most five minutes."""
+    process = psutil.Process(pid)
+    for _ in range(300):
+        if await asyncio.to_thread(process.cpu_percent, 1) < 10:
+            return
+
+
 async def measure(ready: dict[str, Any], plan: Plan) -> list[Row]:
     async with (
         connect(ready["control"], timeout_ms=120_000) as client,
@@ -104,6 +113,7 @@ async def measure(ready: dict[str, Any], plan: Plan) -> list[Row]:
     ):
         if not await client.space("team").keys():
             await fill(client, plan)
+        await _await_rest(ready["pid"])
         wanted = {"name": "bot", "author": "bot", "role": "read", "spaces": (("team",),)}
         key = (await client.call("create_api_key", (wanted,)))["key"]
         rows = [await _measured(http, client, path, plan.rounds) for path in _PATHS]

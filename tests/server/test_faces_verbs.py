@@ -67,6 +67,7 @@ _NO_ROUTE: Final = {
     "task_home": "as `tasks`",
     "await_task": "as `tasks`",
     "updates": "a document's siblings are its updates",
+    **dict.fromkeys(("activity", "contents", "load", "queues", "record"), "the console asks it"),
     "shards": "only the router of a client needs it",
     "hand_over": "only the first node of a new shard needs it",
     "release": "only `crdtmem shards split` needs it",
@@ -564,6 +565,16 @@ def _cases_of_tasks() -> list[Case]:
     ]  # fmt: skip
 
 
+def _cases_of_console() -> list[Case]:
+    return [
+        Case("contents", (_TEAM,), None),
+        Case("queues", (_TEAM,), None),
+        Case("activity", (_TEAM, 0, 0), None, lambda answer: sorted(answer[1])),
+        Case("load", (), None, lambda answer: {len(sample) for sample in answer[1]} <= {5}),
+        Case("record", ("settle", "space team", "done"), None),
+    ]
+
+
 def all_cases(folder: Path) -> list[Case]:
     """Return a case of every verb but ``stop``, most of them for the space ``TEAM``."""
     return [
@@ -572,6 +583,7 @@ def all_cases(folder: Path) -> list[Case]:
         *_cases_of_nodes(folder),
         *_cases_of_subjects(),
         *_cases_of_tasks(),
+        *_cases_of_console(),
     ]
 
 

@@ -105,6 +105,8 @@ def test_every_verb_has_a_route(tmp_path: Path) -> None:
         verbs -= {"await_task", "task_counts", "task_home", "tasks"}
         # Only the router of a client, and the node of a new shard, ask these.
         verbs -= {"shards", "hand_over", "release"}
+        # The pages of the console ask these.
+        verbs -= {"activity", "contents", "load", "queues", "record"}
         assert verbs
         assert {verb for verb in verbs if f'"{verb}", ' not in source} == set()
 

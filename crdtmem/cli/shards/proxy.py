@@ -17,7 +17,10 @@ from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.errors import ConfigError
 from crdtmem.node.settings import is_loopback, parse_address
 
-SPACE_ROUTES: Final = ("v1/spaces", "conflicts", "events", "facts", "mem0", "recall", "streams")
+SPACE_ROUTES: Final = (
+    "v1/spaces", "budgets", "conflicts", "events", "facts", "files", "mem0", "recall", "runs",
+    "spaces", "streams", "tasks", "values",
+)  # fmt: skip
 """The beginnings of the paths whose next part is a space."""
 
 _SLOT: Final = f"crc32,mul({SPREAD}),mod({2**32}),div({2**32 // SLOTS})"
