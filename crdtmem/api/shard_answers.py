@@ -98,10 +98,15 @@ def merged_receipt(parts: Sequence[Mapping[str, Any]]) -> Row:
 
 
 def merged_keys(listed: Iterable[Sequence[Row]]) -> list[Row]:
-    """Return the API keys of all shards. A key counts as revoked only where all have revoked it."""
+    """Return the API keys of all shards. A key counts as revoked only where all have revoked it.
+
+    Its last use, if the rows have one, is the latest at any shard.
+    """
     by_id: dict[str, Row] = {}
     for row in [row for rows in listed for row in rows]:
         known = by_id.setdefault(row["id"], row)
         if known["revoked_us"] is not None and row["revoked_us"] is None:
             by_id[row["id"]] = row
+        if used_us := max(known.get("used_us") or 0, row.get("used_us") or 0):
+            by_id[row["id"]] = {**by_id[row["id"]], "used_us": used_us}
     return sorted(by_id.values(), key=lambda row: (row["created_us"], row["id"]))

@@ -388,7 +388,7 @@ class RoutedCalls(Router):
 
     # ------------------------------------------------------------------ API keys and the audit log
 
-    async def _call_api_keys(self, ask: Work[Any]) -> list[dict[str, Any]]:
+    async def _call_api_keys(self, ask: Work[Any], *_: Any) -> list[dict[str, Any]]:
         return merged_keys((await self.each(_all, ask)).values())
 
     async def _call_audit(self, ask: Work[Any], limit: int, *_: Any) -> list[dict[str, Any]]:
