@@ -175,6 +175,22 @@ def test_feed_of_all_shards_resumes_at_its_cursor() -> None:
     run(play)
 
 
+def test_last_use_of_a_key_is_the_latest_at_any_shard() -> None:
+    async def play() -> None:
+        async with fleet_of(THREE) as fleet:
+            admin = await fleet.client()
+            key = await admin.call("create_api_key", ({"name": "a", "author": "a"},))
+            uses = [(await admin.call("api_keys", (True,)))[0]["used_us"]]
+            for shard in (2, 0, 1):
+                holder = await fleet.client(shard, key=key["key"])
+                await holder.space(*fleet.tenant_on(shard)).get("city")
+                uses.append((await admin.call("api_keys", (True,)))[0]["used_us"])
+            assert uses[0] is None
+            assert uses[1] < uses[2] < uses[3]
+
+    run(play)
+
+
 def test_shard_that_is_away_is_named_and_the_others_work() -> None:
     async def play() -> None:
         async with fleet_of(THREE) as fleet:
