@@ -16,6 +16,9 @@ from typing import Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import InvalidValue
 
+LAST_CHARACTER: Final = "\U0010ffff"
+"""As a label it sorts behind the usual ones, so a list can continue behind a prefix."""
+
 _ESCAPED: Final = {"%": "%25", "/": "%2F", ",": "%2C"}
 _ESCAPES: Final = re.compile(rb"%([0-9A-Fa-f]{2})")
 

@@ -108,6 +108,23 @@ def test_key_sees_the_same_pages_whatever_other_spaces_hold(role: str, tmp_path:
     run(tmp_path, scene)
 
 
+def test_key_finds_its_spaces_between_thousands_of_others(tmp_path: Path) -> None:
+    own = [("a", "team"), ("a", "team", "notes"), ("b",), ("b", "x"), ("c", "5", "team"), ("z",)]
+
+    async def scene(served: Served) -> None:
+        async with await connect(served.node.readiness()["control"]) as owner:
+            async with owner.transaction() as opened:
+                others = [(label, str(number)) for label in "acd" for number in range(2_500)]
+                for space in (*others, *own):
+                    opened.space(*space).put("state", 1)
+            wanted = {"name": "bot", "author": "bot", "spaces": own}
+            key = (await owner.call("create_api_key", (wanted,)))["key"]
+        async with await connect(served.node.readiness()["http"], key=key) as holder:
+            assert [*map(tuple, await holder.call("spaces", (None, 100)))] == own
+
+    run(tmp_path, scene)
+
+
 def test_key_is_refused_every_page_of_another_space(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, "theirs", "other")

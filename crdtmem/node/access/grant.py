@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
+from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.crdt.spelling import composed
 from crdtmem.errors import Forbidden
 
@@ -106,6 +107,15 @@ class Grant:
         """Whether the grant covers any of the spaces that begin with a prefix."""
         name = composed(prefix)
         return self.sees(prefix) or any(own[: len(name)] == name for own in self.spaces)
+
+    def skip_from(self, space: SpaceName) -> SpaceName:
+        """Return the name after which a sorted list of covered spaces goes on behind a space.
+
+        A grant for ``team`` skips from ``threads/1`` to the end of ``threads``.
+        """
+        prefixes = (space[:length] for length in range(1, len(space)))
+        foreign = next((one for one in prefixes if not self.overlaps(one)), None)
+        return space if foreign is None else max(space, (*foreign, LAST_CHARACTER))
 
     def sees_key(self, space: SpaceName, key: Any) -> bool:
         """Whether a key of a space is covered.

@@ -58,6 +58,7 @@ from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCover
 from crdtmem.history.written_keys import AuthorWrites, Key
 from crdtmem.memory import Memory
 from crdtmem.node.access.covered_parts import CoveredParts
+from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
 from crdtmem.node.access.workers import check_task_writes
 from crdtmem.node.containers import MOST_CONTAINERS, check_msgpack
@@ -669,7 +670,7 @@ class _MemoryVerbs:
             if shown is None:
                 request.set_result(list(islice(users.shown(first, hidden=HIDDEN_SPACES), limit)))
             else:
-                request.run(self._covered_page(shown, first, limit))
+                request.run(self._covered_page(shown, request.grant, first, limit))
             return
         if type(body) is tuple and len(body) == 3:
             require(body[1:] == (None, None), "the body of spaces")
@@ -690,7 +691,7 @@ class _MemoryVerbs:
         return list(filter(shown, await self._memory.spaces(prefix=prefix)))
 
     async def _covered_page(
-        self, shown: Callable[[SpaceName], bool], after: SpaceName, limit: int
+        self, shown: Callable[[SpaceName], bool], grant: Grant | None, after: SpaceName, limit: int
     ) -> list[SpaceName]:
         """Return the next spaces that are ``shown``; other requests are served in between."""
         found: list[SpaceName] = []
@@ -700,7 +701,7 @@ class _MemoryVerbs:
             found += filter(shown, part)
             if len(part) < _SPACES_PER_SLICE:
                 break
-            after = part[-1]
+            after = part[-1] if grant is None else grant.skip_from(part[-1])
             await asyncio.sleep(0)
         return found[:limit]
 

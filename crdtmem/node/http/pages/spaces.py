@@ -11,6 +11,7 @@ from pydantic import Field
 
 from crdtmem.api.policies import find_policy
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, space_in_url
 from crdtmem.node.http.pages.values import VALUE_DATATYPES, listed_files
@@ -25,7 +26,6 @@ _MOST_UNGROUPED: Final = 20
 all of them."""
 
 _MOST_LABELS: Final = 8
-_LAST_CHARACTER: Final = "\U0010ffff"
 
 
 class SpacesPageQuery(QueryModel):
@@ -79,7 +79,7 @@ async def listed_spaces(visit: Visit, query: SpacesPageQuery, limit: int) -> Lis
 
 def _end_of(space: SpaceName, *, is_many: bool) -> SpaceName:
     """Return the name after which a list continues behind a row."""
-    return (*space, _LAST_CHARACTER) if is_many else space
+    return (*space, LAST_CHARACTER) if is_many else space
 
 
 async def spaces_page(visit: Visit) -> web.StreamResponse:
