@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import pytest
 
@@ -54,6 +54,18 @@ def searches(text: str, space: str) -> list[str]:
         f"/persons?{urlencode({'name': text})}", f"/spaces?{urlencode({'name': space})}",
         f"/events/{space}?{words}&{urlencode({'stream': text})}",
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize("dots", [".", ".."])
+def test_links_reach_a_space_and_keys_that_are_named_by_dots(dots: str, tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await furnish(served.node.memory, dots, dots)
+        pages = await crawl(fetcher(served), "/")
+        assert f"/spaces/%FF{dots}" in pages
+        segments = {unquote(part) for path in pages for part in urlsplit(path).path.split("/")}
+        assert dots not in segments
+
+    run(tmp_path, scene)
 
 
 def test_stored_text_stays_text_on_every_page(tmp_path: Path) -> None:

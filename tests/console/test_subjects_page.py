@@ -22,6 +22,10 @@ def test_page_of_persons_shows_entries_and_erasures(tmp_path: Path) -> None:
         assert f"lives in Oslo {_EVIL}" in page.text
         assert "found by about" in page.text
         assert "Alice Miller called" in (await look(served, "/persons?words=MILLER")).text
+        for path in ("/persons", "/persons/erase"):
+            both = (await look(served, f"{path}?name=alice&words=miller")).text
+            assert "Alice Miller called" in both
+            assert "lives in Oslo" in both
         await memory.erase("alice", reason=f"asked {_EVIL}", requested_by="dpo")
         page = await look(served, "/persons?name=alice")
         assert "0 entries" in page.text

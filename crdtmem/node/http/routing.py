@@ -182,12 +182,19 @@ def _search(
     return methods, [segment, *variables]
 
 
+DOT_SEGMENTS: Final = {".": "%FF.", "..": "%FF.."}
+"""A browser resolves these segments, even if they are percent-encoded. Links put a byte before
+them that no UTF-8 text has."""
+
+
 def text_of(segment: str) -> str:
     """Return the decoded text of a segment or label; raises ``Refusal`` (400)."""
     if "%" not in segment and segment.isascii():
         return segment
     if _ESCAPE.search(segment):
         raise _malformed(segment)
+    if segment in DOT_SEGMENTS.values():
+        return segment.removeprefix("%FF")
     try:
         return unquote_to_bytes(segment.encode("utf-8", "surrogateescape")).decode("utf-8")
     except UnicodeError as error:

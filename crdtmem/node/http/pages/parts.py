@@ -23,6 +23,7 @@ from crdtmem.api.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.counted import counted, size_text
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.node.http.routing import DOT_SEGMENTS
 from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
@@ -102,7 +103,8 @@ def space_in_url(space: SpaceName) -> str:
 
 def path_to(name: str, labels: SpaceName | None = None, item: str = "", /, **query: Any) -> str:
     """Return the path of a page, or of a space or an item on it; empty fields are left out."""
-    parts = name, space_in_url(labels or ()), quote(item, safe="")
+    named = space_in_url(labels or ()), quote(item, safe="")
+    parts = name, *[DOT_SEGMENTS.get(segment, segment) for segment in named]
     fields = urlencode({field: value for field, value in query.items() if value not in (None, "")})
     return "/" + "/".join(filter(None, parts)) + (f"?{fields}" if fields else "")
 

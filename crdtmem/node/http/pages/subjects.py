@@ -61,8 +61,11 @@ async def _persons(visit: Visit) -> web.StreamResponse:
     """Return what is held of a person, and the latest erasures."""
     query: PersonsQuery = visit.query()
     found = None
-    if query.name or query.words:
-        found = await visit.memory.mentions(query.words, about=query.name)
+    if query.name:
+        words = filter(None, [query.words])
+        found = await entries_about(visit.memory, query.name, words, derived=False)
+    elif query.words:
+        found = await visit.memory.mentions(query.words)
     erasures, end = await visit.if_allowed("erasures"), query.first_erasure + _ERASURES
     return await visit.reply(
         "persons", query=query, **_entries(visit, found, query.first),
