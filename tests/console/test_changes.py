@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 
+from crdtmem import Policy
 from crdtmem.client.client import connect
+from crdtmem.crdt.version_vector import Observed
 from tests.access.keyed import bearer, make_key
 from tests.console.furnished import furnish
-from tests.console.page_reader import look, press
+from tests.console.page_reader import Page, look, press
+from tests.console.test_every_page import fetcher
 from tests.server.serving import Served, run
 from tests.waiting import eventually, eventually_answered
 
@@ -75,6 +78,53 @@ def test_settlements_are_recorded_without_their_keys(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.parametrize("by_verdict", [False, True])
+def test_settlement_with_too_little_trust_says_that_the_conflict_is_open(
+    by_verdict: bool, tmp_path: Path
+) -> None:
+    async def scene(served: Served) -> None:
+        space = served.node.memory.session(author="boss", trust=5).space("team")
+        if by_verdict:
+            first, second = [await space.facts.add(f"Ann is in {one}") for one in ("Rome", "Oslo")]
+            await space.facts.relate(first.id, "conflicts", second.id)
+        else:
+            first = await space.facts.set("ann", "is_in", "Rome")
+            other = served.node.memory.session(author="bob").space("team")
+            await other.facts.set("ann", "is_in", "Oslo")
+        path = f"/facts/team/{first.id}"
+        for trust, result in ((0, "still open"), (5, "done")):
+            key = bearer(await _key(served, "write", "team", trust=trust))
+            page = Page(await fetcher(served, **key)(path))
+            assert f"at most {trust} with this key" in page.text
+            field = "text" if by_verdict else "object"
+            fields = {"observed": page.first_fields["observed"], "once": result, field: "Bern"}
+            answer = await press(served, path, {**fields, "trust": "5"}, **key)
+            after = await look(served, answer.headers["location"])
+            assert ("conflict is still open" in after.text) == (result != "done")
+            assert bool(await space.facts.conflicts(everybody=True)) == (result != "done")
+            await _recorded(served, "console: settle", result)
+
+    run(tmp_path, scene)
+
+
+def test_values_of_higher_trust_outlast_a_settlement_and_the_page_says_so(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory, path = served.node.memory, "/conflicts/team/city"
+        await memory.space("team").set_policy(Policy(trust_ordered=True))
+        for author, city in (("ada", "Rome"), ("bob", "Oslo")):
+            city_of = memory.session(author=author, trust=5).space("team").register("city")
+            await city_of.set(city, observed=Observed(()))
+        for trust, result in ((0, "still open"), (5, "done")):
+            fields = {**(await look(served, path)).fields, "written": "Bern", "chosen": ""}
+            answer = await press(served, path, {**fields, "trust": str(trust)})
+            after = await look(served, answer.headers["location"])
+            assert ("conflict is still open" in after.text) == (result != "done")
+            await _recorded(served, "console: settle", result)
+        assert await memory.space("team").get("city") == "Bern"
+
+    run(tmp_path, scene)
+
+
 def test_key_shows_its_last_use_and_is_revoked_by_an_operator(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         key = await _key(served, "admin", "team", name="mailroom")
@@ -111,6 +161,8 @@ def test_erasure_removes_what_its_preview_showed_and_nothing_else(tmp_path: Path
         admin = bearer(await _key(served, "admin", "team"))
         assert (await press(served, path, fields, **admin)).status == 403
         assert (await press(served, path, {**fields, "repeated": "bob"})).code == "invalid_value"
+        for reason in (" ", "Alice asked", "mail of MILLER"):
+            assert (await press(served, path, {**fields, "reason": reason})).code == "invalid_value"
         await memory.space("team").put("t2", "Miller wrote")
         assert (await press(served, path, fields)).code == "condition_failed"
         assert await memory.erasures() == []

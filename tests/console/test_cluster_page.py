@@ -14,7 +14,7 @@ import pytest
 from crdtmem.api.space import Space
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.http.pages.cluster import cluster_state
-from crdtmem.node.http.pages.cluster_map import cluster_map, regions_of
+from crdtmem.node.http.pages.cluster_map import answers, cluster_map, regions_of
 from crdtmem.node.http.pages.parts import duration_text, render
 from tests.console.page_reader import Page, look, press
 from tests.server.serving import Served, run
@@ -49,6 +49,13 @@ def _page(*rows: dict[str, Any], **health: Any) -> str:
         "cluster", script="live", name="demo", conflicts=[], now_us=1_800_000_000_000_000, **state
     )
     return Page(data, scripts=1).text
+
+
+@pytest.mark.parametrize("state", ["dead", "left"])
+def test_member_that_failed_or_was_stopped_is_named(state: str) -> None:
+    silent = _row("us", node="us/two", state=state, stream=False)
+    assert not answers(silent)
+    assert "No answer from us/two." in _page(_row("us"), silent)
 
 
 def test_page_of_one_node_names_it_and_allows_only_its_own_script(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
     LAGGING_US,
     RegionSummary,
+    answers,
     cluster_map,
     regions_of,
     state_of,
@@ -94,7 +95,7 @@ def _verdict(
     """Return the state of the cluster as a sentence, and its CSS class."""
     others = [row for row in members if row["member"] and not row["here"]]
     lost = [region.name for region in regions if region.kind == "lost"]
-    silent = [row["node"] or row["replica"] for row in others if state_of(row) == "dead"]
+    silent = [row["node"] or row["replica"] for row in others if not answers(row)]
     if health["reasons"]:
         return f"This node is not ready: {'; '.join(health['reasons'])}.", "bad"
     if lost:

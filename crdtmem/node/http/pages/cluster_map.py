@@ -70,6 +70,11 @@ def state_of(row: Mapping[str, Any]) -> str:
     return "dead" if row["state"] == "unknown" else str(row["state"])
 
 
+def answers(row: Mapping[str, Any]) -> bool:
+    """Return whether a member answers: it has neither failed nor been stopped."""
+    return state_of(row) in _ALIVE_STATES
+
+
 def _region_of(name: str, rows: Sequence[Mapping[str, Any]]) -> RegionSummary:
     states = {state_of(row) for row in rows}
     trips = [row["round_trip_us"] for row in rows if row["round_trip_us"] is not None]

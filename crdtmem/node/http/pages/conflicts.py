@@ -42,6 +42,9 @@ _MOST_REPLACED: Final = 64
 """The most values of a form that are read from the history, because they were replaced after its
 page was shown."""
 
+STILL_OPEN: Final = "still open"
+"""The result in the audit log of a settlement whose trust was too low."""
+
 _PATH: Final = "/conflicts/{space}/{key}"
 _Settled = Literal["register", "multi_value", "map"]
 
@@ -50,6 +53,12 @@ class AllConflictsQuery(OfSpaceQuery):
     """A page of the conflicts of one space, or of all."""
 
     after: str = Field("", description="The position at the end of the previous page.")
+
+
+class SettledQuery(QueryModel):
+    """The page to which a form that settles has led back."""
+
+    unsettled: bool = Field(False, description="Say that the form has left the conflict open.")
 
 
 class SettlingForm(QueryModel):
@@ -64,13 +73,18 @@ class SettlingForm(QueryModel):
         description="A random id of the form: sent twice, it counts once.",
     )
 
+    def trust_of(self, visit: Visit) -> int:
+        """Return the trust that counts: an API key lowers it to its own."""
+        grant = visit.exchange.grant
+        return self.trust if grant is None else min(self.trust, grant.trust)
+
     def options(self, visit: Visit) -> WriteOptions:
         """Return the options of the write that settles."""
         author, once = self.author or visit.exchange.author, self.once.encode()
         return WriteOptions(author, self.trust, operation_id=once, about=visit.exchange.about())
 
 
-class ConflictPageQuery(QueryModel):
+class ConflictPageQuery(SettledQuery):
     """The datatype of the contested value under the key."""
 
     datatype: _Settled = Field("register", description="The datatype of the contested value.")
@@ -239,7 +253,7 @@ async def _conflicts(visit: Visit) -> web.StreamResponse:
         choices = [_choice(siblings, reading.value)] if reading.contested else []
     return await visit.reply(
         "conflict", section="conflicts", space=space, name=key if file is None else file[1],
-        choices=choices, is_file=file is not None,
+        choices=choices, is_file=file is not None, query=visit.query(),
     )  # fmt: skip
 
 
@@ -247,13 +261,18 @@ async def _settle(visit: Visit) -> web.StreamResponse:
     """Write the value of the form, and redirect to the list of open conflicts."""
     sent: SettleValue = await visit.form()
     options = sent.options(visit)
-    async with visit.recorded("settle"):
+    async with visit.recorded("settle") as outcome:
         file = await _file_under_key(visit, replace(options, operation_id=None))
-        await (_settle_file(visit, sent, *file) if file else _settle_value(visit, sent, options))
+        if file:
+            await _settle_file(visit, sent, *file)
+        elif not await _settle_value(visit, sent, options):
+            outcome.result = STILL_OPEN
+            return redirect(visit.path_with(unsettled="true"))
     return redirect("/conflicts")
 
 
-async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) -> None:
+async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) -> bool:
+    """Write the value of the form; return whether it has ended the conflict that was shown."""
     datatype: str = visit.query().datatype
     name, arguments = sent.operation(is_member=datatype == "map")
     dots = Observed.parse(sent.observed).dots
@@ -266,16 +285,23 @@ async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) 
     transaction = options.transaction(options.operation_id)
     transaction.add(with_added_subjects(Operation(*place, name, arguments, Options(dots)), persons))
     await visit.memory.commit(transaction, options)
+    now = await _reader(visit, sent, datatype)()
+    return not (now.contested and any(entry[0] in dots for entry in now.entries))
+
+
+def _reader(visit: Visit, sent: SettleValue, datatype: str) -> Callable[..., Awaitable[Reading]]:
+    """Return the function that reads the value of a form, or its member of a map."""
+    place = visit.space, datatype, visit.key
+    if datatype == "map":
+        return partial(visit.memory.read_member, *place, _parsed_json(sent.member))
+    return partial(visit.memory.read, *place)
 
 
 async def _shown_entries(
     visit: Visit, sent: SettleValue, datatype: str, dots: frozenset[int]
 ) -> list[Entry]:
     """Return the entries that the page of a form showed; from the history if they are gone."""
-    memory, place = visit.memory, (visit.space, datatype, visit.key)
-    read: Callable[..., Awaitable[Reading]] = partial(memory.read, *place)
-    if datatype == "map":
-        read = partial(memory.read_member, *place, _parsed_json(sent.member))
+    memory, read = visit.memory, _reader(visit, sent, datatype)
     present = await read()
     entries = {entry[0]: entry for entry in present.entries}
     gone = [dot for dot in dots - entries.keys() if present.context.vector.covers(dot)]

@@ -17,7 +17,7 @@ from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
-from crdtmem.node.http.pages.conflicts import SettlingForm
+from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
@@ -119,7 +119,7 @@ async def _fact(visit: Visit) -> web.StreamResponse:
         groups.setdefault(content_of(claim.as_value()), []).append(claim)
     pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in fact.verdicts]
     return await visit.reply(
-        "fact", tab="facts", fact=fact, groups=groups,
+        "fact", tab="facts", fact=fact, groups=groups, query=visit.query(),
         # A resolver may choose a value that equals no claim, or none at all.
         shown=None if fact.rivals else content_of(fact.as_value()),
         verdicts=[(one, Observed(filter(None, dots))) for one, dots in pairs],
@@ -129,9 +129,22 @@ async def _fact(visit: Visit) -> web.StreamResponse:
 async def _change(visit: Visit) -> web.StreamResponse:
     """Settle a conflict or overrule a verdict, and redirect to the fact."""
     sent: Settle = await visit.form()
-    async with visit.recorded("overrule" if sent.other else "settle"):
+    async with visit.recorded("overrule" if sent.other else "settle") as outcome:
         await (_overrule if sent.other else _settle)(visit, sent)
-    return redirect(path_to("facts", visit.space, visit.key))
+        if is_open := not sent.other and await _is_still_open(visit, sent):
+            outcome.result = STILL_OPEN
+    return redirect(path_to("facts", visit.space, visit.key, unsettled="true" if is_open else ""))
+
+
+async def _is_still_open(visit: Visit, sent: Settle) -> bool:
+    """Return whether claims that the form showed have outlasted it, and are still in conflict."""
+    held = await visit.opened().facts.get(visit.key)
+    if held is None or not (fact := held.as_conflict()).contested:
+        return False
+    shown, trust = Observed.parse(sent.observed).dots, sent.trust_of(visit)
+    trusts = [one.trust for one in fact.claims if parse_dot(one.dot) in shown]
+    trusts += [one.trust for one in fact.verdicts if parse_dot(one.claim.dot) in shown]
+    return max(trusts, default=trust) > trust
 
 
 async def _settle(visit: Visit, sent: Settle) -> None:
@@ -140,6 +153,10 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         raise InvalidValue(
             "a claim was chosen, and another one written",
             hint="go back, and choose “None of these” if what you wrote holds",
+        )
+    if not (sent.claim or said):
+        raise InvalidValue(
+            "no claim was chosen, and none written", hint="go back, and choose a claim or write one"
         )
     if "object" in said:
         said["object"] = from_text(said["object"])
@@ -172,9 +189,9 @@ async def _overrule(visit: Visit, sent: Settle) -> None:
 ROUTES: Final = (
     page("/facts/{space}", "page_of_facts", "A space's facts", _facts, FactsPageQuery),
     page("/recall/{space}", "page_of_recall", "What answers a question", _recall, RecallPageQuery),
-    page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact),
+    page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact, SettledQuery),
     form(
         "/facts/{space}/{id}", "settle_on_page", "Settle a conflict, or overrule a verdict,",
-        _change, Settle,
+        _change, Settle, SettledQuery,
     ),
 )  # fmt: skip

@@ -46,6 +46,8 @@ class Viewer(NamedTuple):
     """Whether the node serves the page itself, and so has the pages of its cluster and API."""
     author: str = ""
     """The author of the visitor's API key, under which it writes."""
+    trust: int | None = None
+    """The highest trust that the visitor's API key may claim; ``None`` without a key."""
 
 
 def render(template: str, **values: Any) -> bytes:

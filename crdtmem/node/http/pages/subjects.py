@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any, Final
@@ -101,12 +102,22 @@ async def _preview(visit: Visit) -> web.StreamResponse:
     )  # fmt: skip
 
 
+def _names_person(text: str, sent: EraseForm) -> bool:
+    names = filter(None, (sent.name.strip(), sent.words.strip()))
+    return any(re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text, re.IGNORECASE) for name in names)
+
+
 async def _erase(visit: Visit) -> web.StreamResponse:
     """Erase what the preview showed; the verb writes the audit log."""
     sent: EraseForm = await visit.form()
     found, digest = await _erased_by(visit, sent)
     if sent.repeated != sent.name:
         raise InvalidValue("the typed name is not that of the preview", hint="go back, and type it")
+    if not sent.reason.strip() or _names_person(sent.reason, sent):
+        raise InvalidValue(
+            "the reason is kept for good, so it has to be given, and must not name the person",
+            hint="go back, and write one such as “asked by mail”",
+        )
     if digest != sent.previewed:
         raise ConditionFailed(
             "the words now find other entries than in the preview", hint="go back, and reload"

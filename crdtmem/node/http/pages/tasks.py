@@ -10,7 +10,7 @@ from pydantic import Field
 from crdtmem.api.tasks import Task
 from crdtmem.errors import UnknownName
 from crdtmem.node.http.models.requests import QueryModel
-from crdtmem.node.http.pages.cluster_map import state_of
+from crdtmem.node.http.pages.cluster_map import answers
 from crdtmem.node.http.pages.parts import path_to, value_text
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 
@@ -70,7 +70,7 @@ async def _work(visit: Visit) -> web.StreamResponse:
 async def _homes(visit: Visit) -> dict[str, tuple[str, bool]]:
     """Return the name of each member by its replica id, and whether it answers."""
     members = await visit.if_allowed("members") or ()
-    return {one["replica"]: (one["node"], state_of(one) != "dead") for one in members}
+    return {one["replica"]: (one["node"], answers(one)) for one in members}
 
 
 async def _tasks(visit: Visit) -> web.StreamResponse:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl
 
@@ -70,6 +71,13 @@ class ClientExchange(HttpExchange):
         """Do nothing: this server has no admission."""
 
 
+@dataclass
+class Outcome:
+    """The result of a change that was not refused, as the audit log has it."""
+
+    result: str = "done"
+
+
 class Visit:
     """One request for a page, or one sent form. ``memory`` has the rights of the visitor."""
 
@@ -124,7 +132,7 @@ class Visit:
             )
 
     @asynccontextmanager
-    async def recorded(self, action: str, details: str = "") -> AsyncIterator[None]:
+    async def recorded(self, action: str, details: str = "") -> AsyncIterator[Outcome]:
         """Note a change of the space in the audit log. No key is named: it may name a person."""
         details = ", ".join(filter(None, (f"space {space_text(self.space)}", details)))
         end, result = None, "cancelled"
@@ -132,8 +140,8 @@ class Visit:
             audit = self.exchange.face.node.audit
             end = audit.note_from_console(action, details, self.exchange.grant)
         try:
-            yield
-            result = "done"
+            yield (outcome := Outcome())
+            result = outcome.result
         except CrdtmemError as error:
             result = error.code
             raise
@@ -156,7 +164,8 @@ class Visit:
         role = Role.ADMIN if grant is None else grant.role
         is_operator = grant is None or grant.is_operator
         rights = role >= Role.WRITE, role is Role.ADMIN, is_operator
-        values["viewer"] = Viewer(*rights, self._has_node, self.exchange.author)
+        trust = None if grant is None else grant.trust
+        values["viewer"] = Viewer(*rights, self._has_node, self.exchange.author, trust)
         if "{space}" in self.exchange.route.path:
             values = {"space": self.space, "section": "spaces", **values}
         body = await asyncio.to_thread(render, template, script=script, **values)
