@@ -14,6 +14,7 @@ from crdtmem.api.places import code_of, page_size
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.errors import InvalidValue, MalformedFrame
 
 if TYPE_CHECKING:
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 
 _FIRST_PAGE: Final = 100
 _LARGEST_PAGE: Final = 10_000
-_LAST_LETTER: Final = "\U0010ffff"
 _NEWER_DATATYPES: Final = frozenset({"stream"})
 """Datatypes that nodes of earlier versions do not know, and so have no keys of."""
 
@@ -72,7 +72,7 @@ def _text_before(prefix: str) -> str:
         return prefix[:-1]
     letter = ord(prefix[-1]) - 1
     # Skip the surrogates, which are no valid text.
-    return prefix[:-1] + (chr(letter) if letter != 0xDFFF else "\ud7ff") + _LAST_LETTER
+    return prefix[:-1] + (chr(letter) if letter != 0xDFFF else "\ud7ff") + LAST_CHARACTER
 
 
 async def keys_by_datatype(
