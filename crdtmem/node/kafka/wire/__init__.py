@@ -1,0 +1,1 @@
+"""The bytes of Kafka's protocol: requests, responses and batches of records. No I/O."""
