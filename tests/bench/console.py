@@ -21,6 +21,7 @@ import psutil
 from crdtmem import Policy, connect
 from tests.bench.report import Row
 from tests.console.furnished import furnish
+from tests.waiting import every
 
 PAGE_LIMIT_MS = 300
 _PER_TRANSACTION = 1_000
@@ -80,11 +81,10 @@ async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "
     waits_s, times_ms = [0.0], []
 
     async def read_on() -> None:
-        while True:
+        async for _ in every(0.005):
             began_s = time.perf_counter()
             await client.space("team").get("city")
             waits_s.append(time.perf_counter() - began_s)
-            await asyncio.sleep(0.005)
 
     reading = asyncio.create_task(read_on())
     for _ in range(rounds + 1):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from tests.capabilities import ROOT
 from tests.console.desk_tour import TOURS, running_desk, take
+from tests.waiting import every
 
 _IN_MANUAL = ("overview", "recall", "run", "conflicts", "tasks", "groups")
 _LOOKS = {"light": 1_100, "dark": 1_100, "light-narrow": 375, "dark-narrow": 375}
@@ -23,7 +24,9 @@ _WORK_S = 120
 async def picture(target: Path | None) -> None:
     with tempfile.TemporaryDirectory() as folder:
         async with running_desk(Path(folder)) as desk:
-            await asyncio.sleep(0 if target else _WORK_S)
+            async for worked_s in every(1):
+                if target or worked_s >= _WORK_S:
+                    break
             for look, width in [*_LOOKS.items()][: None if target else 1]:
                 size = {"width": width, "height": 400}
                 async with desk.tab(viewport=size, color_scheme=look.partition("-")[0]) as tab:
