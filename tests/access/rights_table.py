@@ -71,6 +71,7 @@ _BODIES: Final[dict[str, Any]] = {
     "groups_fail": {"batch": "0", "dot": f"{'0' * 16}:1", "error": "failed"},
     "evict": {"replica": "0" * 16},
     "exclude": {"replica": "0" * 16},
+    "erase_on_page": {"name": "alice", "repeated": "alice", "previewed": "0", "reason": "asked"},
     "settle_on_page": {"text": "The office is open", "observed": str(Observed()), "once": "1"},
     "settle_value_on_page": {"written": "1", "observed": str(Observed()), "once": "1"},
 }
