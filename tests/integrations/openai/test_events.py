@@ -27,6 +27,7 @@ from openai import AsyncOpenAI
 
 from crdtmem import Shared
 from crdtmem.integrations.openai import CrdtEvents
+from tests.integrations.openai.marks import repeats_run_sync
 
 THREAD = RunConfig(group_id="ada")
 
@@ -70,6 +71,7 @@ def written(memory: Shared, events: CrdtEvents) -> list[Any]:
     return memory.run(lambda held: held.space("runs").stream("events").read()).events
 
 
+@repeats_run_sync
 def test_calls_handoffs_and_approvals_are_events(memory: Shared, events: CrdtEvents) -> None:
     buying = ScriptedModel(
         [[function_call("pay", {"amount": 3}, call_id="3")], [assistant_message("Ok")]]

@@ -13,6 +13,7 @@ from agents.tracing import set_trace_processors
 from crdtmem import Memory, Shared
 from crdtmem.integrations.openai import CrdtEvents, CrdtSession
 from tests.integrations.erasure import SECRET, erase_alice
+from tests.integrations.openai.marks import repeats_run_sync
 
 
 @function_tool
@@ -21,6 +22,7 @@ def note(text: str) -> str:
     return text
 
 
+@repeats_run_sync
 def test_erased_user_leaves_sessions_and_events(tmp_path: Path) -> None:
     with Shared(tmp_path / "agents.db") as memory, CrdtEvents(memory) as events:
         set_trace_processors([events])
