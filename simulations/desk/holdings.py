@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from crdtmem import Assembled, Context, Event, Fact, Task
+from crdtmem.cli.demo.cluster import until
+from crdtmem.errors import NotCovered
 from simulations.desk.app import SPACE, TOPICS, Desk
 from simulations.desk.ledger import ErasedCustomer, Ledger
+from simulations.desk.regions import ALLOWANCE_BYTES
 
 CUSTOMERS: Final = "customers"
 """The space below the desk's into which a bridge takes the rows of an application."""
+
+_SMALL_SPACE: Final = (SPACE, "small")
+_SMALL_VALUE: Final = "x" * (ALLOWANCE_BYTES // 10)
+"""Well within the allowance, but large enough to count against it."""
 
 
 @dataclass(slots=True)
@@ -65,6 +74,27 @@ async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
         question = TOPICS["budget"][0]
         held.prompts[planted.author] = [await desk.prompt(one, question) for one in planted.users]
     return held
+
+
+async def settled_packing(
+    desk: Desk, metrics: Callable[[], Awaitable[dict[str, int]]], *, timeout_s: float
+) -> dict[str, int]:
+    """Return a node's metrics of packing once it is within its allowance, or the last in time.
+
+    The table that was used last stays unpacked whatever it weighs, and the facts of one customer
+    outgrow the allowance. So a small table is used before each sample: then no excess is by design.
+    """
+    small, sample = desk.memory.space(*_SMALL_SPACE), dict[str, int]()
+    await small.put("value", _SMALL_VALUE)
+
+    async def has_settled() -> bool:
+        await small.get("value")
+        sample.update(await metrics())
+        return sample["unpacked_bytes"] <= ALLOWANCE_BYTES
+
+    with suppress(NotCovered):
+        await until(has_settled, "end of packing", timeout_s=timeout_s)
+    return sample
 
 
 async def imported_rows(desk: Desk) -> dict[str, Any]:

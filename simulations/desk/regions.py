@@ -31,7 +31,7 @@ PATIENCE_S: Final = 120.0
 """The longest wait for a command, or for nodes to agree."""
 
 ALLOWANCE_BYTES: Final = 50_000
-"""Room for the facts of a few customers, so that nodes pack and unpack tables all the time."""
+"""Room for the facts of a few new customers, so that nodes pack and unpack all the time."""
 
 _PACKING_METRICS: Final = {
     "packed_tables": 'crdtmem_tables{form="packed"}',

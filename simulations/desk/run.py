@@ -13,6 +13,7 @@ import traceback
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
+from functools import partial
 from itertools import count, cycle
 from pathlib import Path
 from random import Random
@@ -33,7 +34,13 @@ from simulations.desk.accidents import (
 from simulations.desk.app import BILLING, KEPT_EVENTS, user_of
 from simulations.desk.checks import judge
 from simulations.desk.findings import explanation
-from simulations.desk.holdings import NodeContents, all_facts, all_tasks, read_contents
+from simulations.desk.holdings import (
+    NodeContents,
+    all_facts,
+    all_tasks,
+    read_contents,
+    settled_packing,
+)
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.memory_trend import Sample, trend
@@ -55,6 +62,7 @@ _ERASING_SHARE: Final = 0.8
 """Erasures happen only in this first share of a long run: erasing a long log takes minutes."""
 
 _SAMPLE_S: Final = 5.0
+_PACKING_S: Final = 20.0
 _JUDGE_RESTS_S: Final = 3.0
 _AFTERMATH_S: Final = 2.0
 """How long an accident lasts after its node has caught up: clients pause between attempts."""
@@ -373,11 +381,12 @@ class DeskRun:
         await regions.wait_for_events(region)
         async with self._staff.desk("admin", [region], 60_000) as desk, asyncio.timeout(600):
             held = await read_contents(desk, ledger)
+            metrics = partial(regions.packing, region)
+            held.packing = await settled_packing(desk, metrics, timeout_s=_PACKING_S)
         living = [text for mail in self._staff.customers for text in (mail, user_of(mail))]
         erased = [text for one in ledger.erased for text in (one.mail, one.user)]
         sought = [*erased, *living[:20], _IN_EVENTS]
         held.files = await asyncio.to_thread(regions.search_files, region, sought)
-        held.packing = await regions.packing(region)
         held.logged, held.status = (
             regions.logged_errors(region),
             await regions.nodes[region].status(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import json
 import re
 import zlib
@@ -15,14 +16,14 @@ from typing import Any
 import pytest
 
 import crdtmem
-from crdtmem import Assembled, Context, Event, Fact, Task, Unreachable, Verdict
+from crdtmem import Assembled, Context, Event, Fact, Policy, Task, Unreachable, Verdict
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import VersionVector
 from simulations.desk import app
 from simulations.desk.accidents import NODE_ACCIDENTS, PLANTED_COUNT
-from simulations.desk.checks import judge
+from simulations.desk.checks import judge, packing
 from simulations.desk.findings import EXPLAINED, REFUSALS, explanation
-from simulations.desk.holdings import NodeContents
+from simulations.desk.holdings import NodeContents, settled_packing
 from simulations.desk.ledger import (
     Accident,
     BridgeComparison,
@@ -34,8 +35,10 @@ from simulations.desk.ledger import (
     Verification,
 )
 from simulations.desk.memory_trend import Sample, trend
-from simulations.desk.regions import Regions
+from simulations.desk.regions import ALLOWANCE_BYTES, Regions
 from tests.capabilities import ROOT
+from tests.memories import opened
+from tests.waiting import PATIENCE_S
 
 MAIL, GONE = "a@mail.example", "b@mail.example"
 USER, GONE_USER = app.user_of(MAIL), app.user_of(GONE)
@@ -465,6 +468,37 @@ def test_search_of_files_looks_into_folders_of_indexes_and_into_slices(tmp_path:
     (archive / "slice").write_bytes(pack((1, zlib.compress(MAIL.encode() * 9))))
     found = Regions.search_files(regions, "eu", [USER, MAIL, "nobody"])
     assert found == {USER: ["eu/recall/words"], MAIL: ["archive/slice"]}
+
+
+@pytest.mark.parametrize("packs", [True, False], ids=["sound", "stops_packing"])
+def test_packing_is_judged_by_the_packer_and_not_by_the_table_used_last(
+    packs: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> list[str]:
+        url = f"sqlite:///{tmp_path}/desk.db"
+        async with await opened(url, unpacked_bytes=ALLOWANCE_BYTES) as memory:
+            space, counted = memory.space(app.SPACE), memory.engine.replica.state.packing
+
+            async def metrics() -> dict[str, int]:
+                return {
+                    "packed_tables": counted.packed_tables,
+                    "shelf_bytes": counted.packed_bytes,
+                    "unpacked_bytes": counted.unpacked_bytes,
+                }
+
+            await space.set_policy(Policy(facts_per_user=True))
+            for user in (GONE_USER, USER):
+                for number in range(40):
+                    await space.facts.of(user=user).add(f"{number} {'word ' * 600}")
+            before = NodeContents("eu", packing=await metrics())
+            assert ["exceed" in found for found in packing(Ledger(), before)] == [True]
+            if not packs:
+                monkeypatch.setattr("crdtmem.replica.packer.pack_table", lambda *_, **__: False)
+            desk, timeout_s = SimpleNamespace(memory=memory), PATIENCE_S if packs else 0.2
+            sample = await settled_packing(desk, metrics, timeout_s=timeout_s)
+            return list(packing(Ledger(), NodeContents("eu", packing=sample)))
+
+    assert ["exceed" in found for found in asyncio.run(run())] == ([] if packs else [True])
 
 
 def test_application_imports_only_the_public_api() -> None:
