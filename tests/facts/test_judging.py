@@ -142,6 +142,24 @@ async def test_answer_about_a_fact_that_was_erased_during_the_call_is_dropped(me
     assert "judged" not in (await memory.read("team", "fact", oslo)).value
 
 
+@in_both_layouts
+async def test_asynchronous_judge_has_begun_when_its_call_is_cancelled(memory):
+    """Otherwise its coroutine is dropped, with the warning that it was never awaited."""
+    facts, noting = alice(memory), Noting()
+
+    async def function(earlier, later):
+        return await noting(earlier, later)
+
+    for judge in (noting, function):
+        noting.asked.clear()
+        judging = facts._judging(judge, 3, None, below=False, everybody=False)
+        calling = asyncio.create_task(judging.call(ROME, OSLO))
+        await asyncio.sleep(0)
+        calling.cancel()
+        await asyncio.wait([calling])
+        assert noting.asked == {(ROME, OSLO): 1}
+
+
 def test_fact_that_knew_the_earlier_one_of_another_region_replaces_it():
     async def body(regions):
         (rome,) = await added(alice(regions[0]), ROME)

@@ -170,8 +170,12 @@ class Judging:
         """Call the judge once; its ``InvalidValue`` counts as an answer that is no relation."""
         self.counts.calls += 1
         try:
-            # For a coroutine function the thread only makes the coroutine.
-            answer = await asyncio.to_thread(self._judge, earlier, later)
+            # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
+            answer = (
+                self._judge(earlier, later)
+                if any(map(inspect.iscoroutinefunction, (self._judge, type(self._judge).__call__)))
+                else await asyncio.to_thread(self._judge, earlier, later)
+            )
             return await answer if inspect.isawaitable(answer) else answer
         except InvalidValue as error:
             return error
