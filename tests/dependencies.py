@@ -12,7 +12,9 @@ from typing import Final
 TESTS: Final[Mapping[str, str]] = {
     "aiohttp": "tests/node/test_websocket.py",
     "click": "tests/cli/test_members.py",
+    "cramjam": "tests/kafka/test_records.py",
     "cryptography": "tests/gossip/test_stream_seal.py",
+    "google-crc32c": "tests/kafka/test_records.py",
     "jinja2": "tests/console/test_pages.py",
     "jsonschema-rs": "tests/api/test_event_rules.py",
     "markupsafe": "tests/console/test_pages.py",
