@@ -156,6 +156,7 @@ CAPABILITIES: dict[str, Capability] = {
     "micromamba": Capability(
         _command("micromamba"), True, "install micromamba, which gets the program"
     ),
+    "kcat": Capability(_command("kcat"), True, "apt-get install kcat"),
     "haproxy": Capability(_command("haproxy"), True, "apt-get install haproxy"),
     "pgbouncer": Capability(_command("pgbouncer"), True, "apt-get install pgbouncer"),
     "unix_sockets": Capability(lambda: hasattr(socket, "AF_UNIX"), True, "use a POSIX system"),

@@ -45,10 +45,14 @@ _START_S: Final = 150
 JAVA: Final = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """A server of a test ends before Java's optimising compiler has repaid its processor time."""
 
-_POM: Final = f"""<project><modelVersion>4.0.0</modelVersion>
-<groupId>tests</groupId><artifactId>tests</artifactId><version>1</version><dependencies><dependency>
-<groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>{_KAFKA}</version>
-</dependency></dependencies></project>"""
+_POM: Final = """<project><modelVersion>4.0.0</modelVersion><groupId>tests</groupId>
+<artifactId>tests</artifactId><version>1</version><dependencies>{}</dependencies></project>""".format(
+    "".join(
+        f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
+        f"<version>{_KAFKA}</version></dependency>"
+        for name in ("kafka_2.13", "kafka-tools", "connect-runtime", "connect-file", "connect-json")
+    )
+)
 
 
 def cached(name: str, install: Callable[[Path], object]) -> Path:
@@ -87,7 +91,7 @@ def installed(name: str) -> str:
 
 
 def kafka_jars() -> Path:
-    """Return the folder with Kafka's jars."""
+    """Return the folder with the jars of Kafka's broker, its tools and Connect."""
     needs("maven")
 
     def install(home: Path) -> None:
@@ -95,7 +99,7 @@ def kafka_jars() -> Path:
         (home / "pom.xml").write_text(_POM)
         _run("mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=libs", cwd=home)
 
-    return cached(f"kafka-{_KAFKA}", install) / "libs"
+    return cached(f"kafka-and-tools-{_KAFKA}", install) / "libs"
 
 
 def schema_registry_jar() -> Path:
@@ -203,11 +207,12 @@ class Server(ABC):
 class Kafka(Server):
     """An Apache Kafka with one broker, from its published jars, which syncs each message."""
 
-    def __init__(self, folder: Path, **settings: str) -> None:
+    def __init__(self, folder: Path, java: Sequence[str] = JAVA, **settings: str) -> None:
         super().__init__(folder)
         self.port, controller = free_ports(2)
-        self.url = f"kafka://127.0.0.1:{self.port}"
-        self._java = [*JAVA, "-Xmx512m", "-cp", f"{kafka_jars()}/*"]
+        self.address = f"127.0.0.1:{self.port}"
+        self.url = f"kafka://{self.address}"
+        self._java = [*java, "-Xmx512m", "-cp", f"{kafka_jars()}/*"]
         self._settings = {
             "process.roles": "broker,controller",
             "node.id": "1",
