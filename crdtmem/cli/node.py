@@ -114,6 +114,12 @@ def _apply_error_format(config_path: str | None, flags: dict[str, Any]) -> None:
     help="Serve HTTP at this address; port 0 takes any free one. Default: no HTTP.",
 )
 @click.option(
+    "--kafka",
+    "kafka",
+    metavar="HOST:PORT",
+    help="Serve streams to Kafka's clients at this address; port 0 takes any free one.",
+)
+@click.option(
     "--log-level",
     help="The lowest level that is logged: debug, info, warning or error. Default: info.",
 )
@@ -150,13 +156,14 @@ def node_command(
     seeds: tuple[str, ...],
     ring: str | None,
     http: str | None,
+    kafka: str | None,
     assigned: tuple[str, ...],
     **flags: Any,
 ) -> None:
     """Run a node until SIGTERM, SIGINT or a client's stop.
 
     Prints one line when it is ready: its region, replica id, address for peers, control socket,
-    and HTTP address if it has one; with --json one object. Logs go to standard error, in UTC.
+    and its addresses for HTTP and Kafka; with --json one object. Logs go to standard error, in UTC.
     SIGHUP reloads the log's level and format and the key ring. A second node on the same store or
     control socket is refused.
 
@@ -178,7 +185,7 @@ def node_command(
     if seeds:
         flags["join"] = ",".join(seeds)
     flags["mesh.keyring"] = ring
-    flags["http.listen"] = http
+    flags["http.listen"], flags["kafka.listen"] = http, kafka
     for text in assigned:
         name, separator, value = text.partition("=")
         if not separator:
@@ -212,6 +219,10 @@ def serve(
         from crdtmem.node.http import faces_of
 
         faces += faces_of(settings)
+    if settings.kafka.listen:
+        from crdtmem.node.kafka.face import KafkaFace
+
+        faces.append(KafkaFace)
     if settings.probes.listen:
         from crdtmem.node.health.probes import ProbeFace
 

@@ -24,7 +24,7 @@ from crdtmem.store import file_of
 from crdtmem.store.error_translation import store_error
 from crdtmem.store.files import require_no_folder
 
-_LISTENERS = ("listen", "http.listen", "probes.listen")
+_LISTENERS = ("listen", "http.listen", "kafka.listen", "probes.listen")
 
 
 def check_start(settings: Settings) -> None:
@@ -57,7 +57,12 @@ def start_checks(settings: Settings) -> list[tuple[str, Callable[[], object]]]:
         ("key ring", partial(find_ring, settings)),
         ("recall", partial(_check_recall, settings.recall)),
         *([("judge", settings.judge.key)] if settings.judge.url else []),
-        ("http", partial(_check_http, settings)),
+        ("http", partial(_check_listener, settings, "http")),
+        *(
+            [("kafka", partial(_check_listener, settings, "kafka"))]
+            if settings.kafka.listen
+            else []
+        ),
         *([("shards", partial(map_in_file, settings))] if settings.shards.file else []),
         ("control socket", SocketPath(control_path(settings)).check),
         *((name, partial(_check_host, look_up(settings, name))) for name in _LISTENERS),
@@ -108,21 +113,21 @@ def _check_recall(recall: RecallSettings) -> None:
         )
 
 
-def _check_http(settings: Settings) -> None:
+def _check_listener(settings: Settings, name: str) -> None:
     """Raise an error for unusable certificates or key files, and if no API key can exist yet."""
-    http, store = settings.http, _store_file(settings.store)
-    if http.listen and http.tls.certificate:
+    listener, store = look_up(settings, name), _store_file(settings.store)
+    if listener.listen and listener.tls.certificate:
         from crdtmem.node.http.tls import load_context
 
-        load_context(http.tls)
-    if http.admin_key_file:
-        read_key_file(http.admin_key_file)
-    elif http.listen and http.asks_for_keys and not settings.join:
+        load_context(listener.tls)
+    if settings.http.admin_key_file:
+        read_key_file(settings.http.admin_key_file)
+    elif listener.listen and listener.asks_for_keys and not settings.join:
         # An existing store may hold keys: the node checks that after recovery.
         if settings.store.startswith("memory:") or (store is not None and not store.exists()):
             from crdtmem.node.access.gate import no_key_yet
 
-            raise no_key_yet(http.listen)
+            raise no_key_yet(listener.listen, f"{name}.listen")
 
 
 def _check_host(address: str) -> None:

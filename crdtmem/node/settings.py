@@ -7,7 +7,7 @@ values; pure code receives ``Limits`` and plain values.
 Rules:
 1. Names end in their unit: ``_bytes``, ``_ms``, ``_days``.
 2. Settings that contradict each other are refused, and the error names both; none is adjusted.
-3. Beyond loopback, plain text between nodes needs ``allow_public_listen``, and HTTP needs TLS.
+3. Beyond loopback, plain text between nodes needs ``allow_public_listen``, and clients need TLS.
 4. Text is sent to an embedding service only if its address is set.
 5. Keys are read from files, because settings are printed and logged.
 """
@@ -25,8 +25,10 @@ from functools import cache
 from itertools import pairwise
 from pathlib import Path
 from typing import (
+    TYPE_CHECKING,
     Annotated,
     Any,
+    ClassVar,
     Final,
     Literal,
     NamedTuple,
@@ -162,6 +164,22 @@ def _check_route(text: str) -> str:
         raise ValueError(f"{text!r} is not ADVERTISED=DIALLED, each HOST:PORT")
     parse_address(advertised)
     parse_address(dialled)
+    return text
+
+
+def _check_stand_in(text: str) -> str:
+    home, _, port = text.partition("=")
+    if re.fullmatch(r"[a-z0-9-]{1,32}", home) is None or not port.isdecimal():
+        raise ValueError(f"{text!r} is not REGION=PORT")
+    parse_address(f"localhost:{port}", lowest_port=0)
+    return text
+
+
+def _check_shard(text: str) -> str:
+    number, _, address = text.partition("=")
+    if not number.isdecimal():
+        raise ValueError(f"{text!r} is not SHARD=HOST:PORT")
+    parse_address(address)
     return text
 
 
@@ -305,6 +323,8 @@ class JudgeSettings(Section):
 class HttpTlsSettings(Section):
     """TLS for clients."""
 
+    section: ClassVar[str] = "http.tls"
+
     certificate: str = ""
     """PEM file with the certificate of the HTTP API and its intermediate certificates. Read again
     when it changes."""
@@ -315,6 +335,23 @@ class HttpTlsSettings(Section):
     clients: str = ""
     """PEM file with the authorities of clients' certificates. A client whose certificate has the
     name of an API key has the rights of that key: crdtmem keys create --certificate-name NAME."""
+
+
+class KafkaTlsSettings(HttpTlsSettings):
+    """TLS for Kafka's clients."""
+
+    section: ClassVar[str] = "kafka.tls"
+
+    certificate: str = ""
+    """PEM file with the certificate of the Kafka listeners and its intermediate certificates. Read
+    again when it changes."""
+
+    key: str = ""
+    """PEM file with the private key of the certificate, not encrypted."""
+
+    clients: str = ""
+    """PEM file with the authorities of clients' certificates, which stand for API keys as with
+    http.tls.clients."""
 
 
 class ClientSettings(Section):
@@ -331,7 +368,50 @@ class ClientSettings(Section):
     certificate. Empty: those of the system."""
 
 
-class HttpSettings(Section):
+class ListenerSettings(Section):
+    """The base of a section whose ``listen`` serves clients."""
+
+    if TYPE_CHECKING:
+        listen: str
+        require_key: bool
+        tls: HttpTlsSettings
+
+    @property
+    def is_public(self) -> bool:
+        """Whether other machines can reach the listener."""
+        return bool(self.listen) and not is_loopback(parse_address(self.listen, lowest_port=0)[0])
+
+    @property
+    def asks_for_keys(self) -> bool:
+        """Whether every client needs an API key."""
+        return self.require_key or self.is_public
+
+    def check_tls(self, name: str) -> None:
+        """Refuse a listener beyond loopback without TLS, and incomplete TLS settings."""
+        tls = self.tls
+        if bool(tls.certificate) != bool(tls.key):
+            raise ConfigError(
+                "TLS needs a certificate and its key, and only one of them is set",
+                hint=f"set both {name}.tls.certificate and {name}.tls.key",
+                settings=(f"{name}.tls.certificate", f"{name}.tls.key"),
+            )
+        if tls.clients and not tls.certificate:
+            raise ConfigError(
+                "client certificates work only over TLS",
+                hint=f"set {name}.tls.certificate and {name}.tls.key too",
+                settings=(f"{name}.tls.clients", f"{name}.tls.certificate"),
+            )
+        if self.is_public and not tls.certificate:
+            raise ConfigError(
+                f"{name}.listen is {self.listen}, which other machines can reach, and API keys "
+                "would cross the network unsealed",
+                hint=f"set {name}.tls.certificate and {name}.tls.key; or listen on 127.0.0.1 "
+                f"behind a proxy, and set {name}.require_key",
+                settings=(f"{name}.listen", f"{name}.tls.certificate"),
+            )
+
+
+class HttpSettings(ListenerSettings):
     """The HTTP API: its address, authentication, and limits for one client."""
 
     listen: Annotated[str, After(_check_optional_listen)] = ""
@@ -369,15 +449,61 @@ class HttpSettings(Section):
     """How long a connection may be idle between two requests. With a higher value clients reconnect
     less often. The idle time-out of a proxy in front of the node should be shorter than this."""
 
-    @property
-    def is_public(self) -> bool:
-        """Whether other machines can reach the HTTP API."""
-        return bool(self.listen) and not is_loopback(parse_address(self.listen, lowest_port=0)[0])
+
+class KafkaSettings(ListenerSettings):
+    """The listeners for Kafka's clients: see ``docs/kafka-clients.md``."""
+
+    listen: Annotated[str, After(_check_optional_listen)] = ""
+    """HOST:PORT for the Kafka clients of this region. Port 0 takes any free port. Empty: none. On
+    loopback, every program that can connect reads and writes all streams, unless require_key is
+    set. Beyond loopback it needs kafka.tls.certificate, and every client needs an API key."""
+
+    advertise: Annotated[str, After(_check_advertise)] = ""
+    """HOST:PORT at which clients reach kafka.listen; empty means that address. Needed where it is
+    0.0.0.0, or behind a translating router."""
+
+    stand_ins: Annotated[Listed[Annotated[str, After(_check_stand_in)]], Field(max_length=100)] = ()
+    """REGION=PORT: where this node serves the clients of another region while that is away, on the
+    host of kafka.listen. Empty: on a free port for each region, or for none if kafka.advertise is
+    set."""
+
+    shards: Annotated[Listed[Annotated[str, After(_check_shard)]], Field(max_length=1000)] = ()
+    """SHARD=HOST:PORT: Kafka listeners of the other shards. Several of one shard are tried in their
+    order. With TLS, their certificates are checked against client.ca."""
+
+    require_key: bool = False
+    """Requires an API key of every client, also on loopback: the password of SASL's PLAIN."""
+
+    tls: KafkaTlsSettings = KafkaTlsSettings()
+    connections: Annotated[int, Field(ge=1, le=65_536)] = 512
+    """Most connections of all listeners together; a client has two or three. Each costs one
+    descriptor and up to 512 KiB."""
+
+    @model_validator(mode="after")
+    def _check_advertised(self) -> KafkaSettings:
+        host = self.listen and parse_address(self.listen, lowest_port=0)[0]
+        if is_unspecified(host) and not self.advertise:
+            raise ConfigError(
+                f"kafka.listen is {self.listen}, every address of this machine, and clients need "
+                "one that they can reach",
+                hint="set kafka.advertise to this node's HOST:PORT, or listen on one address",
+                settings=("kafka.listen", "kafka.advertise"),
+            )
+        return self
 
     @property
-    def asks_for_keys(self) -> bool:
-        """Whether every client needs an API key."""
-        return self.require_key or self.is_public
+    def opens_stand_ins(self) -> bool:
+        """Whether the node takes a free port for each other region."""
+        return not (self.stand_ins or self.advertise)
+
+    def stand_in_ports(self) -> dict[str, int]:
+        """Return the ports of ``stand_ins`` by region."""
+        return {home: int(port) for home, port in (one.split("=") for one in self.stand_ins)}
+
+    def addresses_of(self, shard: int) -> list[str]:
+        """Return the listeners of another shard."""
+        listed = (one.split("=", 1) for one in self.shards)
+        return [address for number, address in listed if int(number) == shard]
 
 
 class AdmissionSettings(Section):
@@ -649,6 +775,7 @@ class Settings(Section):
     streams: FlowControlSettings = FlowControlSettings()
     mesh: MeshSettings = MeshSettings()
     http: HttpSettings = HttpSettings()
+    kafka: KafkaSettings = KafkaSettings()
     client: ClientSettings = ClientSettings()
     probes: ProbeSettings = ProbeSettings()
     admission: AdmissionSettings = AdmissionSettings()
@@ -691,7 +818,8 @@ class Settings(Section):
                 hint="set advertise to this node's HOST:PORT, or listen on one address",
                 settings=("listen", "advertise"),
             )
-        self._check_http()
+        self.http.check_tls("http")
+        self.kafka.check_tls("kafka")
         self.mesh.pools(self.listen)
         if len(set(self.join)) != len(self.join):
             raise ConfigError("join names a node twice", hint="name each once", settings=("join",))
@@ -705,31 +833,6 @@ class Settings(Section):
         self.admission.check_memory()
         _require_order(self, "reconnect.maximum_ms", "reconnect.minimum_ms")
         return self
-
-    def _check_http(self) -> None:
-        """Refuse HTTP beyond loopback without TLS, and incomplete TLS settings."""
-        http = self.http
-        if bool(http.tls.certificate) != bool(http.tls.key):
-            raise ConfigError(
-                "TLS needs a certificate and its key, and only one of them is set",
-                hint="set both http.tls.certificate and http.tls.key",
-                settings=("http.tls.certificate", "http.tls.key"),
-            )
-        if http.tls.clients and not http.tls.certificate:
-            raise ConfigError(
-                "client certificates work only over TLS",
-                hint="set http.tls.certificate and http.tls.key too",
-                settings=("http.tls.clients", "http.tls.certificate"),
-            )
-        if not http.is_public or http.tls.certificate:
-            return
-        raise ConfigError(
-            f"http.listen is {http.listen}, which other machines can reach, and API keys would "
-            "cross the network unsealed",
-            hint="set http.tls.certificate and http.tls.key; or listen on 127.0.0.1 behind a "
-            "proxy, and set http.require_key",
-            settings=("http.listen", "http.tls.certificate"),
-        )
 
 
 def look_up(settings: Settings, name: str) -> Any:

@@ -153,7 +153,8 @@ def _given_settings(
             yield _setting_name(variable), text, variable
     for flag, value in _flatten(flags):
         if value is not None:
-            option = "http" if flag == "http.listen" else flag.replace("_", "-")
+            is_face = flag in ("http.listen", "kafka.listen")
+            option = flag.removesuffix(".listen") if is_face else flag.replace("_", "-")
             yield flag.replace("-", "_"), value, f"--{option}"
 
 

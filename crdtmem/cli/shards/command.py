@@ -114,6 +114,10 @@ def _owned(placement: Placement, number: int) -> str:
     help="In a new folder, let shard N serve HTTP on loopback, at this port plus N.",
 )  # fmt: skip
 @click.option(
+    "--kafka-port", type=click.IntRange(1, 65_535 - MOST_SHARDS),
+    help="Let shard N serve Kafka's clients on loopback, at this port plus N.",
+)  # fmt: skip
+@click.option(
     "--set", "settings", multiple=True, metavar="NAME=VALUE",
     help="Another setting for each node; repeatable.",
 )  # fmt: skip
@@ -124,6 +128,7 @@ def run_command(
     prefix: str,
     region: str,
     http_port: int | None,
+    kafka_port: int | None,
     settings: tuple[str, ...],
     as_json: bool,
 ) -> None:
@@ -156,7 +161,7 @@ def run_command(
             named = (f"{name}={said[name]}" for name in ("control", "http") if name in said)
             print_result(said, f"ready shard={said['shard']} {' '.join(named)}", as_json=as_json)
 
-    sys.exit(asyncio.run(local.LocalShards(folder, settings, announce).run()))
+    sys.exit(asyncio.run(local.LocalShards(folder, settings, announce, kafka_port or 0).run()))
 
 
 @shards_command.command("split")

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.cli.base import crdtmem_command
-from crdtmem.crdt.placement import Placement
+from crdtmem.crdt.placement import MOST_SHARDS, Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.errors import ConfigError
 from crdtmem.node.shards.shard_file import ShardFile, read_shard_file, write_shard_file
@@ -56,8 +56,13 @@ class LocalShards:
     """The nodes of a folder. ``settings`` are further ``NAME=VALUE`` for each."""
 
     def __init__(
-        self, folder: Path, settings: Sequence[str], announce: Callable[[dict[str, Any]], None]
+        self,
+        folder: Path,
+        settings: Sequence[str],
+        announce: Callable[[dict[str, Any]], None],
+        kafka_port: int = 0,
     ) -> None:
+        self._kafka_port = kafka_port
         self._folder, self._settings, self._announce = folder, settings, announce
         self._nodes: dict[int, asyncio.subprocess.Process] = {}
         self._watches: list[asyncio.Task[int]] = []
@@ -109,6 +114,10 @@ class LocalShards:
             f"shards.file={self._folder / FILE_NAME}", f"shards.number={number}",
             *(f"http.listen={url.removeprefix('http://')}" for url in http),
         ]  # fmt: skip
+        if first := self._kafka_port:
+            # Also the ports of the shards that a split may add.
+            others = ",".join([f"{one}=127.0.0.1:{first + one}" for one in range(MOST_SHARDS)])
+            settings += [f"kafka.listen=127.0.0.1:{first + number}", f"kafka.shards={others}"]
         self._nodes[number] = node = await asyncio.create_subprocess_exec(
             *crdtmem_command(), "node", "--json", *(f"--set={one}" for one in settings),
             stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, cwd=home,

@@ -31,6 +31,7 @@ from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, parse_dot
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
     LEASES,
+    OFFSETS,
     PROGRESS,
     STREAM,
     greatest_value,
@@ -44,7 +45,7 @@ from crdtmem.crdt.streams.fields import GROUP as GROUP
 from crdtmem.crdt.streams.fields import attribute_names as attribute_names
 from crdtmem.crdt.streams.fields import attributes_of as attributes_of
 from crdtmem.crdt.streams.groups import GroupState, check_change, stored_group
-from crdtmem.crdt.streams.publication import event_parts, rule_fields
+from crdtmem.crdt.streams.publication import event_parts, rule_fields, without_spelling
 from crdtmem.crdt.streams.rules import RULE, check_and_mask, exported_rule, stored_rule
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -90,6 +91,7 @@ class StreamType(NestedType):
         own, general = rule_fields(kind)
         if rules := view.slot(own) or view.slot(general):
             value = check_and_mask([rule for _, rule, _ in rules], kind, view.author, value)
+            headers = without_spelling(headers)
         parts = event_parts(value, kind, key, headers, answers)
         return view.put(parts, view.supersede_all(view.slot(EVENT)), EVENT)
 
@@ -142,7 +144,7 @@ class StreamType(NestedType):
     def forget(self, view: WriteView, group: Any) -> None:
         """Remove the observed position of a group, which then holds no events back."""
         _require_text(group, "group")
-        for field in (GROUP + group, PROGRESS + group, LEASES + group):
+        for field in [one + group for one in (GROUP, PROGRESS, LEASES, ATTRIBUTE + OFFSETS)]:
             view.remove(view.supersede_all(view.slot(field)), field)
 
     def cut(self, view: WriteView, before: Any, *forms: Any) -> int:

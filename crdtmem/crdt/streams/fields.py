@@ -43,6 +43,9 @@ LEASES: Final = "c"
 ATTRIBUTE: Final = "a"
 """The first letter of the field of an attribute; its name follows."""
 
+OFFSETS: Final = "offsets "
+"""The prefix of the attribute with the offsets that Kafka's clients commit; the group follows."""
+
 
 def attributes_of(
     state: State, space: SpaceName, name: str, attributes: Iterable[str]

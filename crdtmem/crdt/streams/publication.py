@@ -17,6 +17,12 @@ from crdtmem.errors import InvalidValue
 
 _RULE_FIELD: Final = ATTRIBUTE + RULE
 
+KAFKA: Final = "kafka"
+"""The header of an event that came from a Kafka client: see ``node.kafka.events``."""
+
+SPELLING: Final = "spelling"
+"""The part of that header which holds the producer's bytes of a JSON value."""
+
 
 def event_parts(
     value: Any, kind: Any = "", key: Any = "", headers: Any = None, answers: Any = None
@@ -37,6 +43,14 @@ def event_parts(
     if key:
         return freeze(value), kind, key
     return (freeze(value), kind) if kind else (freeze(value),)
+
+
+def without_spelling(headers: Any) -> Any:
+    """Return headers without the producer's bytes, which may hold what a rule masks or refuses."""
+    own = headers.get(KAFKA) if type(headers) is dict else None
+    if type(own) is not dict or SPELLING not in own:
+        return headers
+    return {**headers, KAFKA: {name: one for name, one in own.items() if name != SPELLING}}
 
 
 def kind_of(parts: tuple[Any, ...]) -> str:

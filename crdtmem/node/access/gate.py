@@ -46,13 +46,13 @@ _MOST_CACHED: Final = 1_024
 _log = logging.getLogger("crdtmem.access")
 
 
-def no_key_yet(listen: str) -> ConfigError:
+def no_key_yet(listen: str, setting: str = "http.listen") -> ConfigError:
     """Return the error of a node that requires API keys and has no valid one."""
     return ConfigError(
         f"clients of {listen} need an API key, and there is none yet",
         hint="make one with `crdtmem keys generate admin.key`, and name that file in "
-        "http.admin_key_file; or start without http.listen, and run `crdtmem keys create`",
-        settings=("http.listen", "http.admin_key_file"),
+        f"http.admin_key_file; or start without {setting}, and run `crdtmem keys create`",
+        settings=(setting, "http.admin_key_file"),
     )
 
 

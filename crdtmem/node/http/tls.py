@@ -1,4 +1,4 @@
-"""TLS for the HTTP server, with certificates that can be renewed while the node runs.
+"""TLS for HTTP and Kafka's clients, with certificates that can be renewed while the node runs.
 
 Each handshake uses the latest certificate. It is loaded again when its files change, or on SIGHUP;
 open connections keep theirs. If the new files are unusable, the old certificate stays.
@@ -34,7 +34,7 @@ _ACCEPT_PAUSE_S: Final = 1.0
 
 def load_context(settings: HttpTlsSettings) -> ssl.SSLContext:
     """Return the TLS context of the configured certificate; raises ``ConfigError``."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context, name = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), settings.section
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])
     try:
@@ -42,18 +42,18 @@ def load_context(settings: HttpTlsSettings) -> ssl.SSLContext:
         context.load_cert_chain(settings.certificate, settings.key, password=_no_password)
     except (OSError, ssl.SSLError, ValueError) as error:
         raise ConfigError(
-            f"http.tls.certificate and http.tls.key cannot be used: {error}",
+            f"{name}.certificate and {name}.key cannot be used: {error}",
             hint="name a PEM certificate and its unencrypted PEM key, both readable by the node",
-            settings=("http.tls.certificate", "http.tls.key"),
+            settings=(f"{name}.certificate", f"{name}.key"),
         ) from error
     if settings.clients:
         try:
             context.load_verify_locations(settings.clients)
         except (OSError, ssl.SSLError) as error:
             raise ConfigError(
-                f"http.tls.clients cannot be used: {error}",
+                f"{name}.clients cannot be used: {error}",
                 hint="name a PEM file with the CA certificates for clients",
-                settings=("http.tls.clients",),
+                settings=(f"{name}.clients",),
             ) from error
         # Clients without a certificate authenticate by an API key.
         context.verify_mode = ssl.CERT_OPTIONAL
@@ -99,7 +99,7 @@ def _no_password() -> str:
 
 
 class Certificate:
-    """The certificate of one HTTP server."""
+    """The certificate of one server."""
 
     def __init__(self, settings: HttpTlsSettings) -> None:
         self._settings = settings

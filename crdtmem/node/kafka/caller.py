@@ -1,0 +1,226 @@
+"""One client's access to the memory: its rights, its limits, and its errors as Kafka's codes.
+
+Writes go through the verb ``commit``, and reads are checked and audited as the verb ``events``. So
+API keys, rates, quotas, rules and shards apply as at every other door.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from crdtmem import errors
+from crdtmem.api.wire.values import encode_write_options
+from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.entries import Field, Slot
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS
+from crdtmem.crdt.streams.rules import RULE
+from crdtmem.node.access.gate import Credential
+from crdtmem.node.access.grant import Grant, Role
+from crdtmem.node.handlers.shard_guard import require_owned, shown_spaces
+from crdtmem.node.http.handler_call import VerbCall
+from crdtmem.node.kafka.names import Place, place_of, topic_of
+from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.shards import OtherShards
+from crdtmem.node.kafka.wire.codes import Code, Refusal
+from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
+
+if TYPE_CHECKING:
+    from crdtmem.node.kafka.coordinator import GroupId
+    from crdtmem.node.kafka.service import Service
+
+Body: TypeAlias = dict[str, Any]
+"""A request or a response, or one of the structures in it."""
+
+FAILURES: Final = (Refusal, errors.CrdtmemError)
+"""The errors that become the code of a topic, partition or group."""
+
+_CODES: Final[Mapping[type[errors.CrdtmemError], Code]] = {
+    errors.QuotaExceeded: Code.POLICY_VIOLATION,
+    errors.LimitExceeded: Code.MESSAGE_TOO_LARGE,
+    errors.InvalidValue: Code.INVALID_RECORD,
+    errors.Forbidden: Code.TOPIC_AUTHORIZATION_FAILED,
+    errors.Unauthenticated: Code.TOPIC_AUTHORIZATION_FAILED,
+    errors.DurabilityTimeout: Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    errors.WrongShard: Code.NOT_LEADER_OR_FOLLOWER,
+    errors.Closed: Code.NOT_LEADER_OR_FOLLOWER,
+    errors.Overloaded: Code.NOT_LEADER_OR_FOLLOWER,
+    errors.NotCovered: Code.NOT_LEADER_OR_FOLLOWER,
+    errors.ReplicaHalted: Code.NOT_LEADER_OR_FOLLOWER,
+    errors.StoreError: Code.KAFKA_STORAGE_ERROR,
+    errors.Unreachable: Code.KAFKA_STORAGE_ERROR,
+    errors.LocalError: Code.POLICY_VIOLATION,
+    errors.CrdtmemError: Code.UNKNOWN_SERVER_ERROR,
+}
+"""The code of an error is that of its nearest class."""
+
+_MOST_TOPICS: Final = 10_000
+_SPACES_PER_SLICE: Final = 2_000
+_LONGEST_WAIT_MS: Final = 60_000
+_MOST_AUTHOR_CHARACTERS: Final = 200
+
+
+class Caller:
+    """The client of one connection to the listener for ``home``."""
+
+    def __init__(self, service: Service, home: str, host: str, on_wait: Callable[[], None]) -> None:
+        """``on_wait`` is called when the present request begins to wait for others."""
+        self.service, self.memory = service, service.node.memory
+        self.home, self.host = home, host
+        self.client_id = ""
+        self.credential: Credential | None = None
+        self.begin_waiting = on_wait
+        self.shards = OtherShards(service.node)
+        self.passed: dict[tuple[str, int], tuple[int, int]] = {}
+        """By partition: the offset of the next fetch, and up to where no event follows it."""
+        self.refused: dict[tuple[str, int, int, int], tuple[int, int, Refusal]] = {}
+        """By partition and producer: the batch that is to come again, until when, and why."""
+
+    @property
+    def grant(self) -> Grant | None:
+        """The client's rights; ``None`` for the node's owner."""
+        return None if self.credential is None else self.credential.grant
+
+    def group(self, name: str) -> GroupId:
+        """Return a group of this client. Keys with other rights have other groups of that name."""
+        grant = self.grant
+        if grant is None or (not grant.spaces and grant.role > Role.READ):
+            return "", name
+        return repr((sorted(grant.spaces), grant.role > Role.READ)), name
+
+    @property
+    def manages_all_groups(self) -> bool:
+        """Whether the client's tools see the groups of all API keys."""
+        return self.grant is None or self.grant.is_operator
+
+    def managed_group(self, name: str) -> GroupId:
+        """Return the group that a tool means: the client's own, or for an operator any."""
+        own, groups = self.group(name), self.service.coordinator.groups()
+        if own in groups or not self.manages_all_groups:
+            return own
+        return next((group for group in groups if group[1] == name), own)
+
+    def close(self) -> None:
+        """Close the connections to other shards, and let go of the client's connection."""
+        self.shards.close()
+        self.begin_waiting = lambda: None
+
+    def refusal(self, error: Exception) -> Refusal:
+        """Return one of ``FAILURES`` as Kafka's error, and count it."""
+        if not isinstance(error, Refusal):
+            code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
+            error = Refusal(code, str(error))
+        self.service.errors[error.code.name.lower()] += 1
+        return error
+
+    async def outcome(self, work: Awaitable[Body | None], *, message: bool = False) -> Body:
+        """Return the fields that ``work`` returns, or else the fields of its error."""
+        try:
+            return await work or {}
+        except FAILURES as error:
+            refusal = self.refusal(error)
+        told = {"error_message": refusal.message or None} if message else {}
+        return {"error_code": refusal.code, **told}
+
+    # ------------------------------------------------------------------ topics
+
+    def place(self, topic: str) -> Place:
+        """Return the stream of a topic that the client may read; it need not exist."""
+        place = place_of(topic)
+        self.memory.engine.membership.state_wait.require_caught_up()
+        if self.grant is not None:
+            self.service.node.gate.require_read(self.grant, "events", place)
+        require_owned(self.memory, place.space)
+        return place
+
+    def fields(self, place: Place) -> Mapping[Field, Slot]:
+        """Return the state of a stream."""
+        table = self.memory.engine.state.find(place.space, StreamType.code)
+        return {} if table is None else table.slots.get(place.stream, {})
+
+    async def exists(self, place: Place) -> bool:
+        """Return whether a stream is a topic. After an erasure only its rows may tell."""
+        if _is_topic(self.fields(place)):
+            return True
+        return bool((await self.memory.read_events(*place, last=1)).events)
+
+    async def existing(self, topic: str) -> Place:
+        """Return the stream of a topic that exists, and that the client may read."""
+        place = self.place(topic)
+        if not await self.exists(place):
+            raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+        return place
+
+    async def topics(self) -> AsyncIterator[tuple[str, Mapping[Field, Slot]]]:
+        """Yield the first ``_MOST_TOPICS`` topics that the client may read, with their state."""
+        shown, count = shown_spaces(self.memory, self.grant), 0
+        for number, space in enumerate(await self.memory.spaces(), 1):
+            if number % _SPACES_PER_SLICE == 0:
+                await asyncio.sleep(0)
+            table = self.memory.engine.state.find(space, StreamType.code)
+            if table is None or not (shown is None or shown(space)):
+                continue
+            for stream, fields in list(table.view().slots.items()):
+                if _is_topic(fields) and (topic := topic_of(Place(space, stream))):
+                    yield topic, fields
+                    if (count := count + 1) == _MOST_TOPICS:
+                        return
+
+    @property
+    def partitions(self) -> range:
+        """The partitions of every topic. Those of the first writer exist before it is known."""
+        return range(BUCKETS * max(len(self.service.directory.writers), 1))
+
+    def writer(self, partition: int) -> int:
+        """Return the writer of a partition; 0, which writes nothing, while it is not known."""
+        if partition not in self.partitions:
+            raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {partition}")
+        return (self.service.directory.writers or [0])[partition // BUCKETS]
+
+    def require_leader(self, topic: str, partition: int) -> None:
+        """Send the client to another node, unless this one leads a partition."""
+        if not self.service.leads(self.home, topic, partition):
+            raise Refusal(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
+
+    # ------------------------------------------------------------------ writes
+
+    async def change(self, place: Place, *steps: tuple[Any, ...]) -> None:
+        """Commit operations on a stream, each as its name and its arguments."""
+        stream = place.space, StreamType.code, place.stream
+        await self.commit([Operation(*stream, step[0], step[1:]) for step in steps])
+
+    async def commit(
+        self,
+        operations: Iterable[Operation],
+        *,
+        operation_id: bytes | None = None,
+        durability: str = "local",
+        timeout_ms: int = 10_000,
+    ) -> Committed:
+        """Commit a transaction. Beyond the rate of its API key a client is slowed, as by Kafka."""
+        author = self.client_id[:_MOST_AUTHOR_CHARACTERS] if self.credential is None else ""
+        timeout_ms = min(max(timeout_ms, 1_000), _LONGEST_WAIT_MS)
+        options = encode_write_options(WriteOptions(durability=durability, timeout_ms=timeout_ms))
+        steps, loop = list(operations), asyncio.get_running_loop()
+        until_s = loop.time() + timeout_ms / 2_000
+        while True:
+            transaction = Transaction(author=author, operation_id=operation_id)
+            transaction.steps += steps
+            call = VerbCall(on_release=self.begin_waiting, grant=self.grant)
+            handlers = (self.credential or self.service.node.service).handlers
+            try:
+                handlers["commit"](call, (options, transaction))
+                committed: Committed = await call.answer()
+            except errors.Overloaded as error:
+                pause_s = error.details.get("retry_after_ms", 100) / 1_000
+                if loop.time() + pause_s > until_s:
+                    raise
+                await asyncio.sleep(pause_s)
+            else:
+                return committed
+
+
+def _is_topic(fields: Mapping[Field, Slot]) -> bool:
+    """Return whether a stream has more than cuts and rules, which outlast its deletion."""
+    return any(name not in CUTS and not str(name).startswith(ATTRIBUTE + RULE) for name in fields)

@@ -1,0 +1,228 @@
+"""Answers the requests about committed offsets; ``positions`` has their rules and stored form."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import Final
+
+from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, OFFSETS, joined_position
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import NotCaughtUp
+from crdtmem.node.kafka.caller import Body, Caller
+from crdtmem.node.kafka.names import Place, place_of
+from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.positions import NO_OFFSET, Positions
+from crdtmem.node.kafka.service import now_ms
+from crdtmem.node.kafka.wire.codec import Request
+from crdtmem.node.kafka.wire.codes import Code, Refusal
+
+_MOST_METADATA_BYTES: Final = 4_096
+_MOST_NAME_BYTES: Final = 255
+_ENDS_S: Final = 0.5
+"""How long a commit looks for the ends of buckets; the next commit goes on with that."""
+
+_NAME: Final = itemgetter("name")
+_OF_GROUPS: Final = {
+    Code.NOT_LEADER_OR_FOLLOWER: Code.COORDINATOR_LOAD_IN_PROGRESS,
+    Code.KAFKA_STORAGE_ERROR: Code.COORDINATOR_NOT_AVAILABLE,
+    Code.MESSAGE_TOO_LARGE: Code.INVALID_COMMIT_OFFSET_SIZE,
+}
+"""The codes that clients understand from a coordinator, for those of a partition's leader."""
+
+
+def check_coordinator(caller: Caller, name: str) -> Code:
+    """Return whether this node answers for a group. A request that was passed on is checked."""
+    if len(name.encode()) > _MOST_NAME_BYTES:
+        return Code.INVALID_GROUP_ID
+    if caller.shards.is_passed_on:
+        return Code.NONE
+    if caller.shards.coordinating is not None or not caller.service.leads(caller.home, name):
+        return Code.NOT_COORDINATOR
+    is_waiting = caller.memory.engine.membership.state_wait.is_waiting
+    return Code.COORDINATOR_LOAD_IN_PROGRESS if is_waiting else Code.NONE
+
+
+def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
+    """Return the groups that have committed in a stream, natively or through Kafka."""
+    return [name[1:] for name in fields if type(name) is str and name.startswith(GROUP)]
+
+
+def _positions(caller: Caller, place: Place, group: str) -> Positions:
+    fields = caller.fields(place)
+    native = fields.get(GROUP + group)
+    stored = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group))]
+    return Positions(stored, None if native is None else joined_position(as_siblings(native)))
+
+
+async def code_of(caller: Caller, work: Awaitable[None]) -> Code:
+    """Return the outcome of some work as a coordinator reports it."""
+    code: Code = (await caller.outcome(work)).get("error_code", Code.NONE)
+    return _OF_GROUPS.get(code, code)
+
+
+async def _store(caller: Caller, topic: str, group: str, parts: Sequence[Body]) -> None:
+    """Store the offsets of some partitions; one without ``committed_offset`` loses its offset."""
+    place, service = await caller.existing(topic), caller.service
+    if not parts:
+        return
+    async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
+        lasts, ends = await service.logs.last_sequences(place), {}
+        # Without the ends, the native position merely stays behind.
+        with suppress(TimeoutError, NotCaughtUp):
+            async with asyncio.timeout(_ENDS_S):
+                for writer, last in lasts.items():
+                    ends[writer] = await service.logs.of(place, writer).ends(last)
+        positions = _positions(caller, place, group)
+        positions.add_writers(service.directory.writers)
+        for part in parts:
+            index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
+            if writer := caller.writer(index):
+                metadata = part.get("committed_metadata") or ""
+                positions.commit(writer, index % BUCKETS, max(offset, NO_OFFSET), metadata)
+        if not positions.has_offset and service.directory.writers:
+            await caller.change(place, ("forget", group))
+            return
+        for writer, its_ends in ends.items():
+            positions.pass_to(writer, lasts[writer], its_ends)
+        stored = "set", OFFSETS + group, positions.as_value()
+        await caller.change(place, ("commit", group, str(Context(positions.floor))), stored)
+
+
+async def _change(caller: Caller, request: Request, check: Callable[[str], Code]) -> list[Body]:
+    """Store the partitions of a request; ``check`` returns the code that refuses a topic."""
+    body = request.body
+    own = [topic for topic in body["topics"] if check(topic["name"])]
+    allowed = [topic for topic in body["topics"] if not check(topic["name"])]
+    ask = caller.shards.asking(request.api.name, body, "topics", "topics")
+    allowed, answers = await caller.shards.divide(allowed, _NAME, ask)
+    refusals = [check(topic["name"]) for topic in own] + [Code.NONE] * len(allowed)
+    for topic, refused in zip(own + allowed, refusals, strict=True):
+        parts = topic["partitions"]
+        codes = [refused or _check_partition(caller, part) for part in parts]
+        sound = [part for part, code in zip(parts, codes, strict=True) if not code]
+        stored = refused or await code_of(
+            caller, _store(caller, topic["name"], body["group_id"], sound)
+        )
+        partitions = [
+            {"partition_index": part["partition_index"], "error_code": code or stored}
+            for part, code in zip(parts, codes, strict=True)
+        ]
+        answers.append({"name": topic["name"], "partitions": partitions})
+    return answers
+
+
+def _check_partition(caller: Caller, part: Body) -> Code:
+    if part["partition_index"] not in caller.partitions:
+        return Code.UNKNOWN_TOPIC_OR_PARTITION
+    is_long = len((part.get("committed_metadata") or "").encode()) > _MOST_METADATA_BYTES
+    return Code.OFFSET_METADATA_TOO_LARGE if is_long else Code.NONE
+
+
+async def offset_commit(caller: Caller, request: Request) -> Body:
+    """Answer OffsetCommit."""
+    body = request.body
+    code = check_coordinator(caller, body["group_id"])
+    if not code and not caller.shards.is_passed_on:
+        generation, member = body["generation_id_or_member_epoch"], body["member_id"]
+        group = (caller.group if member else caller.managed_group)(body["group_id"])
+        code = caller.service.coordinator.check_commit(
+            now_ms(), group, generation, member, body["group_instance_id"]
+        )
+        if not member and caller.service.is_claimed_elsewhere(group):
+            code = Code.UNKNOWN_MEMBER_ID
+    return {"topics": await _change(caller, request, lambda _: code)}
+
+
+async def offset_delete(caller: Caller, request: Request) -> Body:
+    """Answer OffsetDelete."""
+    name, service = request.body["group_id"], caller.service
+    group, code = caller.managed_group(name), check_coordinator(caller, name)
+    if not code and not caller.shards.is_passed_on:
+        if service.is_claimed_elsewhere(group):
+            code = Code.NON_EMPTY_GROUP
+        elif group not in service.homes and not await committed_topics(caller, name):
+            code = Code.GROUP_ID_NOT_FOUND
+    if code:
+        return {"error_code": code}
+    used = dict.fromkeys(service.coordinator.topics(group), Code.GROUP_SUBSCRIBED_TO_TOPIC)
+    return {"topics": await _change(caller, request, lambda topic: used.get(topic, Code.NONE))}
+
+
+async def offset_fetch(caller: Caller, request: Request) -> Body:
+    """Answer OffsetFetch, for one group or, from version 8 on, for several."""
+    body = request.body
+    if request.version >= 8:
+        return {
+            "groups": [
+                {"group_id": one["group_id"], **await _offsets(caller, one)}
+                for one in body["groups"]
+            ]
+        }
+    answer = await _offsets(caller, body)
+    if request.version == 1 and (code := answer.get("error_code")):
+        return {"topics": [_without_offsets(topic, code) for topic in body["topics"]]}
+    return answer
+
+
+async def committed_topics(caller: Caller, group: str) -> list[Body]:
+    """Return all offsets of a group, by topic."""
+    topics: list[Body] = (await _offsets(caller, {"group_id": group, "topics": None}))["topics"]
+    return topics
+
+
+async def _offsets(caller: Caller, asked: Body) -> Body:
+    """Return the offsets of a group in some topics, or in all in which it has any."""
+    group, wanted, shards = asked["group_id"], asked["topics"], caller.shards
+    if code := check_coordinator(caller, group):
+        return {"error_code": code, "topics": []}
+    ask = shards.asking("OffsetFetch", {"group_id": group}, "topics", "topics", version=7)
+    if wanted is None:
+        indexes = {"partition_indexes": caller.partitions}
+        streams = [one async for one, fields in caller.topics() if GROUP + group in fields]
+        found = [_of_topic(caller, group, {"name": one, **indexes}, every=False) for one in streams]
+        for number in shards.numbers:
+            if (theirs := await ask(number, None)) is None:
+                return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS, "topics": []}
+            found += theirs
+        return {"topics": [topic for topic in found if topic["partitions"]]}
+    own, found = await shards.divide(wanted, _NAME, ask)
+    for topic in own:
+        code = await code_of(caller, _require_readable(caller, topic["name"]))
+        if code == Code.COORDINATOR_LOAD_IN_PROGRESS:
+            return {"error_code": code, "topics": []}
+        is_unknown = code == Code.INVALID_TOPIC_EXCEPTION
+        refused = _without_offsets(topic, Code.NONE if is_unknown else code)
+        found.append(refused if code else _of_topic(caller, group, topic, every=True))
+    return {"topics": found}
+
+
+async def _require_readable(caller: Caller, topic: str) -> None:
+    caller.place(topic)
+
+
+def _without_offsets(topic: Body, code: Code) -> Body:
+    none = {"committed_offset": NO_OFFSET, "error_code": code}
+    partitions = [{"partition_index": index, **none} for index in topic["partition_indexes"]]
+    return {"name": topic["name"], "partitions": partitions}
+
+
+def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
+    """Return the offsets of some partitions; without ``every`` only those that there are."""
+    place, partitions = place_of(topic["name"]), []
+    positions = _positions(caller, place, group)
+    for index in topic["partition_indexes"]:
+        try:
+            writer = caller.writer(index)
+        except Refusal:
+            partitions.append({"partition_index": index, "committed_offset": NO_OFFSET})
+            continue
+        start = caller.service.logs.of(place, writer).start
+        offset, _, metadata = positions.of(writer, index % BUCKETS, start)
+        if every or offset != NO_OFFSET:
+            told = {"committed_offset": offset, "metadata": metadata}
+            partitions.append({"partition_index": index, **told})
+    return {"name": topic["name"], "partitions": partitions}

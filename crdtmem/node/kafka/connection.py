@@ -1,0 +1,257 @@
+"""One client's connection: frames, admission, SASL, and the table of requests.
+
+Requests are answered one at a time, in their order, as by Kafka. A frame counts against the node's
+admission before it is read. A frame that is too large, malformed, or of an API that was not
+announced ends the connection, since Kafka has no answer for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from crdtmem.errors import CrdtmemError, Overloaded, Unauthenticated
+from crdtmem.node.access.gate import Credential
+from crdtmem.node.http.tls import name_of_client
+from crdtmem.node.kafka import commits, fetch, groups, produce, topics
+from crdtmem.node.kafka.caller import Body, Caller
+from crdtmem.node.kafka.service import Service
+from crdtmem.node.kafka.shards import PASSED_ON
+from crdtmem.node.kafka.wire.codec import (
+    Malformed,
+    Request,
+    Unsupported,
+    read_request,
+    write_response,
+)
+from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.node.kafka.wire.tables import APIS
+
+_HANDLERS: Final[Mapping[str, Callable[[Caller, Request], Awaitable[Body]]]] = {
+    "Produce": produce.produce,
+    "InitProducerId": produce.init_producer_id,
+    "Fetch": fetch.fetch,
+    "ListOffsets": fetch.list_offsets,
+    "Metadata": topics.metadata,
+    "DescribeCluster": topics.describe_cluster,
+    "CreateTopics": topics.create_topics,
+    "DeleteTopics": topics.delete_topics,
+    "CreatePartitions": topics.create_partitions,
+    "DeleteRecords": topics.delete_records,
+    "ListPartitionReassignments": topics.list_reassignments,
+    "DescribeConfigs": topics.describe_configs,
+    "IncrementalAlterConfigs": topics.alter_configs,
+    "OffsetCommit": commits.offset_commit,
+    "OffsetFetch": commits.offset_fetch,
+    "OffsetDelete": commits.offset_delete,
+    "FindCoordinator": groups.find_coordinator,
+    "JoinGroup": groups.join_group,
+    "SyncGroup": groups.sync_group,
+    "Heartbeat": groups.heartbeat,
+    "LeaveGroup": groups.leave_group,
+    "ListGroups": groups.list_groups,
+    "DescribeGroups": groups.describe_groups,
+    "DeleteGroups": groups.delete_groups,
+}
+
+_VERSIONS: Final = [
+    {"api_key": api.key, "min_version": api.least, "max_version": api.most} for api in APIS.values()
+]
+_STRANGER_BYTES: Final = 16 << 10
+_STRANGER_S: Final = 10.0
+"""The largest frame of a client that still has to authenticate, and its time for all of that."""
+
+_IDLE_S: Final = 600.0
+_MOST_PASSED: Final = 20_000
+_log = logging.getLogger("crdtmem.kafka")
+
+
+class _Ended(Exception):
+    """Ends a connection for a reason, after a last answer if there is one."""
+
+    def __init__(self, reason: str, answer: bytes = b"") -> None:
+        super().__init__(reason)
+        self.answer = answer
+
+
+class Connection:
+    """Serves one client until it leaves. It is an ``AdmittedClient`` of the node's admission."""
+
+    def __init__(
+        self,
+        service: Service,
+        home: str,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
+        self._service, self._node = service, service.node
+        self._reader, self._writer = reader, writer
+        self._share = service.node.admission.share(self)
+        self._resumed = asyncio.Event()
+        host = (writer.get_extra_info("peername") or [""])[0]
+        self._caller = Caller(service, home, host, self._release)
+        self._caller.shards.home = home
+        self._credential: Credential | None = None
+        # The version of the SaslHandshake whose token is due.
+        self._handshake: int | None = None
+        self.task = asyncio.create_task(self._serve())
+        self.task.add_done_callback(self._close)
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether the client needs an API key, and has not shown one."""
+        return self._credential is None and self._node.settings.kafka.asks_for_keys
+
+    async def _serve(self) -> None:
+        """Answer requests until the connection ends."""
+        transport, host = self._writer.transport, self._caller.host
+        try:
+            if name := name_of_client(transport.get_extra_info("peercert")):
+                self._accept(self._node.gate.credential_of_certificate(name))
+            async with asyncio.timeout(_STRANGER_S):
+                while self.is_stranger:
+                    await self._serve_request()
+            while True:
+                await self._serve_request()
+        except _Ended as ended:
+            _log.debug("the connection of %s ends: %s", host, ended)
+            self._writer.write(ended.answer)
+            transport.close()
+        except (Malformed, Unsupported) as error:
+            self._service.errors["malformed_request"] += 1
+            _log.debug("the connection of %s ends: %r", host, error)
+        except (OSError, EOFError, CrdtmemError) as error:
+            _log.debug("the connection of %s ends: %r", host, error)
+        except Exception:  # noqa: BLE001 - a defect ends one connection, not the node
+            self._service.errors["defect"] += 1
+            _log.exception("a request of %s failed unexpectedly", host)
+
+    def _close(self, _: object) -> None:
+        transport = self._writer.transport
+        if not transport.is_closing() or transport.get_write_buffer_size():
+            transport.abort()
+        self._share.leave()
+        self._node.gate.unwatch_key(self)
+        self._caller.close()
+
+    async def _serve_request(self) -> None:
+        settings = self._node.settings
+        async with asyncio.timeout(_IDLE_S):
+            size_bytes = int.from_bytes(await self._reader.readexactly(4))
+        if size_bytes > (_STRANGER_BYTES if self.is_stranger else settings.limits.frame_bytes):
+            raise Malformed(f"a frame of {size_bytes} bytes")
+        while not self._share.room_for(size_bytes):
+            self._resumed.clear()
+            self._share.wait(size_bytes)
+            await self._resumed.wait()
+        self._share.hold(1, size_bytes)
+        self._share.rest()
+        async with asyncio.timeout(settings.admission.receive_ms / 1_000):
+            frame = await self._reader.readexactly(size_bytes)
+        answer = await self._answer(frame)
+        self._release()
+        self._writer.write(answer)
+        if self.unread_bytes():
+            self._share.note_unread()
+            async with asyncio.timeout(settings.admission.receive_ms / 1_000):
+                await self._writer.drain()
+        # Requests that are buffered already would otherwise never let other clients run.
+        await asyncio.sleep(0)
+
+    async def _answer(self, frame: bytes) -> bytes:
+        if self._handshake == 0:
+            # The first version sends the token without a header, and can only hang up.
+            self._sign_in(frame)
+            return bytes(4)
+        try:
+            request = read_request(frame)
+        except Unsupported as unknown:
+            if unknown.api_key != APIS["ApiVersions"].key:
+                raise
+            oldest = Request(APIS["ApiVersions"], 0, unknown.correlation_id, "", {})
+            told = {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": _VERSIONS}
+            return write_response(oldest, told)
+        name, caller = request.api.name, self._caller
+        self._service.requests[name] += 1
+        if name not in _HANDLERS:
+            return self._greet(request)
+        if self.is_stranger or self._handshake is not None:
+            raise _Ended(f"{name} came before SASL")
+        caller.client_id = request.client_id or ""
+        caller.shards.is_passed_on = caller.client_id.startswith(PASSED_ON)
+        if len(caller.passed) > _MOST_PASSED:
+            caller.passed.clear()
+        await self._keep_to_rate()
+        body = await _HANDLERS[name](caller, request)
+        if name != "Produce" or request.body["acks"]:
+            return write_response(request, body)
+        answers = [one for topic in body["responses"] for one in topic["partition_responses"]]
+        if any(one.get("error_code") for one in answers):
+            raise _Ended("a batch without acknowledgement was refused")
+        return b""
+
+    async def _keep_to_rate(self) -> None:
+        """Delay a request until the rate of the client's API key admits it."""
+        while self._credential is not None:
+            try:
+                self._caller.credential = self._credential.for_request()
+            except Overloaded as error:
+                await asyncio.sleep(error.details["retry_after_ms"] / 1_000)
+            else:
+                return
+
+    # ------------------------------------------------------------------ versions and SASL
+
+    def _greet(self, request: Request) -> bytes:
+        """Answer the requests that may come before authentication."""
+        name, body = request.api.name, request.body
+        if name == "ApiVersions":
+            return write_response(request, {"api_keys": _VERSIONS})
+        if name == "SaslHandshake":
+            code = Code.NONE if body["mechanism"] == "PLAIN" else Code.UNSUPPORTED_SASL_MECHANISM
+            code = Code.ILLEGAL_SASL_STATE if self._caller.shards.token else code
+            self._handshake = None if code else request.version
+            return write_response(request, {"error_code": code, "mechanisms": ["PLAIN"]})
+        if self._handshake is None:
+            return write_response(request, {"error_code": Code.ILLEGAL_SASL_STATE})
+        try:
+            self._sign_in(body["auth_bytes"])
+        except Unauthenticated as error:
+            self._service.errors[Code.SASL_AUTHENTICATION_FAILED.name.lower()] += 1
+            told = {"error_code": Code.SASL_AUTHENTICATION_FAILED, "error_message": str(error)}
+            raise _Ended("its API key is not valid", write_response(request, told)) from error
+        return write_response(request, {})
+
+    def _sign_in(self, message: bytes) -> None:
+        """Take the password of SASL's PLAIN as an API key; raises ``Unauthenticated``."""
+        token = message.rpartition(b"\0")[2].decode("ascii", "replace").strip()
+        self._accept(self._node.gate.credential_of(token))
+        self._caller.shards.close()
+        self._caller.shards.token, self._handshake = token, None
+
+    def _accept(self, credential: Credential) -> None:
+        self._credential = credential
+        self._share.belong_to(credential.grant.key_id)
+        self._node.gate.watch_key(self, credential, lambda: self.cut_off("its API key has ended"))
+
+    # ------------------------------------------------------------------ admission
+
+    def _release(self) -> None:
+        """Stop counting the present request. Idempotent."""
+        if self._share.operations:
+            self._share.release(self._share.size_bytes)
+
+    def resume(self) -> None:
+        """Let the frame that waits for room ask again."""
+        self._resumed.set()
+
+    def unread_bytes(self) -> int:
+        """Return how many bytes of answers the client has not read."""
+        return self._writer.transport.get_write_buffer_size()
+
+    def cut_off(self, reason: str) -> None:
+        """Close the connection at once, and end its request."""
+        _log.debug("the connection of %s is cut off: %s", self._caller.host, reason)
+        self.task.cancel()

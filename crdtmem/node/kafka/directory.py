@@ -1,0 +1,154 @@
+"""Reads and writes what nodes tell each other for Kafka's clients, in the system space.
+
+- ``kafka-node:REPLICA`` has a node's listeners and claims. It counts while the mesh sees that node
+  alive in the generation that wrote it, so nothing needs to be withdrawn after a crash.
+- ``kafka-writer:WRITER:AUTHOR`` gives a writer its number: see ``placement.numbered``. Any node
+  with a listener registers every replica whose events it meets. These records never change.
+
+Members of earlier versions store both without reading them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.membership.members import replica_text
+from crdtmem.node.access.key_records import commit_as_node
+from crdtmem.node.kafka.placement import Announcement, Registration, numbered
+from crdtmem.replica.transaction import Operation
+from crdtmem.wall_clock import elapsed_us
+from gossip.messages import State
+
+if TYPE_CHECKING:
+    from crdtmem.node.parts import NodeParts
+
+_NODE: Final = "kafka-node:"
+_WRITER: Final = "kafka-writer:"
+_UNHEARD_US: Final = 3_000_000
+"""For so long after its start, a node takes members for alive of which the mesh has no news yet."""
+
+
+class Directory:
+    """The writers and the live Kafka nodes of the cluster, as of the last ``refresh``."""
+
+    def __init__(self, node: NodeParts) -> None:
+        self._node = node
+        self._revision: object = None
+        self._registrations: list[Registration] = []
+        # By replica: the generation, the dot of the record, and its content.
+        self._announced: dict[int, tuple[int, int, Announcement]] = {}
+        self._unregistered: set[int] = set()
+        self.registered: set[int] = set()
+        self.writers: list[int] = []
+        """The writers whose numbers are final, each at its number."""
+        self.others: list[Announcement] = []
+        """The other nodes with listeners that are alive."""
+
+    def refresh(self) -> None:
+        """Follow the state and the mesh."""
+        engine = self._node.memory.engine
+        revision = engine.state.digest_of(SYSTEM_SPACE).value(), engine.replica_id
+        is_changed, self._revision = revision != self._revision, revision
+        if is_changed:
+            self._read_records()
+        if is_changed or len(self.writers) < len(self.registered):
+            stable = engine.epoch.stable_vector(engine.state.vector)
+            self.writers = numbered(self._registrations, stable.covers)
+        self.others = [
+            announced
+            for replica, (generation, _, announced) in self._announced.items()
+            if replica != engine.replica_id and self._is_alive(replica, generation)
+        ]
+
+    def _read_records(self) -> None:
+        engine = self._node.memory.engine
+        table, members = engine.state.find(SYSTEM_SPACE, REGISTER), engine.epoch.members
+        self._registrations, self._announced = [], {}
+        for key, slot in () if table is None else table.slots.items():
+            if not key.startswith((_NODE, _WRITER)):
+                continue
+            dot, value, stamp = max(as_siblings(slot))
+            replica = int(key.split(":")[1], 16)
+            if key.startswith(_WRITER):
+                self._registrations.append(Registration(stamp.order, dot, replica))
+            elif replica in members:
+                told = value["listeners"], frozenset(value["claims"])
+                announced = Announcement(replica, engine.epoch.region_of(replica), *told)
+                self._announced[replica] = value["generation"], dot, announced
+        self.registered = {one.writer for one in self._registrations}
+
+    def _is_alive(self, replica: int, generation: int) -> bool:
+        """Return whether a node runs in the generation of its record.
+
+        A suspect without a connection counts as dead: waiting for the mesh's verdict would double
+        the pause of a failover, and a mistake only repeats events.
+        """
+        node = self._node
+        view = None if node.meshing.mesh is None else node.meshing.mesh.view(replica)
+        is_connected = replica in node.memory.engine.sync.by_replica
+        if view is None:
+            return is_connected or elapsed_us() - node.started_at_us < _UNHEARD_US
+        is_up = view.state is State.ALIVE or (view.state is State.SUSPECT and is_connected)
+        return is_up and view.record.generation == generation
+
+    @property
+    def regions(self) -> set[str]:
+        """The regions in which a member has announced a listener."""
+        return {announced.region for _, _, announced in self._announced.values()}
+
+    def acknowledged_claims(self) -> Collection[bytes]:
+        """Return this node's claims, if all live nodes have acknowledged its latest record."""
+        engine = self._node.memory.engine
+        generation, dot, own = self._announced.get(engine.replica_id, (None, 0, None))
+        counted = [engine.epoch.counted(one.replica, engine.state.vector) for one in self.others]
+        is_known = generation == self._generation and all(one.covers(dot) for one in counted)
+        return own.claims if own is not None and is_known else ()
+
+    @property
+    def _generation(self) -> int:
+        mesh = self._node.meshing.mesh
+        return 0 if mesh is None else mesh.me.generation
+
+    def note_writers(self, writers: Iterable[int]) -> None:
+        """Have the next ``announce`` register those writers that have no record."""
+        self._unregistered.update([one for one in writers if one not in self.registered])
+
+    @property
+    def may_become_stable(self) -> bool:
+        """Whether no member is known to be away, which would keep new numbers from being final."""
+        members = self._node.memory.engine.epoch.members
+        views = self._node.meshing.views()
+        return all(one.state is State.ALIVE for one in views if one.record.member in members)
+
+    def has_numbers(self, writers: Iterable[int]) -> bool:
+        """Return whether the numbers of some writers are final."""
+        return set(writers).issubset(self.writers)
+
+    async def announce(
+        self, listeners: Mapping[str, tuple[str, int]], claims: frozenset[bytes]
+    ) -> None:
+        """Write this node's record if it has changed, and register new writers.
+
+        Only one call may run at a time: a second record under a writer's key would renumber it.
+        """
+        memory, generation = self._node.memory, self._generation
+        own, records = memory.replica_id, dict[str, object]()
+        self.refresh()
+        self._unregistered = (self._unregistered | {own}) - self.registered
+        for writer in sorted(self._unregistered):
+            records[f"{_WRITER}{replica_text(writer)}:{replica_text(own)}"] = {}
+        written, _, former = self._announced.get(own, (None, 0, None))
+        if former is None or (written, *former[2:]) != (generation, listeners, claims):
+            told = {"generation": generation, "listeners": listeners, "claims": sorted(claims)}
+            records[_NODE + replica_text(own)] = told
+        if records:
+            writes = [
+                Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))
+                for key, value in records.items()
+            ]
+            await commit_as_node(memory, writes)
+            self.refresh()

@@ -1,0 +1,195 @@
+"""Turns Kafka's records into events, and events into records.
+
+Agents and rules want values, and Kafka's consumers want the producer's bytes. So a JSON object or
+array is stored as a value. If the producer spelled it otherwise than ``_json`` does, its bytes are
+kept as the *spelling*: compressed with the plain form as the dictionary, which leaves little but
+the order of names and the blanks.
+
+The header ``kafka`` of an event has what else only a record has:
+
+- ``bucket`` and ``time_ms``, always;
+- ``key``, if the record's key is empty or no text;
+- ``headers``, if their order matters: a name stands for the event's header of that name, and a pair
+  for a header that the event does not have in this form;
+- ``spelling``.
+
+Any program may publish such a header, so no part of it is trusted.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from crdtmem.api.export import to_json
+from crdtmem.crdt.codec import freeze, unpack
+from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.entries import Dot
+from crdtmem.crdt.streams.event import bucket_of_row
+from crdtmem.crdt.streams.publication import KAFKA, SPELLING
+from crdtmem.crdt.subjects import subjects_of
+from crdtmem.errors import InvalidValue, LimitExceeded
+from crdtmem.node.containers import check_json
+from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.wire.records import Record
+from crdtmem.replica.transaction import Operation, with_added_subjects
+
+_KIND: Final = "crdtmem-kind"
+_ANSWERS: Final = "crdtmem-answers"
+_ABOUT: Final = "crdtmem-about"
+_AUTHOR: Final = "crdtmem-author"
+_DOT: Final = "crdtmem-dot"
+_NOT_STORED_BY_NAME: Final = frozenset({_KIND, _ANSWERS, _ABOUT, KAFKA})
+
+_OPENING: Final = (b"{", b"[")
+_MOST_SPELLED_BYTES: Final = 4 << 20
+_NO_PARTS: Final = (None, "", "", None, "")
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+
+_Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+
+
+def publication(place: Place, bucket: int, record: Record) -> Operation:
+    """Return the operation that publishes a record; raises ``InvalidValue``."""
+    _, time_ms, raw_key, raw_value, raw_headers = record
+    own: dict[str, Any] = {"bucket": bucket, "time_ms": time_ms}
+    headers, key = {KAFKA: own}, _text(raw_key)
+    if raw_key is not None and not (key and type(key) is str):
+        own["key"], key = raw_key, raw_key.hex()
+    value = _value(raw_value, own)
+    if not raw_headers:
+        arguments = value, "", key or "", headers
+        return Operation(place.space, StreamType.code, place.stream, "publish", arguments)
+    given = [(name, _text(raw)) for name, raw in raw_headers if name not in (_AUTHOR, _DOT)]
+    last = dict(given)
+    named = {name: one for name, one in last.items() if name not in _NOT_STORED_BY_NAME}
+    if given != sorted(named.items()):
+        own["headers"] = [
+            name if name in named and named[name] == one else (name, one) for name, one in given
+        ]
+    whole = value, last.get(_KIND) or "", key or "", named | headers, last.get(_ANSWERS)
+    operation = Operation(place.space, StreamType.code, place.stream, "publish", whole)
+    persons = [one for name, one in given if name == _ABOUT]
+    return with_added_subjects(operation, subjects_of(persons))
+
+
+def _text(raw: bytes | None) -> Any:
+    """Return bytes as text if they are UTF-8 without NUL, with which Avro and numbers begin."""
+    if raw is None or 0 in raw:
+        return raw
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return raw
+
+
+def _value(raw: bytes | None, own: dict[str, Any]) -> Any:
+    """Return the value of a record, and add its spelling to ``own`` if it needs one."""
+    text = _text(raw)
+    if raw is None or type(text) is not str or not raw[:64].lstrip().startswith(_OPENING):
+        return text
+    try:
+        check_json(raw)
+        value = freeze(json.loads(text))
+        plain = _json(value)
+    except (ValueError, RecursionError, InvalidValue, LimitExceeded):
+        return text
+    if plain != raw:
+        # Small tables halve the time, which is mostly that of clearing them.
+        packer = zlib.compressobj(memLevel=4, zdict=plain)
+        own[SPELLING] = packer.compress(raw) + packer.flush()
+    return value
+
+
+def _json(value: Any) -> bytes:
+    """Return the plain form of a frozen value. Stored spellings refer to it: it may not change."""
+    try:
+        return _ENCODER.encode(value).encode()
+    except (TypeError, ValueError):
+        # It holds bytes, or a number that JSON lacks.
+        return _ENCODER.encode(to_json(value)).encode()
+
+
+def _raw(value: Any) -> bytes | None:
+    if type(value) is str:
+        return value.encode()
+    return value if value is None or type(value) is bytes else _json(value)
+
+
+def _spelled(plain: bytes, spelling: Any) -> bytes:
+    """Return the producer's bytes; the plain form if the spelling is not that of this value."""
+    try:
+        unpacker = zlib.decompressobj(zdict=plain)
+        raw = unpacker.decompress(spelling, _MOST_SPELLED_BYTES)
+    except (zlib.error, TypeError):
+        return plain
+    return raw if unpacker.eof else plain
+
+
+class StoredEvent:
+    """An event of one writer, decoded as far as its partition and time."""
+
+    __slots__ = ("_own", "_parts", "_replica", "_whole", "bucket", "offset", "time_ms")
+
+    def __init__(self, replica: int, sequence: int, data: bytes) -> None:
+        self._replica, self.offset = replica, sequence
+        self._whole = whole = unpack(data)
+        self._parts = parts = whole[5] + _NO_PARTS[len(whole[5]) :]
+        own = parts[3] and parts[3].get(KAFKA)
+        bucket: Any
+        time_ms: Any
+        bucket, time_ms = (own.get("bucket"), own.get("time_ms")) if type(own) is dict else (0, "")
+        is_record = type(bucket) is type(time_ms) is int and time_ms.bit_length() < 64
+        self._own: dict[str, Any] | None = own if is_record else None
+        self.time_ms: int = time_ms if is_record else self.written_ms
+        self.bucket: int = (
+            bucket if is_record else bucket_of_row(replica, sequence, data)
+        ) % BUCKETS
+
+    @property
+    def written_ms(self) -> int:
+        """When the writer published the event, by its own clock."""
+        at_us: int = self._whole[1]
+        return at_us // 1_000
+
+    def record(self) -> Record:
+        """Return the event as a record."""
+        value, _, key, headers, _ = self._parts
+        own, raw, raw_key = self._own, _raw(value), key.encode() or None
+        if own is None:
+            return self.offset, self.time_ms, raw_key, raw, self._native_headers()
+        if len(own) == 2 and len(headers) == 1:
+            return self.offset, self.time_ms, raw_key, raw, ()
+        if raw and SPELLING in own:
+            raw = _spelled(raw, own[SPELLING])
+        raw_key = _raw(own["key"]) if "key" in own else raw_key
+        return self.offset, self.time_ms, raw_key, raw, _given_headers(headers, own.get("headers"))
+
+    def _native_headers(self) -> _Headers:
+        _, kind, _, headers, answers = self._parts
+        persons = self._whole[6] if len(self._whole) > 6 else ()
+        dot = str(Dot(self._replica, self.offset))
+        known = (_KIND, kind), (_ANSWERS, answers), (_AUTHOR, self._whole[3]), (_DOT, dot)
+        return [
+            *[(name, _raw(one)) for name, one in (headers or {}).items()],
+            *[(name, text.encode()) for name, text in known if text],
+            *[(_ABOUT, name.encode()) for name in persons],
+        ]
+
+
+def _given_headers(headers: dict[str, Any], order: Any) -> _Headers:
+    """Return the headers that a producer gave. A value that is named often is encoded once."""
+    raw = {name: _raw(one) for name, one in headers.items() if name != KAFKA}
+    if type(order) is not tuple:
+        return list(raw.items())
+    found: list[tuple[str, bytes | None]] = []
+    for item in order:
+        if type(item) is str and item in raw:
+            found.append((item, raw[item]))
+        elif type(item) is tuple and len(item) == 2 and type(item[0]) is str:
+            found.append((item[0], _raw(item[1])))
+    is_bounded = sum([len(one or b"") for _, one in found]) <= _MOST_SPELLED_BYTES
+    return found if is_bounded else list(raw.items())

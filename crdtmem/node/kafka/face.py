@@ -1,0 +1,183 @@
+"""The Kafka listeners of a node: one for its own region, and one for each that it stands in for.
+
+A client asks any broker that it knows for metadata, so all of them must name the same leaders. A
+listener therefore belongs to one *home* region, whichever node it runs on: see ``placement``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from crdtmem.errors import ConfigError, CrdtmemError
+from crdtmem.node.access.gate import no_key_yet
+from crdtmem.node.http.tls import Certificate, TlsServer
+from crdtmem.node.kafka.connection import Connection
+from crdtmem.node.kafka.service import Service
+from crdtmem.node.settings import parse_address
+from gossip.transport.tcp import stop_accepting
+
+if TYPE_CHECKING:
+    from crdtmem.node.parts import NodeParts
+
+_TICK_S: Final = 0.1
+_HANDSHAKE_S: Final = 10.0
+_BUFFER_BYTES: Final = 128 << 10
+_log = logging.getLogger("crdtmem.kafka")
+
+
+class KafkaFace:
+    """The Kafka listeners of one node: see ``crdtmem.node.parts.Face``."""
+
+    name = "kafka"
+
+    def __init__(self, node: NodeParts) -> None:
+        self._node, self._settings = node, node.settings.kafka
+        self.service = Service(node)
+        self.requests, self.errors = self.service.requests, self.service.errors
+        tls = self._settings.tls
+        self._certificate = Certificate(tls) if tls.certificate else None
+        self._servers: list[asyncio.Server | TlsServer] = []
+        self._connections: dict[asyncio.Task[None], Connection] = {}
+        self._loops: list[asyncio.Task[None]] = []
+        self._due = asyncio.Event()
+
+    @property
+    def url(self) -> str:
+        """The address for the clients of this node's region, as ``bootstrap.servers`` takes it."""
+        host, port = self.service.listeners[self._node.settings.region]
+        return f"{f'[{host}]' if ':' in host else host}:{port}"
+
+    async def start(self) -> None:
+        """Listen. Raises ``ConfigError``."""
+        node, settings = self._node, self._settings
+        if settings.asks_for_keys and not node.settings.join and not node.gate.has_valid_key:
+            raise no_key_yet(settings.listen, "kafka.listen")
+        for home, port in {**settings.stand_in_ports(), node.settings.region: None}.items():
+            await self._listen(home, port)
+        if self._certificate is not None:
+            self._load_certificate()
+            node.gate.watch_files(self._load_certificate)
+        self._loops = [asyncio.create_task(one()) for one in (self._advance, self._announce)]
+        for task in self._loops:
+            task.add_done_callback(_log_defect)
+
+    async def _listen(self, home: str, own_port: int | None) -> None:
+        """Open the listener for a home, at ``own_port`` or else at the port of ``kafka.listen``."""
+        settings = self._settings
+        host, port = parse_address(settings.listen, lowest_port=0)
+        # localhost binds IPv4 and IPv6, which would get two different free ports.
+        host, port = host.replace("localhost", "127.0.0.1"), port if own_port is None else own_port
+        connect = partial(self._protocol, home)
+        server: asyncio.Server | TlsServer
+        try:
+            if self._certificate is None:
+                loop = asyncio.get_running_loop()
+                server = await loop.create_server(connect, host, port, backlog=1_024)
+            else:
+                server = TlsServer(
+                    self._certificate.context,
+                    connect,
+                    most=settings.connections,
+                    timeout_s=_HANDSHAKE_S,
+                    on_abort=self._count_refusal,
+                )
+                await server.start(host, port)
+        except OSError as error:
+            raise ConfigError(
+                f"cannot listen on {host}:{port} for Kafka's clients: {error.strerror or error}",
+                hint="choose another port in kafka.listen or kafka.stand_ins",
+            ) from error
+        self._servers.append(server)
+        port = server.sockets[0].getsockname()[1]
+        if settings.advertise:
+            host, told = parse_address(settings.advertise)
+            port = told if own_port is None else port
+        self.service.listeners[home] = host, port
+        _log.info("the Kafka clients of %s reach this node at %s:%d", home, host, port)
+
+    def _protocol(self, home: str) -> asyncio.Protocol:
+        reader = asyncio.StreamReader(_BUFFER_BYTES)
+        return asyncio.StreamReaderProtocol(reader, partial(self._connected, home))
+
+    def _connected(
+        self, home: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Serve a client. At the limit it replaces the oldest one without a key, or is refused."""
+        if len(self._connections) >= self._settings.connections or not self._loops:
+            self._count_refusal()
+            strangers = (task for task, one in self._connections.items() if one.is_stranger)
+            if (oldest := next(strangers, None)) is None or not self._loops:
+                writer.transport.abort()
+                return
+            del self._connections[oldest]
+            oldest.cancel()
+        connection = Connection(self.service, home, reader, writer)
+        self._connections[connection.task] = connection
+        connection.task.add_done_callback(lambda task: self._connections.pop(task, None))
+
+    def _count_refusal(self) -> None:
+        self._node.admission.connections_refused["kafka.connections"] += 1
+
+    async def _advance(self) -> None:
+        while not self._node.runtime.closed:
+            self.service.advance()
+            self._due.set()
+            await asyncio.sleep(_TICK_S)
+
+    async def _announce(self) -> None:
+        """Keep this node's record up to date; apart from ``_advance``, since a commit may hang."""
+        service = self.service
+        while await self._due.wait():
+            self._due.clear()
+            engine = self._node.memory.engine
+            if not (engine.epoch.is_member and engine.replica.writable):
+                continue
+            try:
+                if self._settings.opens_stand_ins:
+                    for home in sorted(service.directory.regions - service.listeners.keys()):
+                        await self._listen(home, 0)
+                await service.directory.announce(dict(service.listeners), service.claims.held)
+            except CrdtmemError as error:
+                _log.debug("the Kafka listeners are not announced yet: %s", error)
+
+    def reload(self) -> None:
+        """Load a renewed certificate."""
+        self._load_certificate(force=True)
+
+    def _load_certificate(self, *, force: bool = False) -> None:
+        if self._certificate is not None:
+            self._certificate.reload(force=force)
+            if not self._node.settings.http.tls.certificate:
+                self._node.health.certificate = self._certificate.lifetime
+
+    def stop_accepting(self) -> None:
+        """Accept no more connections; open ones stay."""
+        for task in self._loops:
+            task.cancel()
+        for server in self._servers:
+            if isinstance(server, TlsServer):
+                server.close()
+            else:
+                stop_accepting(server)
+
+    def end_connections(self) -> None:
+        """End all connections: clients ask for metadata again, and repeat their requests."""
+        for task in self._connections:
+            task.cancel()
+
+    async def close(self) -> None:
+        """End every connection. Idempotent."""
+        self.stop_accepting()
+        loops, self._loops = self._loops, []
+        self.end_connections()
+        await asyncio.gather(*loops, *self._connections, return_exceptions=True)
+        while self._servers:
+            await self._servers.pop().wait_closed()
+
+
+def _log_defect(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and task.exception() is not None:
+        _log.error("the Kafka listeners no longer follow the cluster", exc_info=task.exception())

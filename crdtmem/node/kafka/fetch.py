@@ -1,0 +1,260 @@
+"""Answers Fetch and ListOffsets.
+
+A fetch reads each writer's events once, for all its buckets that stand near each other. A client
+that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
+the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from crdtmem.crdt.entries import SEQUENCE_MASK
+from crdtmem.errors import HistoryGap
+from crdtmem.node.kafka.caller import FAILURES, Body, Caller
+from crdtmem.node.kafka.events import StoredEvent
+from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.wire.codec import Request
+from crdtmem.node.kafka.wire.codes import Code, Refusal
+from crdtmem.node.kafka.wire.records import Record, write_batches
+from crdtmem.node.kafka.writer_log import WriterLog
+
+_MOST_BYTES: Final = 8 << 20
+"""The most records of one answer; a first record that is larger comes all the same."""
+
+_MOST_AWAITED_BYTES: Final = 64 << 10
+_LONGEST_WAIT_MS: Final = 30_000
+_PAGES_PER_TURN: Final = 4
+_RECORD_BYTES: Final = 24
+"""About the most bytes of a record beside its key, value and headers."""
+
+_SEARCH_S: Final = 20.0
+_LATEST, _EARLIEST, _NEWEST = -1, -2, -3
+
+
+class _Partition:
+    """One partition of a fetch. All its events up to the sequence ``passed`` are in ``records``."""
+
+    def __init__(self, topic: str, asked: Body, passed: tuple[int, int] | None) -> None:
+        self.topic, self.index = topic, asked["partition"]
+        self.offset: int = asked["fetch_offset"]
+        known = passed[1] if passed is not None and passed[0] == self.offset else 0
+        self.passed = min(max(self.offset - 1, known), SEQUENCE_MASK)
+        self.room_bytes: int = asked["partition_max_bytes"]
+        self.size_bytes = 0
+        self.records: list[Record] = []
+        self.is_full = self.has_ended = False
+        self.code = Code.NONE
+
+
+class _Fetch:
+    """Gathers the records of one request."""
+
+    def __init__(self, caller: Caller, room_bytes: int) -> None:
+        self._caller, self._room_bytes = caller, room_bytes
+        self.size_bytes = 0
+        self.logs: dict[tuple[Place, int], dict[int, _Partition]] = {}
+        self.has_failed = False
+
+    async def add(self, topic: str, parts: Sequence[_Partition]) -> None:
+        """Check the partitions of a topic, and assign them to their writers."""
+        caller = self._caller
+        try:
+            place = await caller.existing(topic)
+        except FAILURES as error:
+            self._fail(parts, error)
+            return
+        for part in parts:
+            try:
+                writer = caller.writer(part.index)
+                caller.require_leader(topic, part.index)
+                log = caller.service.logs.of(place, writer)
+                is_own = writer == caller.memory.replica_id
+                if part.offset < 0 or (is_own and part.offset > log.joined + 1):
+                    raise Refusal(Code.OFFSET_OUT_OF_RANGE)
+            except Refusal as refusal:
+                self._fail([part], refusal)
+            else:
+                self.logs.setdefault((place, writer), {})[part.index % BUCKETS] = part
+
+    def _fail(self, parts: Sequence[_Partition], error: Exception) -> None:
+        code, self.has_failed = self._caller.refusal(error).code, True
+        for part in parts:
+            part.code = code
+
+    async def read(self) -> bool:
+        """Read some pages of each writer; return whether all have ended."""
+        has_ended = True
+        for (place, writer), parts in self.logs.items():
+            log = self._caller.service.logs.of(place, writer)
+            for part in parts.values():
+                part.has_ended = False
+            unread = list(parts.values())
+            # Buckets that stand far apart get pages of their own, the lowest first.
+            while unread and self.size_bytes < self._room_bytes:
+                lowest = min([part.passed for part in unread])
+                through = await self._read_pages(log, lowest, unread)
+                unread = [one for one in unread if one.passed > through and not one.has_ended]
+            has_ended &= all(part.has_ended for part in parts.values())
+        return has_ended
+
+    async def _read_pages(self, log: WriterLog, after: int, parts: list[_Partition]) -> int:
+        """Give the next events to their partitions; return the sequence that was reached."""
+        by_bucket = {part.index % BUCKETS: part for part in parts}
+        for _ in range(_PAGES_PER_TURN):
+            try:
+                page = await log.page(after)
+            except FAILURES as error:
+                is_cut = isinstance(error, HistoryGap) and after < log.start - 1
+                reason = Refusal(Code.OFFSET_OUT_OF_RANGE) if is_cut else error
+                self._fail(
+                    [one for one in parts if one.passed <= after and not one.records], reason
+                )
+                return after
+            for event in page.events:
+                part = by_bucket.get(event.bucket)
+                if part is not None and event.offset > part.passed and not part.is_full:
+                    self._take(part, event)
+            after = page.through
+            for part in parts:
+                if not part.is_full:
+                    part.passed, part.has_ended = max(part.passed, after), page.ended
+            # A further page would mostly be read in vain.
+            if page.ended or any(
+                2 * one.size_bytes > one.room_bytes or one.is_full for one in parts
+            ):
+                break
+        return after
+
+    def _take(self, part: _Partition, event: StoredEvent) -> None:
+        _, _, key, value, headers = record = event.record()
+        size_bytes = _RECORD_BYTES + len(key or b"") + len(value or b"")
+        if headers:
+            size_bytes += sum([len(name) + len(one or b"") + 4 for name, one in headers])
+        fits = part.size_bytes + size_bytes <= part.room_bytes
+        if self.size_bytes and not (fits and self.size_bytes + size_bytes <= self._room_bytes):
+            part.is_full, part.passed = True, event.offset - 1
+            return
+        part.records.append(record)
+        part.size_bytes += size_bytes
+        self.size_bytes += size_bytes
+
+    def answer(self, part: _Partition, log: WriterLog, last: int) -> Body:
+        """Return the answer for a partition; ``last`` is its writer's last event, if needed."""
+        start, position = log.start, part.records[-1][0] + 1 if part.records else part.offset
+        # An empty batch moves an idle client behind a cut: its offset would be refused later.
+        is_moved = position < start <= part.passed + 1
+        position = start if is_moved else position
+        self._caller.passed[part.topic, part.index] = position, part.passed
+        end = position if part.has_ended else max(position, last + 1)
+        records = write_batches(part.records, through=start - 1 if is_moved else None)
+        told = {"high_watermark": end, "last_stable_offset": end, "log_start_offset": start}
+        return {**told, "records": records}
+
+
+async def fetch(caller: Caller, request: Request) -> Body:
+    """Answer Fetch. There are no sessions: each request names all its partitions."""
+    body, service = request.body, caller.service
+    if body["session_id"]:
+        return {"error_code": Code.FETCH_SESSION_ID_NOT_FOUND}
+    fetching = _Fetch(caller, min(max(body["max_bytes"], 1), _MOST_BYTES))
+    topics: dict[str, dict[int, _Partition]] = {}
+    for topic in body["topics"]:
+        name = topic["topic"]
+        parts = topics.setdefault(name, {})
+        for asked in topic["partitions"]:
+            passed = caller.passed.get((name, asked["partition"]))
+            parts[asked["partition"]] = _Partition(name, asked, passed)
+    for name, parts in topics.items():
+        await fetching.add(name, list(parts.values()))
+    await _gather(caller, fetching, body)
+    answers: dict[_Partition, Body] = {}
+    for (place, writer), parts in fetching.logs.items():
+        sound = [part for part in parts.values() if not part.code]
+        is_behind = any(not part.has_ended for part in sound)
+        last = (await service.logs.last_sequences(place)).get(writer, 0) if is_behind else 0
+        for part in sound:
+            answers[part] = fetching.answer(part, service.logs.of(place, writer), last)
+    failed = {"high_watermark": -1, "records": b""}
+    responses = [
+        {
+            "topic": name,
+            "partitions": [
+                {"partition_index": index, "error_code": part.code, **answers.get(part, failed)}
+                for index, part in parts.items()
+            ],
+        }
+        for name, parts in topics.items()
+    ]
+    return {"responses": responses}
+
+
+async def _gather(caller: Caller, fetching: _Fetch, body: Body) -> None:
+    """Read until the answer has the bytes that the client waits for, or its time is over."""
+    service, signal, loop = caller.service, asyncio.Event(), asyncio.get_running_loop()
+    places = {place for place, _ in fetching.logs}
+    until_s = loop.time() + min(body["max_wait_ms"], _LONGEST_WAIT_MS) / 1_000
+    service.watch(places, signal)
+    try:
+        while True:
+            signal.clear()
+            async with service.reading:
+                has_ended = await fetching.read()
+            is_enough = fetching.size_bytes >= min(body["min_bytes"], _MOST_AWAITED_BYTES)
+            if is_enough or fetching.has_failed or (fetching.size_bytes and not has_ended):
+                return
+            if has_ended:
+                caller.begin_waiting()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(until_s):
+                        await signal.wait()
+            if loop.time() >= until_s or (has_ended and not signal.is_set()):
+                return
+    finally:
+        service.unwatch(places, signal)
+
+
+async def list_offsets(caller: Caller, request: Request) -> Body:
+    """Answer ListOffsets. The buckets of a writer share one search."""
+    until_s = asyncio.get_running_loop().time() + _SEARCH_S
+    lasts: dict[Place, dict[int, int]] = {}
+    searched: dict[tuple[Place, int, int], dict[int, StoredEvent]] = {}
+
+    async def find(topic: str, index: int, time_ms: int) -> Body:
+        place, writer = await caller.existing(topic), caller.writer(index)
+        caller.require_leader(topic, index)
+        log, bucket = caller.service.logs.of(place, writer), index % BUCKETS
+        if time_ms == _EARLIEST:
+            return {"offset": log.start}
+        if time_ms < _NEWEST:
+            raise Refusal(Code.UNSUPPORTED_VERSION)
+        if place not in lasts:
+            lasts[place] = await caller.service.logs.last_sequences(place)
+        last, search = lasts[place].get(writer, 0), (place, writer, time_ms)
+        try:
+            async with asyncio.timeout_at(until_s):
+                if time_ms == _LATEST:
+                    return {"offset": (await log.ends(last))[bucket]}
+                if search not in searched:
+                    is_newest = time_ms == _NEWEST
+                    found = log.newest(last) if is_newest else log.at_time(time_ms, last)
+                    searched.clear()
+                    searched[search] = await found
+        except TimeoutError:
+            raise Refusal(Code.LEADER_NOT_AVAILABLE, "the search goes on at a retry") from None
+        event = searched[search].get(bucket)
+        return {} if event is None else {"offset": event.offset, "timestamp": event.time_ms}
+
+    topics = []
+    for topic in request.body["topics"]:
+        partitions = []
+        for asked in sorted(topic["partitions"], key=lambda one: one["partition_index"]):
+            index = asked["partition_index"]
+            found = await caller.outcome(find(topic["name"], index, asked["timestamp"]))
+            partitions.append({"partition_index": index, **found})
+        topics.append({"name": topic["name"], "partitions": partitions})
+    return {"topics": topics}

@@ -1,0 +1,155 @@
+"""What all Kafka connections of a node share: its view of the cluster, its groups, its waits."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
+
+from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.streams.fields import EVENT, STREAM
+from crdtmem.node.kafka.coordinator import Coordinator, GroupId
+from crdtmem.node.kafka.directory import Directory
+from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.placement import Announcement, Brokers, Claims
+from crdtmem.node.kafka.writer_log import Logs
+from crdtmem.wall_clock import elapsed_us
+
+if TYPE_CHECKING:
+    from crdtmem.node.parts import NodeParts
+
+_READS_AT_ONCE: Final = 8
+"""Fetches that read at the same time; each holds some megabytes."""
+
+_POLL_S: Final = 0.02
+
+
+def now_ms() -> int:
+    """Return the monotonic time."""
+    return elapsed_us() // 1_000
+
+
+@lru_cache(1 << 14)
+def claim_of(group: GroupId) -> bytes:
+    """Return the short name under which nodes claim a group."""
+    return hashlib.blake2b(repr(group).encode(), digest_size=8).digest()
+
+
+class Service:
+    """The state of a node's Kafka face. Belongs to the event loop."""
+
+    def __init__(self, node: NodeParts) -> None:
+        self.node = node
+        self.directory = Directory(node)
+        self.logs = Logs(node.memory)
+        self.coordinator = Coordinator(secrets.token_hex(6))
+        self.claims = Claims()
+        self.listeners: dict[str, tuple[str, int]] = {}
+        """The address at which the clients of each home reach this node."""
+        self.homes: dict[GroupId, set[str]] = {}
+        """The listeners by which the members of each group have joined."""
+        self.requests: Counter[str] = Counter()
+        self.errors: Counter[str] = Counter()
+        self.reading = asyncio.Semaphore(_READS_AT_ONCE)
+        self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
+        self._brokers: dict[str, Brokers] = {}
+        self._sleepers: dict[Place, set[asyncio.Event]] = {}
+
+    @property
+    def own(self) -> Announcement:
+        """This node's listeners."""
+        return Announcement(
+            self.node.memory.replica_id, self.node.memory.region, self.listeners, ()
+        )
+
+    def brokers(self, home: str) -> Brokers:
+        """Return the brokers for the clients of a home, for which this node has a listener."""
+        if home not in self._brokers:
+            self._brokers[home] = Brokers(home, [self.own, *self.directory.others])
+        return self._brokers[home]
+
+    def leads(self, home: str, name: str, partition: int = 0) -> bool:
+        """Return whether this node leads a topic's partition, or coordinates a group."""
+        return self.brokers(home).leader(name, partition) == self.own.broker(home)
+
+    def is_claimed_elsewhere(self, group: GroupId) -> bool:
+        """Return whether a group has members at another live node, and works there."""
+        claim = claim_of(group)
+        return claim not in self.claims.working and any(
+            claim in one.claims for one in self.directory.others
+        )
+
+    def is_decided(self, group: GroupId) -> bool:
+        """Return whether a group works here, stands by, or has lost its members."""
+        claim = claim_of(group)
+        is_standing_by = claim not in self.claims.held and self.is_claimed_elsewhere(group)
+        return claim in self.claims.working or is_standing_by or group not in self.homes
+
+    def advance(self) -> None:
+        """Follow the cluster and the time: move, start and stop groups, and end sessions."""
+        directory, coordinator, at_ms = self.directory, self.coordinator, now_ms()
+        directory.refresh()
+        self._brokers.clear()
+        coordinator.tick(at_ms)
+        self.homes = {group: self.homes[group] for group in coordinator.groups()}
+        for group, homes in list(self.homes.items()):
+            if not any(self.leads(home, group[1]) for home in homes):
+                coordinator.drop(group)
+                del self.homes[group]
+        wanted = {claim_of(group): group for group in self.homes}
+        own, acknowledged = self.node.memory.replica_id, directory.acknowledged_claims()
+        self.claims.update(at_ms, own, wanted, directory.others, acknowledged)
+        for claim, group in wanted.items():
+            if not self.claims.is_pending(claim):
+                coordinator.stand_by(at_ms, group, claim not in self.claims.working)
+        self.hand_out_answers()
+        if self not in self.node.runtime.subscriptions:
+            self.node.runtime.subscriptions.append(self)
+
+    def hand_out_answers(self) -> None:
+        """Complete the requests that the coordinator has answered; each ticket is a future."""
+        for ticket, answer in self.coordinator.take_answers():
+            assert isinstance(ticket, asyncio.Future)
+            if not ticket.done():
+                ticket.set_result(answer)
+
+    async def until(self, condition: Callable[[], bool], most_s: float) -> None:
+        """Wait for a condition that depends on the acknowledgements of other members."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(most_s):
+                while not condition():  # noqa: ASYNC110 - acknowledgements set no event
+                    await asyncio.sleep(_POLL_S)
+
+    # ------------------------------------------------------------------ new events
+
+    def watch(self, places: Collection[Place], signal: asyncio.Event) -> None:
+        """Set a signal whenever one of some streams gets an event, until ``unwatch``."""
+        for place in places:
+            self._sleepers.setdefault(place, set()).add(signal)
+
+    def unwatch(self, places: Collection[Place], signal: asyncio.Event) -> None:
+        """End what ``watch`` began."""
+        for place in places:
+            self._sleepers[place].discard(signal)
+            if not self._sleepers[place]:
+                del self._sleepers[place]
+
+    def push(self, batches: Iterable[Batch]) -> None:
+        """As a subscription of the runtime: wake the fetches of new events, and note writers."""
+        for batch in batches:
+            for segment in batch.segments:
+                if segment.datatype == STREAM and EVENT in (segment.fields or ()):
+                    self.directory.note_writers([segment.stamp.replica])
+                    keys = segment.keys
+                    for stream in (keys,) if isinstance(keys, str) else set(keys):
+                        for signal in self._sleepers.get(Place(segment.space, stream), ()):
+                            signal.set()
+
+    def close(self) -> None:
+        """As a subscription of the runtime: nothing to do, since ``advance`` subscribes again."""

@@ -1,0 +1,160 @@
+"""Passes the part of a request that concerns other shards to a node of each.
+
+Records never pass through here: Metadata sends a client to the shard of each topic. But any broker
+may be asked for the metadata or the settings of any topic, and all groups have their coordinator in
+the first shard, while commits are stored with their topics.
+
+A node asks as a Kafka client, with the API key of its own client, so it gains no rights. Its client
+id names that client's home, and tells the other node not to pass the request on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.node.kafka.names import place_of
+from crdtmem.node.kafka.wire.codec import Malformed, read_response, write_request
+from crdtmem.node.kafka.wire.codes import Refusal
+from crdtmem.node.kafka.wire.tables import APIS
+from crdtmem.node.settings import parse_address
+
+if TYPE_CHECKING:
+    from crdtmem.node.parts import NodeParts
+
+PASSED_ON: Final = "crdtmem-shard "
+"""The beginning of the client id of a request that was passed on; the client's home follows."""
+
+_CONNECT_S: Final = 2.0
+_ANSWER_S: Final = 10.0
+_MOST_ANSWER_BYTES: Final = 32 << 20
+_log = logging.getLogger("crdtmem.kafka")
+
+_Link = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class OtherShards:
+    """The connections to other shards on behalf of one client."""
+
+    def __init__(self, node: NodeParts) -> None:
+        self._node = node
+        self._links: dict[int, _Link] = {}
+        self.token = ""
+        """The client's API key."""
+        self.home = ""
+        self.is_passed_on = False
+        """Whether the present request came from another shard."""
+
+    @property
+    def numbers(self) -> list[int]:
+        """The other shards that this client's requests reach."""
+        shard = self._node.shards.shard
+        if shard is None or self.is_passed_on:
+            return []
+        sites = shard.map.sites.items()
+        return [one for one, site in sites if one != shard.number and site.is_open_to(self.home)]
+
+    @property
+    def coordinating(self) -> int | None:
+        """The shard that coordinates this client's groups; ``None`` for this one."""
+        shard = self._node.shards.shard
+        first = min(self.numbers, default=None)
+        return first if shard is not None and first is not None and first < shard.number else None
+
+    def owner(self, topic: str) -> int | None:
+        """Return the other shard of a topic; ``None`` if this node answers for it."""
+        shard = self._node.shards.shard
+        try:
+            owner = None if shard is None else shard.map.placement.owner(place_of(topic).space)
+        except Refusal:
+            return None  # This node refuses the name as well as any other.
+        return owner if owner in self.numbers else None
+
+    async def divide(
+        self,
+        items: Iterable[Any],
+        topic_of: Callable[[Any], str],
+        ask: Callable[[int, list[Any]], Awaitable[list[Any] | None]],
+    ) -> tuple[list[Any], list[Any]]:
+        """Return the items that this node has to answer, and other shards' answers to the rest.
+
+        The items of a shard that is away stay here, where they get an error that clients retry.
+        """
+        parts: dict[int | None, list[Any]] = {None: []}
+        for item in items:
+            parts.setdefault(self.owner(topic_of(item)), []).append(item)
+        own, answers = parts[None], []
+        for number, part in parts.items():
+            if number is not None:
+                answered = await ask(number, part)
+                own += part if answered is None else []
+                answers += answered or []
+        return own, answers
+
+    def asking(
+        self, api: str, body: dict[str, Any], asked: str, answered: str, version: int | None = None
+    ) -> Callable[[int, list[Any] | None], Awaitable[list[Any] | None]]:
+        """Return an ``ask`` for ``divide``; ``asked`` and ``answered`` name the two arrays."""
+
+        async def ask(number: int, items: list[Any] | None) -> list[Any] | None:
+            answer = await self.ask(number, api, {**body, asked: items}, version)
+            return None if answer is None or answer.get("error_code") else answer[answered]
+
+        return ask
+
+    async def ask(
+        self, number: int, api: str, body: dict[str, Any], version: int | None = None
+    ) -> dict[str, Any] | None:
+        """Return the answer of a shard; ``None`` if none of its nodes gives one."""
+        addresses = self._node.settings.kafka.addresses_of(number)
+        for address in ([""] if number in self._links else []) + addresses:
+            link = self._links.pop(number, None)
+            try:
+                link = link or await self._connect(address)
+                answer = await self._exchange(link, api, body, version)
+            except (OSError, EOFError, Malformed) as error:
+                _log.debug("shard %d does not answer %s at %s: %r", number, api, address, error)
+            else:
+                self._links[number], link = link, None
+                return answer
+            finally:
+                if link is not None:
+                    link[1].transport.abort()
+        return None
+
+    async def _connect(self, address: str) -> _Link:
+        settings, context = self._node.settings, None
+        if settings.kafka.tls.certificate:
+            import ssl
+
+            context = ssl.create_default_context(cafile=settings.client.ca or None)
+        async with asyncio.timeout(_CONNECT_S):
+            link = await asyncio.open_connection(*parse_address(address), ssl=context)
+        try:
+            if self.token:
+                await self._exchange(link, "SaslHandshake", {"mechanism": "PLAIN"})
+                secret = {"auth_bytes": f"\0node\0{self.token}".encode()}
+                if (await self._exchange(link, "SaslAuthenticate", secret))["error_code"]:
+                    raise ConnectionRefusedError("the API key is not valid at that shard")
+        except BaseException:
+            link[1].transport.abort()
+            raise
+        return link
+
+    async def _exchange(
+        self, link: _Link, api: str, body: dict[str, Any], version: int | None = None
+    ) -> dict[str, Any]:
+        (reader, writer), version = link, APIS[api].most if version is None else version
+        writer.write(write_request(api, version, 0, PASSED_ON + self.home, body))
+        async with asyncio.timeout(_ANSWER_S):
+            size_bytes = int.from_bytes(await reader.readexactly(4))
+            if size_bytes > _MOST_ANSWER_BYTES:
+                raise Malformed(f"an answer of {size_bytes} bytes")
+            return read_response(api, version, await reader.readexactly(size_bytes))[1]
+
+    def close(self) -> None:
+        """Close all connections."""
+        while self._links:
+            self._links.popitem()[1][1].transport.abort()

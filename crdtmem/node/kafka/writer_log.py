@@ -1,0 +1,184 @@
+"""Reads the events of one writer in one stream: the log behind ``BUCKETS`` partitions.
+
+Reads go through the memory's reader, with a cursor that covers all other writers. So the archive,
+cuts and erasures apply as for any reader. Of the copies that a retry leaves, the first in canonical
+order is read. A rule by arrival would hide another copy in each region, and a consumer that moves
+could miss both.
+
+No index has the bucket of an event. The end of a partition is therefore found by reading backwards,
+and is remembered: a bucket without events costs one pass over its writer's events after each start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from crdtmem.crdt.datatypes.stream import begin_of
+from crdtmem.crdt.entries import SEQUENCE_MASK
+from crdtmem.crdt.streams.event import ORIGINALS
+from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.errors import NotCaughtUp
+from crdtmem.node.kafka.events import StoredEvent
+from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.placement import BUCKETS
+
+if TYPE_CHECKING:
+    from crdtmem.memory import Memory
+
+LOOKED_BACK: Final = 20_000
+"""A search by time begins so many offsets before the first event that was written at that time."""
+
+_PAGE_EVENTS: Final = 1_000
+_FIRST_WINDOW: Final = 64
+_WIDEST_WINDOW: Final = 1 << 14
+_MOST_ENDS: Final = 10_000
+
+
+class Page(NamedTuple):
+    """The events up to the sequence ``through``; ``ended`` if the next cannot be read yet."""
+
+    events: list[StoredEvent]
+    through: int
+    ended: bool
+    lacking: bool
+
+
+class _Ends:
+    """The last event of each bucket, among the sequences up to ``top`` that are not ``unread``."""
+
+    def __init__(self, version: object) -> None:
+        self.version = version
+        self.last = [0] * BUCKETS
+        self.top = 0
+        self.unread: list[range] = []
+        self.lock = asyncio.Lock()
+
+
+class Logs:
+    """The logs of a memory, and the ends of those that were used last."""
+
+    def __init__(self, memory: Memory) -> None:
+        self.memory = memory
+        self._ends: OrderedDict[tuple[Place, int], _Ends] = OrderedDict()
+
+    def of(self, place: Place, writer: int) -> WriterLog:
+        """Return the log of a writer."""
+        return WriterLog(self, place, writer)
+
+    async def last_sequences(self, place: Place) -> VersionVector:
+        """Return the last event of each writer of a stream, or the end of what was cut."""
+        return (await self.memory.read_events(*place, last=1)).cursor.vector
+
+    def ends(self, place: Place, writer: int) -> _Ends:
+        """Return what is known of a log's ends; an erasure or an eviction may have moved them."""
+        engine = self.memory.engine
+        version = engine.replica.erased.digest, engine.epoch.settled.get(writer)
+        ends = self._ends.pop((place, writer), None)
+        if ends is None or ends.version != version:
+            ends = _Ends(version)
+        self._ends[place, writer] = ends
+        if len(self._ends) > _MOST_ENDS:
+            self._ends.popitem(last=False)
+        return ends
+
+
+class WriterLog:
+    """One writer's events in one stream. Methods raise ``HistoryGap`` for events that were cut."""
+
+    def __init__(self, logs: Logs, place: Place, writer: int) -> None:
+        self._logs, self._memory = logs, logs.memory
+        self.place, self.writer = place, writer
+
+    @property
+    def start(self) -> int:
+        """The first offset that was not cut."""
+        cut = begin_of(self._memory.engine.state, *self.place).get(self.writer, 0)
+        return cut and cut + 1
+
+    @property
+    def joined(self) -> int:
+        """The writer's last sequence that this node has, of an event or any other write."""
+        return self._memory.engine.state.vector.get(self.writer, 0)
+
+    async def page(self, after: int, limit: int = _PAGE_EVENTS) -> Page:
+        """Return the events that follow a sequence."""
+        writer, joined = self.writer, self.joined
+        if after >= joined:
+            return Page([], after, ended=True, lacking=False)
+        cursor = VersionVector(dict.fromkeys(self._memory.engine.state.vector, SEQUENCE_MASK))
+        cursor[writer] = after
+        if not after:
+            del cursor[writer]
+        read: Any = await self._memory.read_events(
+            *self.place, after=Context(cursor), order=ORIGINALS, limit=limit
+        )
+        events = [StoredEvent(*packed) for packed in read.packed if packed[0] == writer]
+        through = max(after, read.cursor.vector.get(writer, 0), joined if read.ended else 0)
+        return Page(events, through, read.ended or read.lacking, read.lacking)
+
+    async def _between(self, after: int, last: int) -> AsyncIterator[list[StoredEvent]]:
+        """Yield the events after a sequence up to another, in pages."""
+        while (after := max(after, self.start - 1)) < last:
+            page = await self.page(after, min(last - after, _PAGE_EVENTS))
+            if page.lacking and page.through < last:
+                raise NotCaughtUp("this node still fetches older events", hint="retry")
+            yield [event for event in page.events if event.offset <= last]
+            after = last if page.ended else page.through
+
+    async def ends(self, last: int) -> list[int]:
+        """Return the offset after each bucket's last event; ``last`` is the writer's last one.
+
+        A call that is cancelled keeps its progress.
+        """
+        ends, width = self._logs.ends(self.place, self.writer), _FIRST_WINDOW
+        async with ends.lock:
+            if last > ends.top:
+                ends.unread.append(range(ends.top + 1, last + 1))
+                ends.top = last
+            while ends.unread and ends.unread[-1][-1] > max(min(ends.last), self.start - 1):
+                window, seen = ends.unread[-1][-width:], 0
+                async for events in self._between(window[0] - 1, window[-1]):
+                    seen += len(events)
+                    for event in events:
+                        ends.last[event.bucket] = max(ends.last[event.bucket], event.offset)
+                if rest := ends.unread.pop()[:-width]:
+                    ends.unread.append(rest)
+                width = min(2 * width, _WIDEST_WINDOW) if seen else 2 * width
+            ends.unread.clear()
+            start = self.start
+            return [max(one and one + 1, start) for one in ends.last]
+
+    async def at_time(self, time_ms: int, last: int) -> dict[int, StoredEvent]:
+        """Return the first event of each bucket whose timestamp is at least ``time_ms``.
+
+        Timestamps are the producers', and in no order. But the times of writing rise, and few
+        records are dated later than they were written.
+        """
+        ends, low, high = await self.ends(last), max(self.start - 1, 0), last
+        while high - low > _PAGE_EVENTS:
+            middle = (low + high) // 2
+            events = (await self.page(middle, 1)).events
+            is_early = bool(events) and events[0].written_ms < time_ms
+            low, high = (middle, high) if is_early else (low, middle)
+        found: dict[int, StoredEvent] = {}
+        async for events in self._between(max(low - LOOKED_BACK, 0), last):
+            for event in events:
+                if event.time_ms >= time_ms:
+                    found.setdefault(event.bucket, event)
+            reached = events[-1].offset + 1 if events else 0
+            if all(bucket in found or end <= reached for bucket, end in enumerate(ends)):
+                break
+        return found
+
+    async def newest(self, last: int) -> dict[int, StoredEvent]:
+        """Return each bucket's event with the highest timestamp, among its last ones."""
+        found: dict[int, StoredEvent] = {}
+        for end in set(await self.ends(last)):
+            async for events in self._between(max(end - LOOKED_BACK, 0), end - 1):
+                for event in events:
+                    if event.time_ms > found.setdefault(event.bucket, event).time_ms:
+                        found[event.bucket] = event
+        return found
