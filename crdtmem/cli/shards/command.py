@@ -158,7 +158,9 @@ def run_command(
             error = said["error"]
             click.echo(f"shard {said['shard']}: {error['message']} ({error['hint']})", err=True)
         else:
-            named = (f"{name}={said[name]}" for name in ("control", "http") if name in said)
+            named = (
+                f"{name}={said[name]}" for name in ("control", "http", "kafka") if name in said
+            )
             print_result(said, f"ready shard={said['shard']} {' '.join(named)}", as_json=as_json)
 
     sys.exit(asyncio.run(local.LocalShards(folder, settings, announce, kafka_port or 0).run()))

@@ -130,7 +130,7 @@ class Caller:
         place = place_of(topic)
         self.memory.engine.membership.state_wait.require_caught_up()
         if self.grant is not None:
-            self.service.node.gate.require_read(self.grant, "events", place)
+            self.service.node.gate.require_read(self.grant, "events", tuple(place))
         require_owned(self.memory, place.space)
         return place
 

@@ -12,12 +12,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.errors import HistoryGap
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.node.kafka.wire.records import Record, write_batches
@@ -43,7 +42,7 @@ class _Partition:
         self.topic, self.index = topic, asked["partition"]
         self.offset: int = asked["fetch_offset"]
         known = passed[1] if passed is not None and passed[0] == self.offset else 0
-        self.passed = min(max(self.offset - 1, known), SEQUENCE_MASK)
+        self.passed = min(max(self.offset - 1, known), LAST_OFFSET)
         self.room_bytes: int = asked["partition_max_bytes"]
         self.size_bytes = 0
         self.records: list[Record] = []

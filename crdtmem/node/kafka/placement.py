@@ -14,6 +14,9 @@ from zlib import crc32
 BUCKETS: Final = 4
 """The partitions of each writer. Events and commits are stored by bucket, so it never changes."""
 
+LAST_OFFSET: Final = 1 << 62
+"""Beyond every sequence, and within the signed numbers of stores."""
+
 CLAIM_PATIENCE_MS: Final = 10_000
 """How long a claim waits for a node that is alive and acknowledges nothing."""
 

@@ -13,9 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
 
 NO_OFFSET: Final = -1
 _ROW_TYPES: Final = [int, int, int, int, str]
@@ -73,7 +72,7 @@ class Positions:
         """Set an offset; ``NO_OFFSET`` removes it."""
         former = self._held.get((writer, bucket))
         is_same = former is not None and former.offset == offset
-        passed = former.passed if former and is_same else min(max(offset - 1, 0), SEQUENCE_MASK)
+        passed = former.passed if former and is_same else min(max(offset - 1, 0), LAST_OFFSET)
         self._held[writer, bucket] = Position(offset, passed, metadata)
 
     def pass_to(self, writer: int, last: int, ends: Sequence[int]) -> None:

@@ -17,13 +17,12 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.datatypes.stream import begin_of
-from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory
@@ -108,7 +107,7 @@ class WriterLog:
         writer, joined = self.writer, self.joined
         if after >= joined:
             return Page([], after, ended=True, lacking=False)
-        cursor = VersionVector(dict.fromkeys(self._memory.engine.state.vector, SEQUENCE_MASK))
+        cursor = VersionVector(dict.fromkeys(self._memory.engine.state.vector, LAST_OFFSET))
         cursor[writer] = after
         if not after:
             del cursor[writer]
