@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.integrations.kafka.registry_server import SchemaRegistry
+from tests.node.processes import NodeProcess
 from tests.servers import Kafka
 
 
@@ -20,3 +21,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SchemaRegistry]:
     with SchemaRegistry(tmp_path_factory.mktemp("registry")) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Yield the address at which a node serves Kafka's clients."""
+    with NodeProcess(tmp_path_factory.mktemp("node"), "--kafka=127.0.0.1:0") as node:
+        yield node.ready["kafka"]
