@@ -81,6 +81,7 @@ nav:
       - Record events:
           - streams.md
           - groups.md
+          - kafka-clients.md
           - views.md
           - audit.md
       - subjects.md

@@ -178,8 +178,8 @@ def test_content_that_is_cut_off_or_is_noise_is_invalid(compression: str) -> Non
 
 
 REFUSED = {
-    "cut off": (PLAIN + PLAIN[:20], Code.CORRUPT_MESSAGE),
-    "its length": (PLAIN[:-1], Code.CORRUPT_MESSAGE),
+    "cut off": (PLAIN + PLAIN[:20], Code.INVALID_RECORD),
+    "its length": (PLAIN[:-1], Code.INVALID_RECORD),
     "length of -12": (PLAIN[:8] + b"\xff\xff\xff\xf4" + PLAIN[12:], Code.CORRUPT_MESSAGE),
     "checksum": (PLAIN[:-2] + b"w\0", Code.CORRUPT_MESSAGE),
     "format 3": (PLAIN[:16] + b"\3" + PLAIN[17:], Code.CORRUPT_MESSAGE),

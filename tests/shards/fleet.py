@@ -16,6 +16,7 @@ from crdtmem.cli.shards.split import SplitRun
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.node.http import faces_of
+from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 from tests.node.inside import settings_of
@@ -51,7 +52,7 @@ class Fleet:
         owner = (placement or self.map.placement).owner
         return next(name for at in count() if owner(name := ("app", f"t{at}")) == shard)
 
-    async def start(self, shard: int, region: str = "eu", **given: Any) -> Node:
+    async def start(self, shard: int, region: str = "eu", /, **given: Any) -> Node:
         """Start a node; it joins the running nodes of its shard, and else begins the shard."""
         name = f"{region}-{shard}"
         others = [node for (number, _), node in self.nodes.items() if number == shard]
@@ -70,7 +71,7 @@ class Fleet:
         if self.file.exists():
             settings |= {"shards__file": str(self.file), "shards__number": shard}
         made = settings_of(self.folder, name, **settings | self._settings | given)
-        faces = faces_of(made) if made.http.listen else ()
+        faces = [*faces_of(made), *([KafkaFace] if made.kafka.listen else [])]
         self.nodes[shard, region] = node = await Node.start(made, tune_gc=False, faces=faces)
         self._addresses[shard, region] = node.peers.address
         return node

@@ -56,7 +56,7 @@ _CODES: Final[Mapping[type[errors.CrdtmemError], Code]] = {
 """The code of an error is that of its nearest class."""
 
 _MOST_TOPICS: Final = 10_000
-_SPACES_PER_SLICE: Final = 2_000
+_ITEMS_PER_SLICE: Final = 200
 _LONGEST_WAIT_MS: Final = 60_000
 _MOST_AUTHOR_CHARACTERS: Final = 200
 
@@ -69,6 +69,7 @@ class Caller:
         self.service, self.memory = service, service.node.memory
         self.home, self.host = home, host
         self.client_id = ""
+        self._items = 0
         self.credential: Credential | None = None
         self.begin_waiting = on_wait
         self.shards = OtherShards(service.node)
@@ -96,7 +97,7 @@ class Caller:
 
     def managed_group(self, name: str) -> GroupId:
         """Return the group that a tool means: the client's own, or for an operator any."""
-        own, groups = self.group(name), self.service.coordinator.groups()
+        own, groups = self.group(name), self.service.homes
         if own in groups or not self.manages_all_groups:
             return own
         return next((group for group in groups if group[1] == name), own)
@@ -117,11 +118,20 @@ class Caller:
     async def outcome(self, work: Awaitable[Body | None], *, message: bool = False) -> Body:
         """Return the fields that ``work`` returns, or else the fields of its error."""
         try:
-            return await work or {}
+            found = await work or {}
         except FAILURES as error:
             refusal = self.refusal(error)
-        told = {"error_message": refusal.message or None} if message else {}
-        return {"error_code": refusal.code, **told}
+            told = {"error_message": refusal.message or None} if message else {}
+            found = {"error_code": refusal.code, **told}
+        await self.take_turns()
+        return found
+
+    async def take_turns(self, items: int = 1) -> None:
+        """Count items of a request, and let other clients run after every so many."""
+        self._items += items
+        if self._items >= _ITEMS_PER_SLICE:
+            self._items = 0
+            await asyncio.sleep(0)
 
     # ------------------------------------------------------------------ topics
 
@@ -155,13 +165,13 @@ class Caller:
     async def topics(self) -> AsyncIterator[tuple[str, Mapping[Field, Slot]]]:
         """Yield the first ``_MOST_TOPICS`` topics that the client may read, with their state."""
         shown, count = shown_spaces(self.memory, self.grant), 0
-        for number, space in enumerate(await self.memory.spaces(), 1):
-            if number % _SPACES_PER_SLICE == 0:
-                await asyncio.sleep(0)
+        for space in await self.memory.spaces():
+            await self.take_turns()
             table = self.memory.engine.state.find(space, StreamType.code)
             if table is None or not (shown is None or shown(space)):
                 continue
             for stream, fields in list(table.view().slots.items()):
+                await self.take_turns()
                 if _is_topic(fields) and (topic := topic_of(Place(space, stream))):
                     yield topic, fields
                     if (count := count + 1) == _MOST_TOPICS:

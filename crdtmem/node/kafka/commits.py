@@ -64,9 +64,13 @@ async def code_of(caller: Caller, work: Awaitable[None]) -> Code:
     return _OF_GROUPS.get(code, code)
 
 
-async def _store(caller: Caller, topic: str, group: str, parts: Sequence[Body]) -> None:
-    """Store the offsets of some partitions; one without ``committed_offset`` loses its offset."""
-    place, service = await caller.existing(topic), caller.service
+async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) -> None:
+    """Store the offsets of some partitions; one without ``committed_offset`` loses its offset.
+
+    A member steps back only from an offset that it can know. A higher one that has come from
+    another region since, as when a cut heals, is concurrent with the member's commit, and stays.
+    """
+    place, service, group = await caller.existing(topic), caller.service, body["group_id"]
     if not parts:
         return
     async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
@@ -80,9 +84,13 @@ async def _store(caller: Caller, topic: str, group: str, parts: Sequence[Body]) 
         positions.add_writers(service.directory.writers)
         for part in parts:
             index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
-            if writer := caller.writer(index):
+            writer, bucket = caller.writer(index), index % BUCKETS
+            held = positions.of(writer, bucket, service.logs.of(place, writer).start).offset
+            is_known = service.known_offsets.get((place, group, index)) == held
+            if writer and (offset >= held or is_known or not body.get("member_id")):
                 metadata = part.get("committed_metadata") or ""
-                positions.commit(writer, index % BUCKETS, max(offset, NO_OFFSET), metadata)
+                positions.commit(writer, bucket, max(offset, NO_OFFSET), metadata)
+                service.note_offset((place, group, index), offset)
         if not positions.has_offset and service.directory.writers:
             await caller.change(place, ("forget", group))
             return
@@ -104,9 +112,7 @@ async def _change(caller: Caller, request: Request, check: Callable[[str], Code]
         parts = topic["partitions"]
         codes = [refused or _check_partition(caller, part) for part in parts]
         sound = [part for part, code in zip(parts, codes, strict=True) if not code]
-        stored = refused or await code_of(
-            caller, _store(caller, topic["name"], body["group_id"], sound)
-        )
+        stored = refused or await code_of(caller, _store(caller, topic["name"], body, sound))
         partitions = [
             {"partition_index": part["partition_index"], "error_code": code or stored}
             for part, code in zip(parts, codes, strict=True)
@@ -142,7 +148,8 @@ async def offset_delete(caller: Caller, request: Request) -> Body:
     name, service = request.body["group_id"], caller.service
     group, code = caller.managed_group(name), check_coordinator(caller, name)
     if not code and not caller.shards.is_passed_on:
-        if service.is_claimed_elsewhere(group):
+        is_consumer = service.coordinator.summary(group)["protocol_type"] == "consumer"
+        if service.is_claimed_elsewhere(group) or not is_consumer:
             code = Code.NON_EMPTY_GROUP
         elif group not in service.homes and not await committed_topics(caller, name):
             code = Code.GROUP_ID_NOT_FOUND
@@ -156,11 +163,9 @@ async def offset_fetch(caller: Caller, request: Request) -> Body:
     """Answer OffsetFetch, for one group or, from version 8 on, for several."""
     body = request.body
     if request.version >= 8:
+        asked = {one["group_id"]: one for one in body["groups"]}
         return {
-            "groups": [
-                {"group_id": one["group_id"], **await _offsets(caller, one)}
-                for one in body["groups"]
-            ]
+            "groups": [{"group_id": name, **await _offsets(caller, asked[name])} for name in asked]
         }
     answer = await _offsets(caller, body)
     if request.version == 1 and (code := answer.get("error_code")):
@@ -182,13 +187,21 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
     ask = shards.asking("OffsetFetch", {"group_id": group}, "topics", "topics", version=7)
     if wanted is None:
         indexes = {"partition_indexes": caller.partitions}
-        streams = [one async for one, fields in caller.topics() if GROUP + group in fields]
-        found = [_of_topic(caller, group, {"name": one, **indexes}, every=False) for one in streams]
+        found = [
+            _of_topic(caller, group, {"name": topic, **indexes}, every=False)
+            async for topic, fields in caller.topics()
+            if GROUP + group in fields
+        ]
         for number in shards.numbers:
             if (theirs := await ask(number, None)) is None:
                 return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS, "topics": []}
             found += theirs
         return {"topics": [topic for topic in found if topic["partitions"]]}
+    # Each partition once: a request that repeats one would multiply its metadata.
+    by_topic: dict[str, dict[int, None]] = {}
+    for topic in wanted:
+        by_topic.setdefault(topic["name"], {}).update(dict.fromkeys(topic["partition_indexes"]))
+    wanted = [{"name": name, "partition_indexes": list(one)} for name, one in by_topic.items()]
     own, found = await shards.divide(wanted, _NAME, ask)
     for topic in own:
         code = await code_of(caller, _require_readable(caller, topic["name"]))
@@ -222,6 +235,8 @@ def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
             continue
         start = caller.service.logs.of(place, writer).start
         offset, _, metadata = positions.of(writer, index % BUCKETS, start)
+        if every:
+            caller.service.note_offset((place, group, index), offset)
         if every or offset != NO_OFFSET:
             told = {"committed_offset": offset, "metadata": metadata}
             partitions.append({"partition_index": index, **told})

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Final
 
 from crdtmem.errors import CrdtmemError, Overloaded, Unauthenticated
@@ -62,6 +63,9 @@ _VERSIONS: Final = [
 _STRANGER_BYTES: Final = 16 << 10
 _STRANGER_S: Final = 10.0
 """The largest frame of a client that still has to authenticate, and its time for all of that."""
+
+_QUICK_ITEMS: Final = 200
+"""An answer with more topics or groups is encoded on a thread."""
 
 _IDLE_S: Final = 600.0
 _MOST_PASSED: Final = 20_000
@@ -135,6 +139,8 @@ class Connection:
         self._share.leave()
         self._node.gate.unwatch_key(self)
         self._caller.close()
+        # The traceback of a cancelled task refers to this object, and cycles are seldom collected.
+        del self.task
 
     async def _serve_request(self) -> None:
         settings = self._node.settings
@@ -186,6 +192,8 @@ class Connection:
         await self._keep_to_rate()
         body = await _HANDLERS[name](caller, request)
         if name != "Produce" or request.body["acks"]:
+            if any(type(one) is list and len(one) > _QUICK_ITEMS for one in body.values()):
+                return await self._node.runtime.compute(partial(write_response, request, body))
             return write_response(request, body)
         answers = [one for topic in body["responses"] for one in topic["partition_responses"]]
         if any(one.get("error_code") for one in answers):

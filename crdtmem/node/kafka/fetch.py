@@ -170,6 +170,7 @@ async def fetch(caller: Caller, request: Request) -> Body:
             parts[asked["partition"]] = _Partition(name, asked, passed)
     for name, parts in topics.items():
         await fetching.add(name, list(parts.values()))
+        await caller.take_turns(len(parts))
     await _gather(caller, fetching, body)
     answers: dict[_Partition, Body] = {}
     for (place, writer), parts in fetching.logs.items():

@@ -146,7 +146,7 @@ async def delete_groups(caller: Caller, request: Request) -> Body:
     codes: dict[str, Code] = {}
     for name in request.body["groups_names"]:
         group = caller.managed_group(name)
-        is_used = group in service.coordinator.groups() or service.is_claimed_elsewhere(group)
+        is_used = group in service.homes or service.is_claimed_elsewhere(group)
         in_use = Code.NON_EMPTY_GROUP if is_used else Code.GROUP_ID_NOT_FOUND
         codes[name] = check_coordinator(caller, name) or in_use
     free = {name for name, code in codes.items() if code == Code.GROUP_ID_NOT_FOUND}

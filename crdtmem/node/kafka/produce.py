@@ -36,6 +36,9 @@ _UNWRITTEN_RECORDS: Final = 2_000
 _UNWRITTEN_BYTES: Final = 2 << 20
 """Beyond these, the batches of a request are committed before its next one is decoded."""
 
+_RECORDS_PER_BATCH: Final = 20
+"""A transaction costs as much as so many records."""
+
 _HELD_BACK_MS: Final = 5_000
 _MOST_REFUSED: Final = 1_000
 _FIRST_SERVED_VERSION: Final = 3
@@ -79,11 +82,12 @@ async def produce(caller: Caller, request: Request) -> Body:
                     batch = await _decoded(caller, place, part["index"], part["records"] or b"")
                 except FAILURES as error:
                     _refuse(answer, caller.refusal(error))
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)  # Decompressing it may have taken long.
                     continue
                 write = _write(caller, request.body, topic["name"], batch, answer)
                 writes.append(writing.create_task(write))
-                records, size_bytes = records + len(batch.operations), size_bytes + batch.size_bytes
+                records += len(batch.operations) + _RECORDS_PER_BATCH
+                size_bytes += batch.size_bytes
                 if records > _UNWRITTEN_RECORDS or size_bytes > _UNWRITTEN_BYTES:
                     await asyncio.wait(writes)
                     writes, records, size_bytes = [], 0, 0

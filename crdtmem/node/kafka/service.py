@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 _READS_AT_ONCE: Final = 8
 """Fetches that read at the same time; each holds some megabytes."""
 
+_MOST_KNOWN: Final = 50_000
 _POLL_S: Final = 0.02
 
 
@@ -58,6 +59,8 @@ class Service:
         self.errors: Counter[str] = Counter()
         self.reading = asyncio.Semaphore(_READS_AT_ONCE)
         self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
+        self.known_offsets: OrderedDict[tuple[Place, str, int], int] = OrderedDict()
+        """By topic, group and partition, the offset that a client has last fetched or committed."""
         self._brokers: dict[str, Brokers] = {}
         self._sleepers: dict[Place, set[asyncio.Event]] = {}
 
@@ -80,10 +83,18 @@ class Service:
 
     def is_claimed_elsewhere(self, group: GroupId) -> bool:
         """Return whether a group has members at another live node, and works there."""
+        self.directory.refresh()
         claim = claim_of(group)
         return claim not in self.claims.working and any(
             claim in one.claims for one in self.directory.others
         )
+
+    def note_offset(self, partition: tuple[Place, str, int], offset: int) -> None:
+        """Add to ``known_offsets``, of which the oldest are dropped."""
+        self.known_offsets[partition] = offset
+        self.known_offsets.move_to_end(partition)
+        if len(self.known_offsets) > _MOST_KNOWN:
+            self.known_offsets.popitem(last=False)
 
     def is_decided(self, group: GroupId) -> bool:
         """Return whether a group works here, stands by, or has lost its members."""

@@ -156,5 +156,6 @@ class OtherShards:
 
     def close(self) -> None:
         """Close all connections."""
-        while self._links:
-            self._links.popitem()[1][1].transport.abort()
+        for _, writer in self._links.values():
+            writer.transport.abort()
+        self._links.clear()

@@ -5,6 +5,7 @@ The attribute ``topic`` of a stream holds the topic's settings, and makes an emp
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from operator import itemgetter
 from typing import Any, Final
@@ -25,6 +26,7 @@ _TOPIC_RESOURCE: Final = 2
 _BROKER_RESOURCE: Final = 4
 _SET, _DELETE = 0, 1
 _OWN_SOURCE, _DEFAULT_SOURCE = 1, 5
+_STRING, _INT, _LONG, _LIST = 2, 3, 5, 7
 _NUMBERING_S: Final = 1.0
 """How long Metadata waits for the numbers of new writers, which a client asks for only seldom."""
 
@@ -81,6 +83,7 @@ async def metadata(caller: Caller, request: Request) -> Body:
             failure["error_code"] = Code.LEADER_NOT_AVAILABLE
         partitions = [] if failure else _partitions(caller, brokers, topic)
         answers.append({"name": topic, "partitions": partitions, **failure})
+        await caller.take_turns()
     return {
         "brokers": [*[one._asdict() for one in brokers.all], *listed.values()],
         "cluster_id": _cluster_id(caller),
@@ -118,8 +121,9 @@ def _partitions(caller: Caller, brokers: Brokers, topic: str) -> list[Body]:
 
 async def describe_cluster(caller: Caller, request: Request) -> Body:
     """Answer DescribeCluster."""
-    if request.body["endpoint_type"] != 1:
-        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": "this is a broker"}
+    if (kind := request.body["endpoint_type"]) != 1:
+        code = Code.MISMATCHED_ENDPOINT_TYPE if kind == 2 else Code.UNSUPPORTED_ENDPOINT_TYPE
+        return {"error_code": code, "error_message": "this is a broker"}
     brokers = brokers_for(caller).all
     listed = [
         {"broker_id": one.node_id, "host": one.host, "port": one.port, "rack": one.rack}
@@ -158,8 +162,12 @@ async def _for_each(
 
 async def create_topics(caller: Caller, request: Request) -> Body:
     """Answer CreateTopics. The numbers of partitions and replicas follow from the cluster."""
+    times = Counter(map(_NAME, request.body["topics"]))
+    request.body["topics"] = list({one["name"]: one for one in request.body["topics"]}.values())
 
     async def create(topic: Body) -> Body:
+        if times[topic["name"]] > 1:
+            raise Refusal(Code.INVALID_REQUEST, "the request names this topic twice")
         place = caller.place(topic["name"])
         if await caller.exists(place):
             raise Refusal(Code.TOPIC_ALREADY_EXISTS, f"the topic {topic['name']} exists")
@@ -174,7 +182,10 @@ async def create_topics(caller: Caller, request: Request) -> Body:
             await caller.change(place, ("set", _ATTRIBUTE, settings))
             await _await_numbers(caller, [caller.memory.replica_id])
         counts = {"num_partitions": len(caller.partitions), "replication_factor": 1}
-        return {**counts, "configs": _configs(caller, place, settings.get(_IN_SYNC, 1))}
+        configs = _configs(caller, place, settings.get(_IN_SYNC, 1))
+        for config in configs:
+            del config["config_type"]
+        return {**counts, "configs": configs}
 
     return await _for_each(caller, request, ("topics", "topics"), create)
 
@@ -253,12 +264,12 @@ def _configs(caller: Caller, place: Place, regions: int) -> list[Body]:
     policy = caller.memory.engine.replica.policy(place.space)
     days, mebibytes = policy.events_days, policy.events_mib
     rows = (
-        ("cleanup.policy", "delete", False),
-        ("max.message.bytes", caller.memory.limits.value_bytes, False),
-        ("message.timestamp.type", "CreateTime", False),
-        (_IN_SYNC, regions, regions > 1),
-        ("retention.bytes", mebibytes << 20 if mebibytes else -1, bool(mebibytes)),
-        ("retention.ms", days * 86_400_000 if days else -1, bool(days)),
+        ("cleanup.policy", _LIST, "delete", False),
+        ("max.message.bytes", _INT, caller.memory.limits.value_bytes, False),
+        ("message.timestamp.type", _STRING, "CreateTime", False),
+        (_IN_SYNC, _INT, regions, regions > 1),
+        ("retention.bytes", _LONG, mebibytes << 20 if mebibytes else -1, bool(mebibytes)),
+        ("retention.ms", _LONG, days * 86_400_000 if days else -1, bool(days)),
     )
     return [
         {
@@ -266,8 +277,9 @@ def _configs(caller: Caller, place: Place, regions: int) -> list[Body]:
             "value": str(value),
             "read_only": name != _IN_SYNC,
             "config_source": _OWN_SOURCE if is_set else _DEFAULT_SOURCE,
+            "config_type": kind,
         }
-        for name, value, is_set in rows
+        for name, kind, value, is_set in rows
     ]
 
 

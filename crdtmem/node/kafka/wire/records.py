@@ -87,14 +87,15 @@ def read_batches(data: bytes, *, most_bytes: int, most_records: int) -> list[Rec
     batches, at = [], 0
     while at < len(data):
         if len(data) - at < _FRONT.size:
-            raise Refusal(Code.CORRUPT_MESSAGE, "a batch is cut off")
+            raise Refusal(Code.INVALID_RECORD, "a batch is cut off")
         base_offset, length, _, magic, checksum = _FRONT.unpack_from(data, at)
         if magic != 2:
             code = Code.UNSUPPORTED_FOR_MESSAGE_FORMAT if magic in (0, 1) else Code.CORRUPT_MESSAGE
             raise Refusal(code, f"a batch is in message format {magic}, and only 2 is read")
         start, at = at + _FRONT.size, at + _BEFORE_LENGTH_COUNTS + length
         if not start + _HEAD.size <= at <= len(data):
-            raise Refusal(Code.CORRUPT_MESSAGE, f"a batch does not have its length of {length}")
+            code = Code.INVALID_RECORD if at > len(data) else Code.CORRUPT_MESSAGE
+            raise Refusal(code, f"a batch does not have its length of {length}")
         checked = data[start:at]
         if google_crc32c.value(checked) != checksum:
             raise Refusal(Code.CORRUPT_MESSAGE, "the checksum of a batch is wrong")

@@ -1,0 +1,163 @@
+"""API keys, TLS and limits at the Kafka listener, and requests that no client would send."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from crdtmem.errors import ConfigError
+from crdtmem.node.kafka.wire.codes import Code, Refusal
+from crdtmem.node.settings_loader import load_settings
+from tests.access.certificates import write_certificate
+from tests.access.keyed import make_key
+from tests.depth import deep
+from tests.kafka.broker import TOPIC, Brokers, KafkaClient, address_of, play
+from tests.kafka.raw_client import framed, mutated_requests
+from tests.waiting import eventually, eventually_answered
+
+_CLOSED = (asyncio.IncompleteReadError, ConnectionError)
+
+
+@pytest.mark.parametrize(
+    ("given", "named"),
+    [
+        ({"kafka.listen": "192.0.2.1:9092"}, "kafka.tls.certificate"),
+        ({"kafka.listen": "0.0.0.0:9092"}, "kafka.advertise"),
+        ({"kafka.tls.key": "key.pem"}, "kafka.tls.certificate"),
+        ({"kafka.stand_ins": "eu"}, "REGION=PORT"),
+        ({"kafka.shards": "eu=host:1"}, "SHARD=HOST:PORT"),
+    ],
+)
+def test_unsafe_or_malformed_setting_is_refused(given: dict[str, str], named: str) -> None:
+    with pytest.raises(ConfigError, match=named):
+        load_settings(None, {}, given)
+
+
+def test_listener_with_tls_takes_only_clients_with_a_key(tmp_path: Path) -> None:
+    certificate, private = write_certificate(tmp_path, "ada")
+    files = {"certificate": certificate, "key": private, "clients": certificate}
+    trusting, certified = [ssl.create_default_context(cafile=certificate) for _ in range(2)]
+    certified.load_cert_chain(certificate, private)
+
+    async def scene(brokers: Brokers) -> None:
+        key = await make_key(await brokers.fleet.client(), "write", "team", certificate="ada")
+        await brokers.fleet.stop(0)
+        tls = {f"kafka__tls__{name}": str(path) for name, path in files.items()}
+        await brokers.start("eu", kafka__require_key=True, **tls)
+        with pytest.raises(_CLOSED):
+            await (await brokers.client(ssl=trusting)).topics()
+        with pytest.raises(Refusal, match="not valid"):
+            await brokers.client(ssl=trusting, key={"key": key["key"][:-1] + "!"})
+        await (await brokers.client(ssl=trusting, key=key)).put(b"by password")
+        await (await brokers.client(ssl=certified)).put(b"by certificate")
+        old = await brokers.client(ssl=trusting)
+        await old.ask("SaslHandshake", 0, mechanism="PLAIN")
+        await old.send_bytes(framed(b"\0\0" + key["key"].encode()))
+        assert await old.receive_frame() == b""
+        await old.put(b"by the first handshake")
+        assert [event.author for event in (await brokers.stream().read()).events] == 3 * ["ada"]
+
+    play(scene)
+
+
+def test_key_reaches_only_its_topics_and_groups() -> None:
+    async def scene(brokers: Brokers) -> None:
+        owner, operator = await brokers.client(), await brokers.fleet.client()
+        team = await brokers.client(key=await make_key(operator, "write", "team"))
+        other = await brokers.client(key=await make_key(operator, "write", "other"))
+        reader = await brokers.client(key=await make_key(operator, "read", "team"))
+        await team.commit({0: await team.put(b"secret") + 1}, "stored")
+        await team.join()
+        denied = Code.TOPIC_AUTHORIZATION_FAILED
+        assert await other.topics() == []
+        assert (await other.topic())["error_code"] == denied
+        assert (await other.fetch({0: 0}))[0]["error_code"] == denied
+        assert await other.committed(group="stored") == dict.fromkeys(range(4), -1)
+        assert (await other.ask("ListGroups"))["groups"] == []
+        await other.ask("DeleteGroups", groups_names=["stored"])
+        for client in (other, reader):
+            assert (await client.produce([b"x"]))["error_code"] == denied
+            assert await client.commit({0: 0}, "stored") == {denied}
+            deleted = await client.ask("DeleteTopics", topic_names=[TOPIC])
+            assert deleted["responses"][0]["error_code"] == denied
+            assert (await client.ask("DescribeGroups", groups=["g"]))["groups"][0]["members"] == []
+        assert len((await owner.ask("DescribeGroups", groups=["g"]))["groups"][0]["members"]) == 1
+        assert await reader.values() == [b"secret"]
+        assert await brokers.stream().lag("stored") == 0
+        assert (await reader.topic("team.new"))["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert (await owner.topic("crdtmem.audit.x"))["error_code"] == Code.INVALID_TOPIC_EXCEPTION
+
+    play(scene)
+
+
+def test_read_is_audited_and_revocation_ends_a_waiting_fetch() -> None:
+    async def scene(brokers: Brokers) -> None:
+        operator = await brokers.fleet.client()
+        key = await make_key(operator, "write", "team")
+        client = await brokers.client(key=key)
+        await client.topic()
+
+        async def is_audited() -> bool:
+            records = str(await operator.call("audit", (100,)))
+            return "'read'" in records and key["id"] in records
+
+        await eventually_answered(is_audited, "record of the read")
+        waiting = asyncio.create_task(client.fetch({0: 0}, max_wait_ms=30_000, min_bytes=1))
+        await operator.call("revoke_api_key", (key["id"],))
+        with pytest.raises(_CLOSED):
+            await waiting
+
+    play(scene)
+
+
+def test_client_beyond_its_rate_is_slowed_and_not_refused() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client(key=await make_key(await brokers.fleet.client(), rate=20))
+        began_s = asyncio.get_running_loop().time()
+        for number in range(15):
+            await client.put(b"%d" % number)
+        assert asyncio.get_running_loop().time() - began_s > 0.4
+
+    play(scene)
+
+
+def test_connections_beyond_the_limit_and_huge_frames_are_closed() -> None:
+    async def scene(brokers: Brokers) -> None:
+        first, second = await brokers.client(), await brokers.client()
+        await second.topics()
+        with pytest.raises(_CLOSED):
+            await (await brokers.client()).topics()
+        await first.send_bytes(b"\x7f\xff\xff\xff")
+        with pytest.raises(_CLOSED):
+            await first.receive_frame()
+        assert await second.topics() == []
+        assert brokers.node().admission.connections_refused["kafka.connections"] == 1
+
+    play(scene, kafka__connections=2)
+
+
+def test_mutated_requests_are_answered_or_end_their_connection() -> None:
+    async def scene(brokers: Brokers) -> None:
+        await (await brokers.client()).put(b"a", b'{"b": 1}')
+        frames = mutated_requests(48, deep(30_000, usually=2_000), (TOPIC, TOPIC, "g", ""))
+
+        async def send_all() -> None:
+            for frame in frames:
+                async with await KafkaClient.connect(address_of(brokers.node())) as client:
+                    # Fetches and joins may wait, and a Produce may have no answer.
+                    with suppress(*_CLOSED, TimeoutError):
+                        async with asyncio.timeout(0.3):
+                            await client.send_bytes(framed(frame))
+                            await client.receive_frame()
+
+        await asyncio.gather(*[send_all() for _ in range(16)])
+        client = await brokers.client()
+        await client.put(b"alive", topic="after")
+        assert await client.values("after") == [b"alive"]
+        await eventually(lambda: brokers.node().admission.operations == 0, "idle admission")
+
+    play(scene, kafka__connections=5_000)
