@@ -18,8 +18,10 @@ from simulations.desk.event_checks import (
     billing,
     dots_of_repeated,
     events,
+    kafka_audit,
     order,
     rejections,
+    topic,
 )
 from simulations.desk.findings import Findings, explanation, finding_for, is_explained_alarm
 from simulations.desk.holdings import NodeContents
@@ -277,8 +279,12 @@ def digests(nodes: Sequence[NodeContents]) -> Findings:
 def judge(ledger: Ledger, nodes: Sequence[NodeContents]) -> dict[str, list[str]]:
     """Return the findings of each check that could be applied, by its name."""
     of_run = [*RUN_CHECKS, *(BRIDGE_CHECKS if ledger.bridged else ())]
+    of_nodes = [*NODE_CHECKS]
+    if ledger.steps["poll"]:
+        of_run.append(kafka_audit)
+        of_nodes.append(topic)
     found = {check.__name__: list(check(ledger)) for check in of_run}
-    for of_node in NODE_CHECKS if nodes else ():
+    for of_node in of_nodes if nodes else ():
         found[of_node.__name__] = [
             f"{held.region}: {finding}" for held in nodes for finding in of_node(ledger, held)
         ]

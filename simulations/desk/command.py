@@ -43,17 +43,29 @@ from simulations.errors import MachineFailed, SafetyViolation
 @click.option(
     "--shards", is_flag=True, help="Run on three shards, with a split and a shard that is killed."
 )
+@click.option(
+    "--kafka", is_flag=True, help="Add an auditor that is a Kafka client; needs aiokafka."
+)
 @click.option("--keep", is_flag=True, help="Keep the stores and logs of a run that passes, too.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def desk(
-    minutes: float, seed: int, rate: float, postgres: str, shards: bool, keep: bool, as_json: bool
+    minutes: float,
+    seed: int,
+    rate: float,
+    postgres: str,
+    shards: bool,
+    kafka: bool,
+    keep: bool,
+    as_json: bool,
 ) -> None:
     """Run a support desk on three real nodes through accidents, and check it by its ledger."""
     from simulations.desk.run import DeskRun
 
     folder = Path(tempfile.mkdtemp(prefix="crdtmem-desk-"))
     # Workers and consumers warn of each failed task and lost lease, which the ledger judges.
-    logging.getLogger("crdtmem").addHandler(logging.FileHandler(folder / "desk.log", delay=True))
+    log = logging.FileHandler(folder / "desk.log", delay=True)
+    for name in ("crdtmem", "aiokafka"):
+        logging.getLogger(name).addHandler(log)
     tell = partial(click.echo, err=True)
     try:
         run = DeskRun(
@@ -64,6 +76,7 @@ def desk(
             tell=tell,
             postgres=postgres,
             shards=shards,
+            kafka=kafka,
         )
         report = asyncio.run(run.play())
         keep = keep or not report["passed"]
@@ -76,7 +89,7 @@ def desk(
     report["repeat"] = (
         f"python -m simulations desk --minutes {minutes:g} --seed {seed} --rate {rate:g}"
     ) + (" --postgres URL" if postgres else "")
-    report["repeat"] += " --shards" * shards
+    report["repeat"] += " --shards" * shards + " --kafka" * kafka
     if as_json:
         print_json(report)
     else:

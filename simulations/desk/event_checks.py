@@ -1,4 +1,4 @@
-"""The checks of the stream and its two groups: ``auditors``, and the shared group ``billing``.
+"""The checks of the stream and its groups: the auditors, and the shared group ``billing``.
 
 A publication that a client repeats at another node may be stored twice, and nodes may show
 different copies. So events are compared by their names, and not by their dots.
@@ -54,15 +54,18 @@ def dots_of_repeated(ledger: Ledger) -> set[str]:
 def audit(ledger: Ledger) -> Findings:
     """The auditors saw each acknowledged event, with its PIN masked, and no page had one twice."""
     steps = ledger.acknowledged("audit")
-    audited = _audited(steps)
+    yield from _all_audited(ledger, _audited(steps))
+    twice = [name for step in steps for name in _repeated(step.result)]
+    yield from finding_for(twice, "events that the auditors got twice at once")
+
+
+def _all_audited(ledger: Ledger, audited: list[Event]) -> Findings:
     seen = _names(event for event in audited if name_of(event) != event.dot)
     unseen = _published(ledger.of_unerased("event")) - seen
     yield from finding_for(unseen, "acknowledged events that the auditors never saw")
     yield from finding_for(
         seen - _published(ledger.steps["event"]), "events that no agent published"
     )
-    twice = [name for step in steps for name in _repeated(step.result)]
-    yield from finding_for(twice, "events that the auditors got twice at once")
     calls = [event for event in audited if event.kind == "call"]
     yield from finding_for(
         {one.dot for one in calls if one.value["pin"] != "***"}, "unmasked calls"
@@ -71,14 +74,52 @@ def audit(ledger: Ledger) -> Findings:
 
 def events(ledger: Ledger, held: NodeContents) -> Findings:
     """A node shows each acknowledged or audited event once, from its store or from the archive."""
-    erased, steps = {one.user for one in ledger.erased}, ledger.acknowledged("audit")
+    yield from _all_kept(ledger, ledger.acknowledged("audit"), held.events)
+
+
+def _all_kept(ledger: Ledger, steps: list[Step], shown: list[Event]) -> Findings:
+    erased = {one.user for one in ledger.erased}
     lasting = _audited(step for step in steps if not may_be_lost(step, ledger.accidents))
     wanted = _names(event for event in lasting if event.key not in erased)
     wanted |= _published(ledger.of_unerased("event"))
-    kept = _names(held.events)
+    kept = _names(shown)
     yield from finding_for(wanted - kept, "events that are lost")
     yield from finding_for(kept - _names(_audited(steps)), "events that the auditors never saw")
-    yield from finding_for(_repeated(held.events), "events that stand twice")
+    yield from finding_for(_repeated(shown), "events that stand twice")
+
+
+# ------------------------------------------------------------------ Kafka
+
+
+def kafka_audit(ledger: Ledger) -> Findings:
+    """Kafka's auditors saw what ``audit`` asks for, in the order of each key and writer.
+
+    A poll joins several fetches. So it may have both copies of an event, but neither of them twice.
+    """
+    steps = ledger.acknowledged("poll")
+    audited = _audited(steps)
+    yield from _all_audited(ledger, audited)
+    polls = [Counter(event.dot for event in step.result) for step in steps]
+    twice = [dot for poll in polls for dot, times in poll.items() if times > 1]
+    yield from finding_for(twice, "events that the auditors got twice at once")
+    last: dict[tuple[str, str], int] = {}
+    late = []
+    for event in {one.dot: one for one in audited}.values():
+        source, offset = (event.key, event.dot.rpartition(":")[0]), event.headers["offset"]
+        late += [event.dot] if event.key and offset < last.get(source, 0) else []
+        last[source] = offset
+    yield from finding_for(late, "events that came after a later one of their key and writer")
+
+
+def topic(ledger: Ledger, held: NodeContents) -> Findings:
+    """A new consumer reads the node's events, at the offsets at which the auditors read them."""
+    steps = ledger.acknowledged("poll")
+    yield from _all_kept(ledger, steps, held.records)
+    differing = _names(held.records) ^ _names(held.events)
+    yield from finding_for(differing, "events that only Kafka's or only native readers get")
+    places = {one.dot: one.headers for one in held.records}
+    moved = {one.dot for one in _audited(steps) if one.headers != places.get(one.dot, one.headers)}
+    yield from finding_for(moved, "events with two partitions or offsets")
 
 
 # ------------------------------------------------------------------ the shared group

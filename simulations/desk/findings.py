@@ -49,6 +49,7 @@ REFUSALS: Final[Mapping[str, frozenset[str]]] = {
     "break rule": frozenset({"invalid_value"}),
     "undo": frozenset({"history_gap"}),
     "handle": frozenset({"NoAnswer"}),
+    "commit offsets": frozenset({"CommitFailedError"}),
     **dict.fromkeys(("cancel", "remove", "fail", "bill"), frozenset({"condition_failed"})),
 }
 """For each step, the errors that are a correct answer at any time; checks judge how often."""

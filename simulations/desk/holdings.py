@@ -40,6 +40,8 @@ class NodeContents:
     packing: dict[str, int] = field(default_factory=dict)
     """The metrics of packed tables."""
     events: list[Event] = field(default_factory=list)
+    records: list[Event] = field(default_factory=list)
+    """The same events, as a Kafka client reads them."""
     rejected: list[Event] = field(default_factory=list)
     """The copies of the events that the group ``billing`` has given up."""
     billed: int = 0

@@ -22,6 +22,7 @@ _KEPT: Final[Mapping[str, Callable[[Any], Any]]] = {
     "recall": lambda found: [(hit.fact.user, hit.instead_of) for hit in found.hits],
     "prompt": lambda prompt: ({fact.author for fact in prompt.facts}, prompt.context),
     "audit": lambda events: events,
+    "poll": lambda events: events,
     "finished": lambda tasks: tasks,
     "event": lambda committed: committed.dot,
     "move": lambda outcome: outcome.moved,
@@ -181,7 +182,12 @@ class Tracker:
     """Records the calls of one client connection in the ledger; implements ``Track``."""
 
     def __init__(
-        self, ledger: Ledger, worker: str, memory: Client, region_of: Mapping[str, str], home: str
+        self,
+        ledger: Ledger,
+        worker: str,
+        memory: Client | None,
+        region_of: Mapping[str, str],
+        home: str,
     ) -> None:
         self._ledger, self._worker, self._memory = ledger, worker, memory
         self._region_of = region_of
@@ -211,7 +217,7 @@ class Tracker:
 
     def _record_step(self, entry: Step) -> None:
         entry.ended_s = time.time()
-        self._used |= {self._memory.region} - {""}
+        self._used |= set() if self._memory is None else {self._memory.region} - {""}
         task = entry.details.get("task")
         entry.regions = frozenset(self._used | (self._homes(task) if task else set()))
         self.running.remove(entry)

@@ -57,8 +57,12 @@ class Regions(Cluster):
         """The section ``judge`` of the settings."""
         self.region_of: dict[str, str] = {} if beside is None else beside.region_of
         """The region of each replica id that a node has had."""
+        self.has_kafka: bool = beside is not None and beside.has_kafka
+        """Whether the nodes listen for Kafka's clients."""
+        self._shards: list[Regions] = [] if beside is None else beside._shards
+        self._shards.append(self)
         # A socket that is bound, but does not listen, reserves a port while its node is down.
-        self._ports = {region: socket.socket() for region in REGIONS}
+        self._ports = {(one, home): socket.socket() for one in REGIONS for home in ("", *REGIONS)}
         for reserved in self._ports.values():
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             reserved.bind(("127.0.0.1", 0))
@@ -87,9 +91,23 @@ class Regions(Cluster):
         for name in ("nodes", "links", "shard", "_ports", "_ring"):
             vars(self)[name], vars(other)[name] = vars(other)[name], vars(self)[name]
 
-    def address(self, region: str) -> str:
-        """Return where the clients of a region connect."""
-        return f"127.0.0.1:{self._ports[region].getsockname()[1]}"
+    def address(self, region: str, home: str = "") -> str:
+        """Return where a region's node serves HTTP, or else the Kafka clients of a ``home``."""
+        return f"127.0.0.1:{self._port(region, home)}"
+
+    def _port(self, region: str, home: str) -> int:
+        return int(self._ports[region, home].getsockname()[1])
+
+    def _kafka_settings(self, region: str) -> dict[str, Any]:
+        others = [(one.shard[1], one) for one in self._shards if one.shard and one is not self]
+        return {
+            "listen": self.address(region, region),
+            "stand_ins": [f"{one}={self._port(region, one)}" for one in REGIONS if one != region],
+            "shards": [
+                f"{at}={shard.address(one, one)}" for at, shard in others for one in REGIONS
+            ],
+            "require_key": True,
+        }
 
     def settings(self, region: str) -> dict[str, Any]:
         """Return a node's settings. Once there is a cluster, its founder joins it like any node."""
@@ -105,6 +123,8 @@ class Regions(Cluster):
         }
         if self.shard is not None:
             given["shards"] = {"file": str(self.shard[0]), "number": self.shard[1]}
+        if self.has_kafka:
+            given["kafka"] = self._kafka_settings(region)
         return given | {
             "http": http,
             "judge": self.judge,

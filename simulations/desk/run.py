@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from itertools import count, cycle
+from itertools import count, cycle, pairwise
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -51,6 +51,7 @@ from simulations.errors import LivenessViolation, SimulationError
 
 if TYPE_CHECKING:
     from simulations.desk.bridges import Bridges
+    from simulations.desk.kafka_auditor import KafkaAuditor
 
 _WATCHED_NODE: Final = "simulations.desk.watched_node"
 _BEFORE_SPLIT_S: Final = 20.0
@@ -85,7 +86,8 @@ class DeskRun:
     """One run, in a folder of its own. ``tell`` gets the lines that show its progress.
 
     ``postgres`` is the URL of an empty database, with which bridges then connect the desk.
-    ``shards`` runs it on three shards: see ``desk.shards``.
+    ``shards`` runs it on three shards: see ``desk.shards``. ``kafka`` adds the auditor of
+    ``desk.kafka_auditor``.
     """
 
     def __init__(
@@ -98,12 +100,15 @@ class DeskRun:
         tell: Callable[[str], None],
         postgres: str = "",
         shards: bool = False,
+        kafka: bool = False,
     ) -> None:
         self._seconds, self._seed, self._tell = minutes * 60, seed, tell
         self._chance = Random(seed)
         self._watched = self._chance.choice(REGIONS)
+        self._others = [region for region in REGIONS if region != self._watched]
         self._ledger = Ledger()
         self._regions = Regions(folder, seed)
+        self._regions.has_kafka = kafka
         self._regions.nodes[self._watched].module = _WATCHED_NODE
         self._model = RuleModel(self._ledger)
         self._regions.judge.update(self._model.settings)
@@ -117,9 +122,14 @@ class DeskRun:
             # Only these need psycopg.
             from simulations.desk import bridges
 
-            others = [region for region in REGIONS if region != self._watched]
-            given = self._regions, self._staff, self._ledger, seed, others
+            given = self._regions, self._staff, self._ledger, seed, self._others
             self._bridges = bridges.Bridges(postgres, *given)
+        self._kafka: KafkaAuditor | None = None
+        if kafka:
+            # Only this needs aiokafka.
+            from simulations.desk import kafka_auditor
+
+            self._kafka = kafka_auditor.KafkaAuditor(self._regions, self._staff, self._ledger)
         self._began_s = time.time()
         self._samples: list[Sample] = []
         self._held: list[NodeContents] = []
@@ -143,6 +153,10 @@ class DeskRun:
                 for region in REGIONS
             ]
             await self._staff.start()
+            if self._kafka is not None:
+                self._staff.add_job(
+                    self._attempt("Kafka's auditor", self._kafka.work(self._others))
+                )
             self._began_s = time.time()
             watching = asyncio.create_task(self._watch())
             counting = asyncio.create_task(
@@ -199,7 +213,6 @@ class DeskRun:
 
     async def _rounds(self) -> None:
         regions, office = self._regions, cycle(ADMIN_TASKS)
-        others = [region for region in REGIONS if region != self._watched]
         slot_s = min(_ROUND_S, self._seconds) / (len(NODE_ACCIDENTS) + 0.5)
         slots = count(0.4)
         for number in count():
@@ -217,7 +230,7 @@ class DeskRun:
                     await asyncio.sleep(self._seconds - self._now_s)
                     return
                 await asyncio.sleep(due_s - self._now_s)
-                region = self._chance.choice(REGIONS if kind == "suspend" else others)
+                region = self._chance.choice(REGIONS if kind == "suspend" else self._others)
                 down_s = self._chance.uniform(0.2, 0.65) * slot_s
                 scene = Scene(regions, self._staff, self._ledger, self._chance, region, down_s)
                 work = next(office)
@@ -305,6 +318,8 @@ class DeskRun:
         await self._staff.stop()
         await self._attempt("the last verdicts", self._await_judge())
         await self._attempt("the last audit", self._audit_all())
+        if self._kafka is not None:
+            await self._attempt("the last audit by Kafka", self._kafka.finish(self._watched))
         await self._attempt("the last bills", self._bill_all())
         if self._bridges is not None:
             self._say("comparing, verifying and removing the bridges")
@@ -383,6 +398,7 @@ class DeskRun:
             held = await read_contents(desk, ledger)
             metrics = partial(regions.packing, region)
             held.packing = await settled_packing(desk, metrics, timeout_s=_PACKING_S)
+            held.records = [] if self._kafka is None else await self._kafka.replay(region)
         living = [text for mail in self._staff.customers for text in (mail, user_of(mail))]
         erased = [text for one in ledger.erased for text in (one.mail, one.user)]
         sought = [*erased, *living[:20], _IN_EVENTS]
@@ -413,6 +429,7 @@ class DeskRun:
         names = {"tickets": "ticket", "facts": "fact", "prompts": "prompt", "events": "event"}
         counts = {title: len(ledger.acknowledged(name)) for title, name in names.items()}
         recalls = [step.result for step in ledger.acknowledged("recall")]
+        polls_s = [step.ended_s for step in ledger.acknowledged("poll") if step.result]
         return counts | {
             "pages": len(ledger.acknowledged("page")),
             "recalls": len(recalls),
@@ -430,6 +447,10 @@ class DeskRun:
             "statements": len(ledger.acknowledged("statement")),
             "verifications": len(ledger.verified),
             "events_kept": len(last.events),
+            "records_polled": sum(len(step.result) for step in ledger.acknowledged("poll")),
+            "longest_s_without_records": round(
+                max((b - a for a, b in pairwise(polls_s)), default=0)
+            ),
             "increments": len(ledger.acknowledged("count")),
             "counter": last.count,
             "units_minted": sum(step.details["units"] for step in ledger.acknowledged("mint")),
@@ -447,6 +468,8 @@ class DeskRun:
         reached |= {name: counts[name] for name in _REACHED}
         misses = [held.packing["misses"] for held in self._held if held.region == self._watched]
         reached["steady unpacking"] = _FACTS_PER_MISS * sum(misses) > counts["facts"]
+        if self._kafka is not None:
+            reached["commit of offsets"] = len(self._ledger.acknowledged("commit offsets"))
         if counts["events"] > 4 * KEPT_EVENTS:
             # This also shows that the search of files reads the archive.
             found = [name for held in self._held for name in held.files.get(_IN_EVENTS, ())]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import count, cycle
@@ -61,7 +61,7 @@ class Staff:
         self._chance = Random(seed)
         self._numbers = count(1_000)
         self._keys: dict[str, str] = {}
-        self._jobs: list[asyncio.Task[None]] = []
+        self._jobs: list[asyncio.Task[Any]] = []
         self._trackers: dict[Client, Tracker] = {}
         self._open_calls: dict[str, float] = {}
         self._funded = 0
@@ -124,6 +124,10 @@ class Staff:
         for region in REGIONS:
             await self._regions.wait_until_ready(region)
         self._jobs = [asyncio.create_task(self._work(name, *job)) for name, job in jobs.items()]
+
+    def add_job(self, job: Coroutine[Any, Any, Any]) -> None:
+        """Start a further job, which has to end once the staff no longer ``works``."""
+        self._jobs.append(asyncio.create_task(job))
 
     async def stop(self, *, at_once: bool = False) -> None:
         """Let every job finish its present step, or cancel it."""

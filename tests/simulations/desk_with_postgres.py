@@ -1,4 +1,4 @@
-"""Runs ``python -m simulations desk`` with the given options and a PostgreSQL server of its own."""
+"""Runs ``python -m simulations desk --kafka`` with the given options and its own PostgreSQL."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from tests.integrations.postgres.server import Postgres
 
 if __name__ == "__main__":
     with Postgres("wal_level=logical") as server:
-        desk = sys.executable, "-m", "simulations", "desk", "--postgres", server.url
+        desk = sys.executable, "-m", "simulations", "desk", "--kafka", "--postgres", server.url
         sys.exit(subprocess.run([*desk, *sys.argv[1:]], check=False).returncode)

@@ -79,6 +79,11 @@ COPY = replace(CALL, dot="00000000000000bb:1")
 BOOKED = Context(VersionVector({0xAA: 9}))
 
 
+def records(*events: Event, partition: int = 0) -> list[Event]:
+    places = [{"partition": partition, "offset": int(one.dot.partition(":")[2])} for one in events]
+    return [replace(one, headers=place) for one, place in zip(events, places, strict=True)]
+
+
 def step(name: str, result: Any = None, error: str = "", **details: Any) -> Step:
     return Step(name, details, result, error, regions=EU, began_s=100, ended_s=101)
 
@@ -121,6 +126,7 @@ class Run:
             step("event", user=USER, claim="t1:1", kind="call"),
             step("event", user=USER, claim="t1:1", kind="result"),
             step("audit", [CALL, RESULT, REFUND]),
+            step("poll", records(CALL, RESULT, REFUND)),
             step("bill", BOOKED, events=[CALL, RESULT], seen=Context()),
             step("count"),
             step("move", 1),
@@ -147,6 +153,7 @@ class Run:
             facts={(USER, "tea")},
             packing={"packed_tables": 1, "shelf_bytes": 100, "unpacked_bytes": 1_000},
             events=[CALL, RESULT, REFUND],
+            records=records(CALL, RESULT, REFUND),
             rejected=[REJECTED],
             billed=2,
             rows={"1": ROW},
@@ -228,6 +235,14 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("audit", "no agent published", lambda run: run.add("audit", [event(3, "call", "t9:1")])),
     ("audit", "twice", lambda run: run.add("audit", [CALL, COPY])),
     ("audit", "unmasked", lambda run: run.add("audit", [UNMASKED])),
+    ("kafka_audit", "never saw", lambda run: run.ledger.steps["poll"][0].result.pop()),
+    ("kafka_audit", "twice", lambda run: run.add("poll", records(CALL, CALL))),
+    ("kafka_audit", "unmasked", lambda run: run.add("poll", records(UNMASKED))),
+    ("kafka_audit", "after a later one", lambda run: run.ledger.steps["poll"][0].result.reverse()),
+    ("topic", "lost", lambda run: run.held.records.pop()),
+    ("topic", "stand twice", lambda run: run.held.records.append(COPY)),
+    ("topic", "only Kafka's", lambda run: run.held.records.append(event(3, "call", "t9:1"))),
+    ("topic", "two partitions", lambda run: run.add("poll", records(CALL, partition=4))),
     ("erased_at_once", "by recall", lambda run: run.ledger.erased[0].answers.update(recall="x")),
     ("undone_at_once", "no node", lambda run: setattr(run.ledger.planted[0], "undone", None)),
     ("undone_at_once", "facts of the undone",
@@ -325,6 +340,7 @@ ALLOWED: list[Plant] = [
     bill_at_two_nodes,
     lose_last_writes,
     add_key_again,
+    lambda run: run.add("poll", records(CALL, COPY)),
     lambda run: run.add("handle", task=replace(LATER, home="00000000000000bb")),
     lambda run: run.add("handle", task=replace(SECOND, home="00000000000000bb")),
     lambda run: run.add("handle", error="CancelledError", task=replace(FOLLOW_UP, number=2)),
