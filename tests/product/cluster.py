@@ -1,4 +1,4 @@
-"""Runs three nodes with sockets, HTTP and one archive on an event loop beside the test.
+"""Runs three nodes with sockets, HTTP, Kafka and one archive on an event loop beside the test.
 
 The stores are SQLite; given a server, one is a schema of PostgreSQL. The nodes share the test's
 process, so that the memory of each is also the embedded door.
@@ -7,6 +7,7 @@ process, so that the memory of each is also the embedded door.
 from __future__ import annotations
 
 import shutil
+import socket
 import zlib
 from collections.abc import Callable
 from itertools import count
@@ -20,10 +21,12 @@ from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.version_vector import Context
 from crdtmem.node.http import faces_of
+from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 from crdtmem.synchronous.shell import LoopThread
 from tests.integrations.postgres.server import Postgres
+from tests.kafka.broker import service_of
 from tests.node.inside import settings_of
 from tests.waiting import PATIENCE_S, eventually
 
@@ -53,6 +56,13 @@ class Cluster:
         self.packed = 0
         """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
+        self.records: dict[str, tuple[int, Any]] = {}
+        """By dot, the partition and the record that Kafka's clients have first got."""
+        # A socket that is bound, but does not listen, reserves a port for a Kafka listener.
+        self._ports = {(at, region): socket.socket() for at in range(3) for region in REGIONS}
+        for reserved in self._ports.values():
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reserved.bind(("127.0.0.1", 0))
         self._loop = LoopThread()
         if shards:
             self._start_second_shard()
@@ -67,12 +77,14 @@ class Cluster:
         write_shard_file(self._shard_file, ShardFile(ShardMap(1, placement, sites)))
         home.mkdir()
         given = {"region": REGIONS[0], "control_socket": f"{home}/{REGIONS[0]}/store.sock"}
-        settings = settings_of(home, REGIONS[0], **given, **self._of_shard(1))
-        self.others.append(self.run(lambda: Node.start(settings, tune_gc=False)))
+        settings = settings_of(home, REGIONS[0], **given, **self._of_shard(1, REGIONS[0]))
+        self.others.append(self.run(lambda: Node.start(settings, tune_gc=False, faces=[KafkaFace])))
 
-    def _of_shard(self, number: int) -> dict[str, Any]:
+    def _of_shard(self, number: int, region: str) -> dict[str, Any]:
+        kafka = {at: f"127.0.0.1:{one.getsockname()[1]}" for at, one in self._ports.items()}
         given = {"shards__file": str(self._shard_file), "shards__number": number}
-        return given if self.is_sharded else {}
+        given["kafka__shards"] = [f"{at}={one}" for (at, _), one in kafka.items() if at != number]
+        return {"kafka__listen": kafka[number, region], **(given if self.is_sharded else {})}
 
     def split(self) -> None:
         """Give all spaces of the model to a new shard, whose nodes become ``nodes``."""
@@ -124,10 +136,11 @@ class Cluster:
             http__listen="127.0.0.1:0",
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,
-            **self._of_shard(self.shard),
+            **self._of_shard(self.shard, region),
             **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )
-        node = self.run(lambda: Node.start(settings, tune_gc=False, faces=faces_of(settings)))
+        faces = [*faces_of(settings), KafkaFace]
+        node = self.run(lambda: Node.start(settings, tune_gc=False, faces=faces))
         self.nodes[region], self._addresses[region] = node, node.peers.address
         engine = node.memory.engine
         self.wait(lambda: node.memory.engine.epoch.is_member, f"admission of {region}")
@@ -136,6 +149,22 @@ class Cluster:
 
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)
+
+    def await_writers(self) -> list[int]:
+        """Wait until Kafka's listeners are open, and all number the writers alike; return these."""
+        services = [service_of(node) for node in self.nodes.values()]
+        running = {node.memory.replica_id for node in self.nodes.values()}
+
+        def are_numbered() -> bool:
+            known = running.union(*[one.directory.registered for one in services])
+            return all(
+                one.directory.has_numbers(known) and one.listeners.keys() >= {*REGIONS}
+                for one in services
+            )
+
+        self.wait(are_numbered, "numbers of all writers")
+        (writers,) = {tuple(one.directory.writers) for one in services}
+        return list(writers)
 
     def pack(self, region: str) -> None:
         """Pack all tables of a node that can be packed now, as if they had long been idle."""
@@ -198,3 +227,5 @@ class Cluster:
         for node in self.others:
             self.run(node.stop)
         self._loop.close()
+        for reserved in self._ports.values():
+            reserved.close()

@@ -78,6 +78,8 @@ class Stream:
 
     events: list[Event] = field(default_factory=list)
     groups: dict[str, set[str]] = field(default_factory=dict)
+    ahead: dict[str, set[str]] = field(default_factory=dict)
+    """What Kafka's consumers have committed, until a native consumer of the group commits."""
     rule_version: int = 0
     cut: list[Event] = field(default_factory=list)
     """Consumers may have read these, so an undo takes them back too."""

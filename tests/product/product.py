@@ -18,6 +18,7 @@ from tests.product.cluster import REGIONS, Cluster
 from tests.product.doors.base import Door
 from tests.product.doors.command import Command
 from tests.product.doors.http import Http
+from tests.product.doors.kafka import Kafka
 from tests.product.doors.mcp import Mcp
 from tests.product.doors.python import Attached, Embedded, Socket, Synchronous, WebSocket
 from tests.product.model import Model, Space, tag_prefix
@@ -25,7 +26,7 @@ from tests.product.stories import PERSONS
 from tests.product.tables import Table
 from tests.sessions.machines import Machine
 
-DOORS = (Embedded, Attached, Socket, WebSocket, Http, Synchronous, Command, Mcp)
+DOORS = (Embedded, Attached, Socket, WebSocket, Http, Synchronous, Command, Mcp, Kafka)
 ROLES = ("read", "write", "admin", "operator")
 """Each role includes those before it; an operator is an admin of all spaces."""
 

@@ -18,6 +18,7 @@ from tests.product.rules.facts import check_facts, check_prompt, compare_facts, 
 from tests.product.rules.files import adopt_files, check_files
 from tests.product.rules.following import check_followed
 from tests.product.rules.groups import check_groups
+from tests.product.rules.kafka import check_topic
 from tests.product.rules.repeats import check_repeated
 from tests.product.rules.streams import check_stream
 from tests.product.rules.taking import check_taken
@@ -44,7 +45,7 @@ def check_everything(step: Step) -> None:
         check_facts(step, space, user)
     features = (
         (model.files, check_files), (model.streams, check_stream), (model.tasks, check_tasks),
-        (model.streams, check_groups), (model.budgets, check_budget),
+        (model.streams, check_groups), (model.streams, check_topic), (model.budgets, check_budget),
     )  # fmt: skip
     for spaces, check in features:
         for space in list(spaces):

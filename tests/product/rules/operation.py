@@ -118,6 +118,8 @@ def send_node_away(step: Step) -> None:
     if product.away:
         bring_back(step)
         return
+    # No writer gets its partitions while a member is away.
+    step.cluster.await_writers()
     step.write(MEMORY.call("stop", ()), role="operator")
     step.cluster.wait(step.cluster.nodes[region].stopping.is_set, f"stop of {region}")
     product.close_doors()

@@ -11,6 +11,7 @@ from typing import Any
 
 from crdtmem import count_events
 from tests.product.calls import IT, MEMORY, each
+from tests.product.doors.kafka import Kafka, topic_of
 from tests.product.step import Step, rule
 
 OUTBOX, _STREAM = "outbox", "orders"
@@ -27,8 +28,13 @@ def check_repeated(step: Step) -> None:
     while not pages[-1].ended:
         pages.append(step.product.embedded(_ORDERS.read(after=pages[-1].cursor), step.region))
     step.expect([event.value for page in pages for event in page.events], expected)
-    step.expect([event.value for event in step.read(_ORDERS.read(last=1_000)).events], expected)
+    step.expect([event.value for event in step.read(_ORDERS.read(last=500)).events], expected)
     step.expect(step.read(_ORDERS.view(count_events)), len(expected))
+    # Kafka's clients get the same copy at every node, which need not be that of a native read.
+    fetched = step.product.door(Kafka, step.region).fetch(topic_of([OUTBOX], _STREAM)).values()
+    step.expect(sorted(one[3].decode() for part in fetched for one in part), sorted(expected))
+    ever = [one[3] for _, one in step.cluster.records.values()]
+    assert all(ever.count(word.encode()) == 1 for word in expected), "nodes give different copies"
 
 
 @rule

@@ -23,6 +23,7 @@ from tests.product.model import Event, Space
 from tests.product.step import Step, rule
 
 RUNS = ("run-1", "run-2")
+GROUPS = ("auditors", "billing")
 _ZONE = "Europe/Berlin"
 _TIMES = ("2026-03-28T23:30:00Z", "2026-03-29T21:59:00Z", "2026-03-29T22:00:00Z", "no time")
 """Both ends of a day of 23 hours in the zone, and the beginning of the next day."""
@@ -100,7 +101,7 @@ def set_stream_rule(step: Step) -> None:
 def consume(step: Step) -> None:
     """Take some events for a group, which may have read at another node last time."""
     held, stream = step.model.streams[step.labels], step.space.stream(STREAM)
-    group, most = step.one_of("auditors", "billing"), step.one_of(1, 3, 100)
+    group, most = step.one_of(*GROUPS), step.one_of(1, 3, 100)
     unread = [dot for dot in _dots(held.events) if dot not in held.groups.get(group, ())]
     paused = IT.pause(), IT.take(timeout_ms=0), IT.resume()
     taking = IT.lag(), IT.take(most, timeout_ms=0), IT.cursor
@@ -110,6 +111,7 @@ def consume(step: Step) -> None:
         return
     taken, _, _ = step.write(each(stream.subscribe(group), taking[1], IT.commit(), IT.close()))
     held.groups.setdefault(group, set()).update(_dots(taken))
+    held.ahead.pop(group, None)
     step.expect(sorted(step.read(stream.groups())), sorted(held.groups))
     at_end = IT.seek(step.read(stream.end())), IT.take(timeout_ms=0)
     step.expect(step.read(each(stream.subscribe(group), *at_end)), [None, []])
@@ -122,6 +124,7 @@ def cut_stream(step: Step) -> None:
     for group in sorted(held.groups):
         step.write(stream.forget(group))
         del held.groups[group]
+        held.ahead.pop(group, None)
     if held.events:
         step.write(stream.cut(step.read(stream.end())))
         held.cut += held.events
