@@ -17,6 +17,9 @@ from tests.servers import JAVA, kafka_jars
 _VERIFIABLE: Final = (sys.executable, "-m", "tests.integrations.kafka.verifiable")
 _LIMIT_S: Final = 120
 
+JAVA_BATCH: Final = 20
+"""The most events in a batch of the Java producer: a record has at least 8 bytes."""
+
 
 def tool(name: str, *arguments: str, java: Sequence[str] = JAVA) -> list[str]:
     """Return the command of a class below ``org.apache.kafka``."""
@@ -126,7 +129,9 @@ def producer(
 def java_producer(folder: Path, address: str, topic: str, count: int, per_s: int) -> Program:
     """Start Kafka's verifiable producer, with the retries of an ordinary Java producer."""
     settings = folder / "producer.properties"
-    settings.write_text("retries=2147483647\nenable.idempotence=true\n")
+    settings.write_text(
+        f"retries=2147483647\nenable.idempotence=true\nbatch.size={8 * JAVA_BATCH}\n"
+    )
     options = f"--bootstrap-server={address}", f"--topic={topic}", f"--producer.config={settings}"
     sizes = f"--max-messages={count}", f"--throughput={per_s}"
     return Program(folder, tool("tools.VerifiableProducer", *options, *sizes))
