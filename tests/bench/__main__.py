@@ -27,6 +27,7 @@ SUITES = (
     "fleet",
     "service",
     "streams",
+    "kafka",
     "tasks",
     "tenants",
     "shards",
