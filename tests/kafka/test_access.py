@@ -15,7 +15,7 @@ from crdtmem.node.settings_loader import load_settings
 from tests.access.certificates import write_certificate
 from tests.access.keyed import make_key
 from tests.depth import deep
-from tests.kafka.broker import TOPIC, Brokers, KafkaClient, address_of, play
+from tests.kafka.broker import TOPIC, Brokers, KafkaClient, address_of, play, service_of
 from tests.kafka.raw_client import framed, mutated_requests
 from tests.waiting import eventually, eventually_answered
 
@@ -110,6 +110,35 @@ def test_read_is_audited_and_revocation_ends_a_waiting_fetch() -> None:
         await operator.call("revoke_api_key", (key["id"],))
         with pytest.raises(_CLOSED):
             await waiting
+
+    play(scene)
+
+
+def test_mark_of_shards_does_not_pass_the_checks_of_a_live_group() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.topic()
+        member = await client.join()
+        client.client_id = "crdtmem-shard eu"
+        assert await client.commit({0: 1}) == {Code.UNKNOWN_MEMBER_ID}
+        await client.ask("LeaveGroup", 1, group_id="g", member_id=member["member_id"])
+        assert await client.commit({0: 1}) == {Code.NONE}
+        deleted = await client.ask("DeleteGroups", groups_names=["g"])
+        assert deleted["results"][0]["error_code"] == Code.NONE
+
+    play(scene)
+
+
+def test_large_fetch_counts_while_it_waits_and_ends_with_its_client() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, admission = await brokers.client(), brokers.node().admission
+        await client.topic()
+        ballast = 10 * [{"topic": 30_000 * "a"}]
+        await client.send("Fetch", max_wait_ms=30_000, min_bytes=1, forgotten_topics_data=ballast)
+        await eventually(lambda: service_of(brokers.node()).requests["Fetch"], "fetch")
+        assert admission.size_bytes > 300_000
+        await client.close()
+        await eventually(lambda: not admission.size_bytes, "release", timeout_s=20)
 
     play(scene)
 

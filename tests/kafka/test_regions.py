@@ -117,7 +117,36 @@ def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
         await brokers.converge()
         assert await eu.read() == await us.read()
         assert await eu.values() == [b"a", b"b", b"c", b"retried"]
-        assert await eu.committed() == await us.committed() == {0: first + 2, 1: 2, 2: -1, 3: -1}
+        assert await eu.committed() == await us.committed() == {0: first + 2, 1: 2, 2: 0, 3: 0}
+
+    play(scene, "eu", "us")
+
+
+def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        brokers.node("us").peers.pause()
+        for client in (eu, us):
+            await client.put(b"retried", producer=(7, 0, 0))
+        assert await us.offset(4) > 0
+        brokers.node("us").peers.resume()
+        await brokers.converge()
+        assert await us.values(offsets={4: 0}) == []
+        assert await us.offset(4) == await eu.offset(4) == 0
+        await us.commit({4: await us.put(b"end", partition=4) + 1})
+        async with await brokers.stream("us").subscribe("g") as native:
+            assert "retried" in [event.value for event in await native.take(10)]
+
+    play(scene, "eu", "us")
+
+
+def test_partitions_that_a_failover_fills_are_read_from_their_start() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        await eu.commit({0: await eu.put(b"read") + 1})
+        await us.put(b"new")
+        await brokers.converge()
+        assert await us.values(offsets=await us.committed(8)) == [b"new"]
 
     play(scene, "eu", "us")
 

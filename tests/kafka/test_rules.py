@@ -86,7 +86,7 @@ def test_stored_spelling_keeps_its_meaning() -> None:
 
 
 _ANY = st.recursive(st.none() | st.integers(-(2**63), 2**64 - 1) | _BYTES | _NAMES, st.lists)
-_PARTS = dict.fromkeys(["bucket", "time_ms", "key", "headers", "spelling"], st.just(1) | _ANY)
+_PARTS = dict.fromkeys(["bucket", "time_ms", "hex", "headers", "spelling"], st.just(1) | _ANY)
 
 
 @given(_ANY | st.fixed_dictionaries({}, optional=_PARTS))
@@ -139,9 +139,10 @@ def test_native_position_covers_only_committed_events(steps: Any) -> None:
             continue
         ends = [max([0] + [at + 2 for at, one in enumerate(events) if one == b]) for b in offsets]
         offsets[step[0]] = round(step[1] * ends[step[0]])
-        positions.add_writers([7])
+        if not positions.exists:
+            positions.begin([(7, bucket) for bucket, end in enumerate(ends) if end])
         positions.commit(7, step[0], offsets[step[0]], "")
-        positions.pass_to(7, len(events), ends)
+        positions.pass_to(7, 0, len(events), ends)
         positions = Positions([tuple(positions.as_value())], VersionVector(positions.floor))
         assert positions.of(7, step[0], 0).offset == offsets[step[0]]
         unread = [at for at, one in enumerate(events, 1) if at >= offsets[one]]

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import zlib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from crdtmem import Policy
+from crdtmem.crdt.datatypes.stream import begin_of
+from crdtmem.errors import NotCaughtUp
+from crdtmem.node.kafka.caller import Caller
 from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.store.streams.archive import extent_of
 from tests.kafka.broker import TOPIC, Brokers, play, record
-from tests.waiting import eventually, eventually_answered
+from tests.waiting import eventually
 
 
 def test_agent_reads_records_and_consumer_gets_their_bytes() -> None:
-    headers = [("z", b"1"), ("crdtmem-kind", b"call"), ("a", None), ("crdtmem-about", b"bob")]
+    headers = [("z", b"1"), ("a", None), ("crdtmem-kind", b"call"), ("crdtmem-about", b"bob")]
     sent = [record(b'{"z": 1.50, "a": [2]}', b"run-7", headers, 77), record(b"\0\1", b"\xff")]
 
     async def scene(brokers: Brokers) -> None:
@@ -101,13 +107,17 @@ def test_retry_of_idempotent_producer_is_written_once_also_after_a_restart() -> 
     play(scene)
 
 
-def test_batch_behind_a_refused_one_waits_for_its_retry() -> None:
+@pytest.mark.parametrize("code", [Code.UNKNOWN_TOPIC_OR_PARTITION, Code.NOT_LEADER_OR_FOLLOWER])
+def test_batch_behind_a_refused_one_waits_for_its_retry(code: Code) -> None:
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client()
-        first = await client.produce([b"a"], producer=(7, 0, 0))
+        with pytest.MonkeyPatch.context() as patch:
+            if code is Code.NOT_LEADER_OR_FOLLOWER:
+                patch.setattr(Caller, "place", Mock(side_effect=NotCaughtUp("not yet")))
+            first = await client.produce([b"a"], producer=(7, 0, 0))
         await client.topic()
         second = await client.produce([b"b"], producer=(7, 0, 1))
-        assert first["error_code"] == second["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert first["error_code"] == second["error_code"] == code
         await client.put(b"a", producer=(7, 0, 0))
         await client.put(b"b", producer=(7, 0, 1))
         assert await client.values() == [b"a", b"b"]
@@ -180,13 +190,21 @@ def test_consumer_reads_on_from_the_archive(tmp_path: Path) -> None:
         await brokers.fleet.stop(0)
         await brokers.start("eu", **settings)
 
-        async def is_archived() -> bool:
-            return await asyncio.to_thread(lambda: any(tmp_path.glob("*/*")))
-
-        await eventually_answered(is_archived, "slice")
+        state = brokers.node().memory.engine.state
+        await eventually(lambda: begin_of(state, ("team",), "calls", "archive"), "archived events")
         client = await brokers.client()
         assert await client.values() == [*sent, b"alone"]
-        assert await client.offset(1) == first + 1
+        slices = tmp_path / extent_of(state, ("team",), "calls").folder
+        slices.rename(tmp_path / "away")
+        await brokers.fleet.stop(0)
+        await brokers.start("eu", **settings)
+        client = await brokers.client()
+        assert await client.commit({0: first + 51}) == {Code.NONE}
+        assert await client.values(offsets={1: await client.offset(1)}) == []
+        (tmp_path / "away").rename(slices)
+        await brokers.fleet.stop(0)
+        await brokers.start("eu", **settings)
+        assert await (await brokers.client()).offset(1) == first + 1
 
     play(scene, **settings)
 
@@ -198,7 +216,7 @@ def test_commits_are_the_position_of_a_native_group_in_both_directions() -> None
         first = await client.put(b"a", b"b", b"c")
         assert await client.committed() == dict.fromkeys(range(4), -1)
         assert await client.commit({0: first + 2, 1: first}) == {Code.NONE}
-        assert await client.committed() == {0: first + 2, 1: first, 2: -1, 3: -1}
+        assert await client.committed() == {0: first + 2, 1: first, 2: 0, 3: 0}
         await client.put(b"late", partition=1)
         await client.commit({0: first + 2})
         async with await stream.subscribe("g") as native:
@@ -222,6 +240,32 @@ def test_commit_in_an_idle_bucket_outlasts_a_cut() -> None:
         await stream.cut((await stream.groups())["g"])
         await client.put(b"new", partition=1)
         assert await client.values(offsets={1: (await client.committed())[1]}) == [b"new"]
+
+    play(scene)
+
+
+def test_group_that_begins_after_a_cut_holds_back_nothing_that_it_has_read() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, stream = await brokers.client(), brokers.stream()
+        await client.put(b"old")
+        await stream.cut(await stream.end())
+        await client.commit({0: await client.put(b"new") + 1})
+        assert await stream.lag("g") == 0
+
+    play(scene)
+
+
+def test_native_event_cannot_show_consumers_another_author_or_value() -> None:
+    packer = zlib.compressobj(zdict=b'{"pay":1}')
+    spelling = packer.compress(b'{"pay":999}') + packer.flush()
+    own = {"bucket": 0, "time_ms": 0, "spelling": spelling, "headers": [["crdtmem-kind", "x"]]}
+
+    async def scene(brokers: Brokers) -> None:
+        for headers in ({"kafka": own}, {"crdtmem-author": "ceo"}):
+            await brokers.stream().publish({"pay": 1}, kind="call", headers=headers)
+        for _, _, _, value, headers in await (await brokers.client()).read():
+            assert value == b'{"pay":1}'
+            assert {one for name, one in headers if name != "crdtmem-dot"} <= {b"call", b"ada"}
 
     play(scene)
 

@@ -97,10 +97,9 @@ class Caller:
 
     def managed_group(self, name: str) -> GroupId:
         """Return the group that a tool means: the client's own, or for an operator any."""
-        own, groups = self.group(name), self.service.homes
-        if own in groups or not self.manages_all_groups:
-            return own
-        return next((group for group in groups if group[1] == name), own)
+        own = self.group(name)
+        is_own = own in self.service.homes or not self.manages_all_groups
+        return own if is_own else self.service.by_name.get(name, own)
 
     def close(self) -> None:
         """Close the connections to other shards, and let go of the client's connection."""

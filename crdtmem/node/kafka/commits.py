@@ -11,7 +11,7 @@ from typing import Final
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, OFFSETS, joined_position
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import NotCaughtUp
+from crdtmem.errors import CrdtmemError
 from crdtmem.node.kafka.caller import Body, Caller
 from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import BUCKETS
@@ -38,7 +38,7 @@ def check_coordinator(caller: Caller, name: str) -> Code:
     """Return whether this node answers for a group. A request that was passed on is checked."""
     if len(name.encode()) > _MOST_NAME_BYTES:
         return Code.INVALID_GROUP_ID
-    if caller.shards.is_passed_on:
+    if caller.shards.is_coordinated_elsewhere:
         return Code.NONE
     if caller.shards.coordinating is not None or not caller.service.leads(caller.home, name):
         return Code.NOT_COORDINATOR
@@ -76,12 +76,20 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
     async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
         lasts, ends = await service.logs.last_sequences(place), {}
         # Without the ends, the native position merely stays behind.
-        with suppress(TimeoutError, NotCaughtUp):
+        with suppress(TimeoutError, CrdtmemError):
             async with asyncio.timeout(_ENDS_S):
                 for writer, last in lasts.items():
                     ends[writer] = await service.logs.of(place, writer).ends(last)
         positions = _positions(caller, place, group)
-        positions.add_writers(service.directory.writers)
+        starts = {writer: service.logs.of(place, writer).start for writer in lasts}
+        if not positions.exists:
+            positions.begin(
+                (writer, bucket)
+                for writer, start in starts.items()
+                for bucket in range(BUCKETS)
+                if writer not in ends or ends[writer][bucket] > start
+            )
+        former = positions.floor
         for part in parts:
             index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
             writer, bucket = caller.writer(index), index % BUCKETS
@@ -91,11 +99,14 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
                 metadata = part.get("committed_metadata") or ""
                 positions.commit(writer, bucket, max(offset, NO_OFFSET), metadata)
                 service.note_offset((place, group, index), offset)
-        if not positions.has_offset and service.directory.writers:
+        if "member_id" not in body and not positions.has_offset:
             await caller.change(place, ("forget", group))
             return
         for writer, its_ends in ends.items():
-            positions.pass_to(writer, lasts[writer], its_ends)
+            positions.pass_to(writer, starts[writer], lasts[writer], its_ends)
+        # A native cursor that covers a hidden copy would hide its unread original too.
+        for parted in (await service.logs.first_parted(place, former, positions.floor)).items():
+            positions.hold_before(*parted)
         stored = "set", OFFSETS + group, positions.as_value()
         await caller.change(place, ("commit", group, str(Context(positions.floor))), stored)
 
@@ -132,7 +143,7 @@ async def offset_commit(caller: Caller, request: Request) -> Body:
     """Answer OffsetCommit."""
     body = request.body
     code = check_coordinator(caller, body["group_id"])
-    if not code and not caller.shards.is_passed_on:
+    if not code and not caller.shards.is_coordinated_elsewhere:
         generation, member = body["generation_id_or_member_epoch"], body["member_id"]
         group = (caller.group if member else caller.managed_group)(body["group_id"])
         code = caller.service.coordinator.check_commit(
@@ -147,11 +158,11 @@ async def offset_delete(caller: Caller, request: Request) -> Body:
     """Answer OffsetDelete."""
     name, service = request.body["group_id"], caller.service
     group, code = caller.managed_group(name), check_coordinator(caller, name)
-    if not code and not caller.shards.is_passed_on:
+    if not code and not caller.shards.is_coordinated_elsewhere:
         is_consumer = service.coordinator.summary(group)["protocol_type"] == "consumer"
         if service.is_claimed_elsewhere(group) or not is_consumer:
             code = Code.NON_EMPTY_GROUP
-        elif group not in service.homes and not await committed_topics(caller, name):
+        elif not service.has_members(group) and not await committed_topics(caller, name):
             code = Code.GROUP_ID_NOT_FOUND
     if code:
         return {"error_code": code}

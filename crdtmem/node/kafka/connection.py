@@ -64,6 +64,7 @@ _STRANGER_BYTES: Final = 16 << 10
 _STRANGER_S: Final = 10.0
 """The largest frame of a client that still has to authenticate, and its time for all of that."""
 
+_WAITING_BYTES: Final = 64 << 10
 _QUICK_ITEMS: Final = 200
 """An answer with more topics or groups is encoded on a thread."""
 
@@ -95,9 +96,10 @@ class Connection:
         self._share = service.node.admission.share(self)
         self._resumed = asyncio.Event()
         host = (writer.get_extra_info("peername") or [""])[0]
-        self._caller = Caller(service, home, host, self._release)
+        self._caller = Caller(service, home, host, self._begin_waiting)
         self._caller.shards.home = home
         self._credential: Credential | None = None
+        self._is_waiting = self._has_left = False
         # The version of the SaslHandshake whose token is due.
         self._handshake: int | None = None
         self.task = asyncio.create_task(self._serve())
@@ -114,6 +116,7 @@ class Connection:
         try:
             if name := name_of_client(transport.get_extra_info("peercert")):
                 self._accept(self._node.gate.credential_of_certificate(name))
+                self._caller.shards.is_certified = True
             async with asyncio.timeout(_STRANGER_S):
                 while self.is_stranger:
                     await self._serve_request()
@@ -139,6 +142,7 @@ class Connection:
         self._share.leave()
         self._node.gate.unwatch_key(self)
         self._caller.close()
+        self._is_waiting = False
         # The traceback of a cancelled task refers to this object, and cycles are seldom collected.
         del self.task
 
@@ -157,6 +161,7 @@ class Connection:
         async with asyncio.timeout(settings.admission.receive_ms / 1_000):
             frame = await self._reader.readexactly(size_bytes)
         answer = await self._answer(frame)
+        self._is_waiting = False
         self._release()
         self._writer.write(answer)
         if self.unread_bytes():
@@ -238,6 +243,7 @@ class Connection:
         self._accept(self._node.gate.credential_of(token))
         self._caller.shards.close()
         self._caller.shards.token, self._handshake = token, None
+        self._caller.shards.is_certified = False
 
     def _accept(self, credential: Credential) -> None:
         self._credential = credential
@@ -250,6 +256,20 @@ class Connection:
         """Stop counting the present request. Idempotent."""
         if self._share.operations:
             self._share.release(self._share.size_bytes)
+
+    def _begin_waiting(self) -> None:
+        """Note that the present request waits for others; a large one still counts meanwhile."""
+        self._is_waiting = True
+        if self._share.size_bytes <= _WAITING_BYTES:
+            self._release()
+        if self._has_left:
+            self.cut_off("the client has left")
+
+    def note_departure(self) -> None:
+        """End a request that waits. Others are carried out: a producer may await no answer."""
+        self._has_left = True
+        if self._is_waiting:
+            self.cut_off("the client has left")
 
     def resume(self) -> None:
         """Let the frame that waits for room ask again."""

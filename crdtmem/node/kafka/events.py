@@ -8,17 +8,19 @@ the order of names and the blanks.
 The header ``kafka`` of an event has what else only a record has:
 
 - ``bucket`` and ``time_ms``, always;
-- ``key``, if the record's key is empty or no text;
+- ``hex``, if the record's key is empty or no text, and the event has it in hexadecimal;
 - ``headers``, if their order matters: a name stands for the event's header of that name, and a pair
   for a header that the event does not have in this form;
 - ``spelling``.
 
-Any program may publish such a header, so no part of it is trusted.
+Any program may publish such a header, so no part of it is trusted: it cannot make a consumer see
+another value, key, kind or author than agents see.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import zlib
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
@@ -42,8 +44,10 @@ _ANSWERS: Final = "crdtmem-answers"
 _ABOUT: Final = "crdtmem-about"
 _AUTHOR: Final = "crdtmem-author"
 _DOT: Final = "crdtmem-dot"
-_NOT_STORED_BY_NAME: Final = frozenset({_KIND, _ANSWERS, _ABOUT, KAFKA})
+_RESERVED: Final = frozenset({_KIND, _ANSWERS, _ABOUT, _AUTHOR, _DOT})
+"""The headers of a record that stand for parts of the event."""
 
+_HEXADECIMAL: Final = re.compile("(?:[0-9a-f]{2})*")
 _OPENING: Final = (b"{", b"[")
 _MOST_SPELLED_BYTES: Final = 4 << 20
 _NO_PARTS: Final = (None, "", "", None, "")
@@ -58,21 +62,21 @@ def publication(place: Place, bucket: int, record: Record) -> Operation:
     own: dict[str, Any] = {"bucket": bucket, "time_ms": time_ms}
     headers, key = {KAFKA: own}, _text(raw_key)
     if raw_key is not None and not (key and type(key) is str):
-        own["key"], key = raw_key, raw_key.hex()
+        own["hex"], key = True, raw_key.hex()
     value = _value(raw_value, own)
     if not raw_headers:
         arguments = value, "", key or "", headers
         return Operation(place.space, StreamType.code, place.stream, "publish", arguments)
-    given = [(name, _text(raw)) for name, raw in raw_headers if name not in (_AUTHOR, _DOT)]
-    last = dict(given)
-    named = {name: one for name, one in last.items() if name not in _NOT_STORED_BY_NAME}
+    texts = [(name, _text(raw)) for name, raw in raw_headers]
+    given, last = [one for one in texts if one[0] not in _RESERVED], dict(texts)
+    named = {name: one for name, one in given if name != KAFKA}
     if given != sorted(named.items()):
         own["headers"] = [
             name if name in named and named[name] == one else (name, one) for name, one in given
         ]
     whole = value, last.get(_KIND) or "", key or "", named | headers, last.get(_ANSWERS)
     operation = Operation(place.space, StreamType.code, place.stream, "publish", whole)
-    persons = [one for name, one in given if name == _ABOUT]
+    persons = [one for name, one in texts if name == _ABOUT]
     return with_added_subjects(operation, subjects_of(persons))
 
 
@@ -94,7 +98,7 @@ def _value(raw: bytes | None, own: dict[str, Any]) -> Any:
     try:
         check_json(raw)
         value = freeze(json.loads(text))
-        plain = _json(value)
+        plain = _ENCODER.encode(value).encode()
     except (ValueError, RecursionError, InvalidValue, LimitExceeded):
         return text
     if plain != raw:
@@ -124,9 +128,9 @@ def _spelled(plain: bytes, spelling: Any) -> bytes:
     try:
         unpacker = zlib.decompressobj(zdict=plain)
         raw = unpacker.decompress(spelling, _MOST_SPELLED_BYTES)
-    except (zlib.error, TypeError):
+        return raw if json.loads(raw) == json.loads(plain) else plain
+    except (zlib.error, TypeError, ValueError, RecursionError):
         return plain
-    return raw if unpacker.eof else plain
 
 
 class StoredEvent:
@@ -157,27 +161,22 @@ class StoredEvent:
 
     def record(self) -> Record:
         """Return the event as a record."""
-        value, _, key, headers, _ = self._parts
-        own, raw, raw_key = self._own, _raw(value), key.encode() or None
-        if own is None:
-            return self.offset, self.time_ms, raw_key, raw, self._native_headers()
-        if len(own) == 2 and len(headers) == 1:
+        value, kind, key, headers, answers = self._parts
+        own, raw, raw_key = self._own or {}, _raw(value), key.encode() or None
+        if len(own) == 2 and len(headers) == 1 and not (kind or answers or self._whole[6:]):
             return self.offset, self.time_ms, raw_key, raw, ()
         if raw and SPELLING in own:
             raw = _spelled(raw, own[SPELLING])
-        raw_key = _raw(own["key"]) if "key" in own else raw_key
-        return self.offset, self.time_ms, raw_key, raw, _given_headers(headers, own.get("headers"))
-
-    def _native_headers(self) -> _Headers:
-        _, kind, _, headers, answers = self._parts
-        persons = self._whole[6] if len(self._whole) > 6 else ()
-        dot = str(Dot(self._replica, self.offset))
-        known = (_KIND, kind), (_ANSWERS, answers), (_AUTHOR, self._whole[3]), (_DOT, dot)
-        return [
-            *[(name, _raw(one)) for name, one in (headers or {}).items()],
-            *[(name, text.encode()) for name, text in known if text],
-            *[(_ABOUT, name.encode()) for name in persons],
-        ]
+        if "hex" in own and _HEXADECIMAL.fullmatch(key):
+            raw_key = bytes.fromhex(key)
+        parts = [(_KIND, kind), (_ANSWERS, answers)]
+        parts += [(_ABOUT, name) for persons in self._whole[6:] for name in persons]
+        if not own:
+            parts += [(_AUTHOR, self._whole[3]), (_DOT, str(Dot(self._replica, self.offset)))]
+        given = _given_headers(headers or {}, own.get("headers"))
+        shown = [one for one in given if one[0] not in _RESERVED]
+        shown += [(name, text.encode()) for name, text in parts if text]
+        return self.offset, self.time_ms, raw_key, raw, shown
 
 
 def _given_headers(headers: dict[str, Any], order: Any) -> _Headers:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -23,9 +25,34 @@ if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
 _TICK_S: Final = 0.1
+_CLAIMS_PER_S: Final = 2_000
+"""Each record has all claims, so a node with many groups writes it less often."""
+
 _HANDSHAKE_S: Final = 10.0
 _BUFFER_BYTES: Final = 128 << 10
 _log = logging.getLogger("crdtmem.kafka")
+
+
+class _Protocol(asyncio.StreamReaderProtocol):
+    """Tells its connection when the client leaves, which a request that waits would not notice."""
+
+    def __init__(self, connect: Callable[[StreamReader, StreamWriter], Connection | None]) -> None:
+        # A list, so that the callback does not refer to this object.
+        made = self._made = list[Connection | None]()
+        self._reader = StreamReader(_BUFFER_BYTES)
+        super().__init__(self._reader, lambda *ends: made.append(connect(*ends)))
+
+    def eof_received(self) -> bool | None:
+        self._tell()
+        return super().eof_received()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._tell()
+        super().connection_lost(exc)
+
+    def _tell(self) -> None:
+        if self._made and (connection := self._made.pop()) is not None:
+            connection.note_departure()
 
 
 class KafkaFace:
@@ -70,7 +97,7 @@ class KafkaFace:
         host, port = parse_address(settings.listen, lowest_port=0)
         # localhost binds IPv4 and IPv6, which would get two different free ports.
         host, port = host.replace("localhost", "127.0.0.1"), port if own_port is None else own_port
-        connect = partial(self._protocol, home)
+        connect = partial(_Protocol, partial(self._connected, home))
         server: asyncio.Server | TlsServer
         try:
             if self._certificate is None:
@@ -98,25 +125,22 @@ class KafkaFace:
         self.service.listeners[home] = host, port
         _log.info("the Kafka clients of %s reach this node at %s:%d", home, host, port)
 
-    def _protocol(self, home: str) -> asyncio.Protocol:
-        reader = asyncio.StreamReader(_BUFFER_BYTES)
-        return asyncio.StreamReaderProtocol(reader, partial(self._connected, home))
-
     def _connected(
-        self, home: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
+        self, home: str, reader: StreamReader, writer: StreamWriter
+    ) -> Connection | None:
         """Serve a client. At the limit it replaces the oldest one without a key, or is refused."""
         if len(self._connections) >= self._settings.connections or not self._loops:
             self._count_refusal()
             strangers = (task for task, one in self._connections.items() if one.is_stranger)
             if (oldest := next(strangers, None)) is None or not self._loops:
                 writer.transport.abort()
-                return
+                return None
             del self._connections[oldest]
             oldest.cancel()
         connection = Connection(self.service, home, reader, writer)
         self._connections[connection.task] = connection
         connection.task.add_done_callback(lambda task: self._connections.pop(task, None))
+        return connection
 
     def _count_refusal(self) -> None:
         self._node.admission.connections_refused["kafka.connections"] += 1
@@ -142,6 +166,7 @@ class KafkaFace:
                 await service.directory.announce(dict(service.listeners), service.claims.held)
             except CrdtmemError as error:
                 _log.debug("the Kafka listeners are not announced yet: %s", error)
+            await asyncio.sleep(len(service.claims.held) / _CLAIMS_PER_S)
 
     def reload(self) -> None:
         """Load a renewed certificate."""

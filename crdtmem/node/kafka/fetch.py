@@ -149,6 +149,9 @@ class _Fetch:
         is_moved = position < start <= part.passed + 1
         position = start if is_moved else position
         self._caller.passed[part.topic, part.index] = position, part.passed
+        if part.has_ended:
+            bucket = part.index % BUCKETS
+            self._caller.service.logs.note_end(log.place, log.writer, bucket, position, part.passed)
         end = position if part.has_ended else max(position, last + 1)
         records = write_batches(part.records, through=start - 1 if is_moved else None)
         told = {"high_watermark": end, "last_stable_offset": end, "log_start_offset": start}

@@ -137,6 +137,7 @@ async def describe_groups(caller: Caller, request: Request) -> Body:
             is_known = name in (committed or ())
             found = {"group_state": "Empty", "protocol_type": "consumer"} if is_known else None
         described.append({"group_id": name, **(found or {"group_state": "Dead"})})
+        await caller.take_turns()
     return {"groups": described}
 
 
@@ -146,9 +147,10 @@ async def delete_groups(caller: Caller, request: Request) -> Body:
     codes: dict[str, Code] = {}
     for name in request.body["groups_names"]:
         group = caller.managed_group(name)
-        is_used = group in service.homes or service.is_claimed_elsewhere(group)
+        is_used = service.has_members(group) or service.is_claimed_elsewhere(group)
         in_use = Code.NON_EMPTY_GROUP if is_used else Code.GROUP_ID_NOT_FOUND
         codes[name] = check_coordinator(caller, name) or in_use
+        await caller.take_turns()
     free = {name for name, code in codes.items() if code == Code.GROUP_ID_NOT_FOUND}
 
     def note(name: str, code: Code) -> None:

@@ -54,19 +54,18 @@ class Positions:
     def of(self, writer: int, bucket: int, start: int) -> Position:
         """Return a position for a client; ``start`` is the first offset that was not cut.
 
-        A writer that is younger than the group is read from its start, whatever the client's
-        ``auto.offset.reset``. An offset before a cut moves to its end if it skips no event thereby.
+        A partition whose events are all younger than the group is read from its start, whatever
+        the client's ``auto.offset.reset``: a failover fills such partitions while the group has no
+        members. An offset before a cut moves to the cut's end if it skips no event thereby.
         """
         position = self._held.get((writer, bucket), Position(start if self.exists else NO_OFFSET))
         is_moved = 0 <= position.offset < start <= position.passed + 1
         return position._replace(offset=start) if is_moved else position
 
-    def add_writers(self, writers: Iterable[int]) -> None:
-        """Give a new group the writers that it is not older than."""
-        if not self.exists:
-            self.exists = True
-            for writer in writers:
-                self._held |= {(writer, one): Position(NO_OFFSET) for one in range(BUCKETS)}
+    def begin(self, filled: Iterable[tuple[int, int]]) -> None:
+        """Create the group; ``filled`` are the partitions that have events older than it."""
+        self.exists = True
+        self._held = dict.fromkeys(filled, Position(NO_OFFSET))
 
     def commit(self, writer: int, bucket: int, offset: int, metadata: str) -> None:
         """Set an offset; ``NO_OFFSET`` removes it."""
@@ -75,17 +74,24 @@ class Positions:
         passed = former.passed if former and is_same else min(max(offset - 1, 0), LAST_OFFSET)
         self._held[writer, bucket] = Position(offset, passed, metadata)
 
-    def pass_to(self, writer: int, last: int, ends: Sequence[int]) -> None:
+    def pass_to(self, writer: int, start: int, last: int, ends: Sequence[int]) -> None:
         """Let the buckets that are read to their ``ends`` pass the writer's ``last`` event."""
         for bucket, end in enumerate(ends):
-            position = self._held.get((writer, bucket), Position(0))
-            if end <= position.passed + 1:
-                self._held[writer, bucket] = position._replace(passed=max(position.passed, last))
+            position = self._held.get((writer, bucket), Position(start))
+            reached = start if position.offset == NO_OFFSET else position.offset
+            passed = max(position.passed, min(reached, LAST_OFFSET) - 1)
+            passed = max(passed, last) if end <= passed + 1 else passed
+            self._held[writer, bucket] = position._replace(passed=passed)
+
+    def hold_before(self, writer: int, sequence: int) -> None:
+        """Keep the floor before an event until the next commit."""
+        position = self._held[writer, 0]
+        self._held[writer, 0] = position._replace(passed=sequence - 1)
 
     @property
     def has_offset(self) -> bool:
-        """Whether any partition has an offset."""
-        return any(one.offset != NO_OFFSET for one in self._held.values())
+        """Whether the group has moved in any partition."""
+        return any(one.offset > 0 for one in self._held.values())
 
     @property
     def floor(self) -> VersionVector:

@@ -11,13 +11,15 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.errors import NotCaughtUp, WrongShard
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.events import publication
-from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import BUCKETS
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.topics import least_regions
@@ -78,7 +80,10 @@ async def produce(caller: Caller, request: Request) -> Body:
                 answers.append(answer := {"index": part["index"], "base_offset": -1})
                 try:
                     _require_offered(request)
-                    place = caller.place(topic["name"])
+                    place = place_of(topic["name"])
+                    # ``_write`` meets these again, and then holds back the producer's next batches.
+                    with suppress(NotCaughtUp, WrongShard):
+                        caller.place(topic["name"])
                     batch = await _decoded(caller, place, part["index"], part["records"] or b"")
                 except FAILURES as error:
                     _refuse(answer, caller.refusal(error))

@@ -55,6 +55,8 @@ class Service:
         """The address at which the clients of each home reach this node."""
         self.homes: dict[GroupId, set[str]] = {}
         """The listeners by which the members of each group have joined."""
+        self.by_name: dict[str, GroupId] = {}
+        """A group with members for each name, of whichever scope."""
         self.requests: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
         self.reading = asyncio.Semaphore(_READS_AT_ONCE)
@@ -89,6 +91,10 @@ class Service:
             claim in one.claims for one in self.directory.others
         )
 
+    def has_members(self, group: GroupId) -> bool:
+        """Return whether a group has members at this node."""
+        return bool(self.coordinator.summary(group)["group_state"] != "Empty")
+
     def note_offset(self, partition: tuple[Place, str, int], offset: int) -> None:
         """Add to ``known_offsets``, of which the oldest are dropped."""
         self.known_offsets[partition] = offset
@@ -113,6 +119,7 @@ class Service:
             if not any(self.leads(home, group[1]) for home in homes):
                 coordinator.drop(group)
                 del self.homes[group]
+        self.by_name = {group[1]: group for group in self.homes}
         wanted = {claim_of(group): group for group in self.homes}
         own, acknowledged = self.node.memory.replica_id, directory.acknowledged_claims()
         self.claims.update(at_ms, own, wanted, directory.others, acknowledged)

@@ -43,6 +43,8 @@ class OtherShards:
         self._links: dict[int, _Link] = {}
         self.token = ""
         """The client's API key."""
+        self.is_certified = False
+        """Whether the client has shown only a certificate, with which this node cannot ask."""
         self.home = ""
         self.is_passed_on = False
         """Whether the present request came from another shard."""
@@ -51,10 +53,16 @@ class OtherShards:
     def numbers(self) -> list[int]:
         """The other shards that this client's requests reach."""
         shard = self._node.shards.shard
-        if shard is None or self.is_passed_on:
+        if shard is None or self.is_passed_on or self.is_certified:
             return []
         sites = shard.map.sites.items()
         return [one for one, site in sites if one != shard.number and site.is_open_to(self.home)]
+
+    @property
+    def is_coordinated_elsewhere(self) -> bool:
+        """Whether the present request may come from the coordinator of its group."""
+        shard = self._node.shards.shard
+        return self.is_passed_on and shard is not None and shard.number > min(shard.map.sites)
 
     @property
     def coordinating(self) -> int | None:

@@ -195,6 +195,8 @@ async def delete_topics(caller: Caller, request: Request) -> Body:
 
     async def delete(topic: str) -> None:
         place = await caller.existing(topic)
+        if (await caller.memory.read_events(*place, last=1, order="canonical")).lacking:
+            raise Refusal(Code.NOT_CONTROLLER, "this node still fetches the topic's older events")
         end = Context(await caller.service.logs.last_sequences(place))
         await caller.change(place, ("cut", str(end)), ("delete",))
 

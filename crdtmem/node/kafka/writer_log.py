@@ -14,18 +14,20 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import NotCaughtUp
+from crdtmem.errors import HistoryGap, NotCaughtUp, Unreachable
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory
+    from crdtmem.store.streams.table import EventTable
 
 LOOKED_BACK: Final = 20_000
 """A search by time begins so many offsets before the first event that was written at that time."""
@@ -70,6 +72,27 @@ class Logs:
     async def last_sequences(self, place: Place) -> VersionVector:
         """Return the last event of each writer of a stream, or the end of what was cut."""
         return (await self.memory.read_events(*place, last=1)).cursor.vector
+
+    async def first_parted(
+        self, place: Place, after: VersionVector, within: VersionVector
+    ) -> dict[int, int]:
+        """Return each writer's first event between two cursors that has a copy beyond both."""
+        runtime = self.memory.runtime
+
+        def find(table: EventTable) -> dict[int, int]:
+            return table.first_parted(*place, after, within)
+
+        found: dict[int, int] = await runtime.in_store(partial(runtime.store.read_events, find))
+        return found
+
+    def note_end(self, place: Place, writer: int, bucket: int, end: int, passed: int) -> None:
+        """Learn from a fetch that a bucket has no event from ``end`` to ``passed``.
+
+        The event that was its last may have become a hidden copy since.
+        """
+        ends = self._ends.get((place, writer))
+        if ends is not None and 0 < ends.last[bucket] <= passed and end <= ends.last[bucket]:
+            del self._ends[place, writer]
 
     def ends(self, place: Place, writer: int) -> _Ends:
         """Return what is known of a log's ends; an erasure or an eviction may have moved them."""
@@ -130,25 +153,34 @@ class WriterLog:
     async def ends(self, last: int) -> list[int]:
         """Return the offset after each bucket's last event; ``last`` is the writer's last one.
 
-        A call that is cancelled keeps its progress.
+        A call that is cancelled keeps its progress. While the archive fails, a bucket whose last
+        event may lie there ends with the writer's last event.
         """
-        ends, width = self._logs.ends(self.place, self.writer), _FIRST_WINDOW
+        ends = self._logs.ends(self.place, self.writer)
         async with ends.lock:
-            if last > ends.top:
-                ends.unread.append(range(ends.top + 1, last + 1))
-                ends.top = last
-            while ends.unread and ends.unread[-1][-1] > max(min(ends.last), self.start - 1):
-                window, seen = ends.unread[-1][-width:], 0
-                async for events in self._between(window[0] - 1, window[-1]):
-                    seen += len(events)
-                    for event in events:
-                        ends.last[event.bucket] = max(ends.last[event.bucket], event.offset)
-                if rest := ends.unread.pop()[:-width]:
-                    ends.unread.append(rest)
-                width = min(2 * width, _WIDEST_WINDOW) if seen else 2 * width
-            ends.unread.clear()
-            start = self.start
-            return [max(one and one + 1, start) for one in ends.last]
+            try:
+                await self._read_back(ends, last)
+            except (HistoryGap, Unreachable):
+                unread = ends.unread[-1][-1]
+                return [(one if one > unread else last) + 1 for one in ends.last]
+        return [max(one and one + 1, self.start) for one in ends.last]
+
+    async def _read_back(self, ends: _Ends, last: int) -> None:
+        """Read windows from the newest on, until each bucket's last event is known."""
+        width = _FIRST_WINDOW
+        if last > ends.top:
+            ends.unread.append(range(ends.top + 1, last + 1))
+            ends.top = last
+        while ends.unread and ends.unread[-1][-1] > max(min(ends.last), self.start - 1):
+            window, seen = ends.unread[-1][-width:], 0
+            async for events in self._between(window[0] - 1, window[-1]):
+                seen += len(events)
+                for event in events:
+                    ends.last[event.bucket] = max(ends.last[event.bucket], event.offset)
+            if rest := ends.unread.pop()[:-width]:
+                ends.unread.append(rest)
+            width = min(2 * width, _WIDEST_WINDOW) if seen else 2 * width
+        ends.unread.clear()
 
     async def at_time(self, time_ms: int, last: int) -> dict[int, StoredEvent]:
         """Return the first event of each bucket whose timestamp is at least ``time_ms``.

@@ -16,7 +16,7 @@ events again when it is opened. A stream with a single writer needs no lookup.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import permutations, zip_longest
 from operator import attrgetter
@@ -243,6 +243,22 @@ class EventCopies:
         own = {one[:2]: rank(one) for found in back.values() for one in found}
         # Version 0.3.0 deletes an event and leaves its pairs.
         return {dot: one for dot, one in firsts.items() if dot not in own or rank(one) < own[dot]}
+
+    def first_parted(
+        self, stream: int, after: Mapping[int, int], within: Mapping[int, int]
+    ) -> dict[int, int]:
+        """Return each replica's first event between two vectors that has a copy beyond both."""
+        find = (
+            "SELECT sequence, other_replica, other_sequence FROM event_copy "
+            "WHERE stream = ? AND replica = ? AND sequence > ? AND sequence <= ?"
+        )
+        found = {}
+        for replica, last in within.items() if self.has_pairs(stream) else ():
+            pairs = self._rows(find, stream, signed(replica), after.get(replica, 0), last)
+            parted = [own for own, other, its in pairs if its > within.get(unsigned(other), 0)]
+            if parted:
+                found[replica] = min(parted)
+        return found
 
     def names(self, stream: int, dot: str) -> list[str]:
         """Return a text and, if it is the dot of an event, the dots of the event's copies."""

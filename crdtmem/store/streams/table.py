@@ -660,6 +660,13 @@ class EventTable:
         found = self._find(space, stream)
         return {} if found is None else self._copies.earlier(found, dots, rank)
 
+    def first_parted(
+        self, space: SpaceName, stream: str, after: Mapping[int, int], within: Mapping[int, int]
+    ) -> dict[int, int]:
+        """Return each replica's first event between two vectors that has a copy beyond both."""
+        found = self._find(space, stream)
+        return {} if found is None else self._copies.first_parted(found, after, within)
+
     def verify(self) -> None:
         """Check every event. Raises ``StoreCorrupt`` for the first damaged one."""
         if self.exists:
