@@ -17,6 +17,7 @@ from tests.capabilities import needs
 from tests.conformance.store_places import shared_server
 from tests.depth import deep
 from tests.product.answers import differences
+from tests.product.doors.kafka import Kafka
 from tests.product.doors.python import CALLED, Socket
 from tests.product.doors.released import released_doors
 from tests.product.known_faults import KNOWN_FAULTS
@@ -125,6 +126,14 @@ def test_bridges_bring_back_nothing_after_an_erasure_and_an_undo() -> None:
     names = ["follow", "sync_session", *taking, "erase", "sync_session", *taking, "undo"]
     names += [*taking, *["take_deletion"] * 3, *["damage_followed_rows"] * 4]
     play(record, names, labels=SHOP, key=None, author="ada", user="kezia", turns=Counter())
+
+
+@pytest.mark.slow
+def test_kafka_group_passes_a_cut_and_skips_nothing_through_an_erasure() -> None:
+    names = ["produce_batch", "cut_stream", *["commit_offsets"] * 3, "consume", "set_stream_rule"]
+    names += ["produce_batch", "erase", "commit_offsets", "undo"]
+    fixed = {"labels": SHOP, "key": None, "region": "eu", "turns": Counter()}
+    play(Record(KNOWN_FAULTS, [Socket, Kafka]), names, **fixed)
 
 
 def _expected_to_fail(name: str) -> Any:

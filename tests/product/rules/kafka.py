@@ -75,9 +75,9 @@ def produce_batch(step: Step) -> None:
 def commit_offsets(step: Step) -> None:
     """Commit some records of each partition, for a group that native consumers use too."""
     held, group = step.model.streams[step.labels], step.one_of(*GROUPS)
-    for key in RUNS:
+    for key in (*RUNS, RUNS[0]):
         note(step, key)
-    most, door = step.one_of(1, 2, 1_000), _door(step)
+    most, door = step.one_of(1, 1, 1_000), _door(step)
     taken = {at: one[:most] for at, one in _fetch_unread(step, step.labels, group).items() if one}
     offsets = {index: records[-1][0] + 1 for index, records in taken.items()}
     step.product.trace.append(f"  Kafka at {door.region}: commit {offsets} for {group}")
