@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from functools import partial
 from itertools import combinations
 from pathlib import Path
 from typing import Any, Final
@@ -42,6 +43,11 @@ async def regions(folder: Path, *names: str, **settings: str) -> AsyncIterator[L
                 return counts == (len(names), 4 * len(names))
 
             await eventually_answered(knows_all, "broker and partitions of each region")
+        # After one commit a group skips nothing, in any partition, even if it begins at ``latest``.
+        first = {"name": TOPIC, "partitions": [{"partition_index": 0, "committed_offset": 0}]}
+        await ask(cluster.a, "OffsetCommit", group_id=GROUP, topics=[first])
+        for node in cluster.nodes.values():
+            await eventually_answered(partial(commits_at, node), "first commit")
         yield cluster
 
 

@@ -49,10 +49,10 @@ def produce(address: str, topic: str, prefix: str, count: str, per_s: str) -> No
 
 
 def read_by_librdkafka(address: str, topic: str, group: str) -> None:
-    """Read for ever, and commit after each batch."""
+    """Read for ever, and commit after each batch; ``auto.offset.reset`` stays ``latest``."""
     from confluent_kafka import Consumer
 
-    settings = {"auto.offset.reset": "earliest", "enable.auto.commit": False}
+    settings = {"enable.auto.commit": False}
     consumer = Consumer({"bootstrap.servers": address, "group.id": group, **settings})
     consumer.subscribe([topic], on_assign=lambda _, partitions: _say_assigned(partitions))
     while True:
