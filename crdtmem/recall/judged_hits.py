@@ -74,7 +74,10 @@ def with_verdicts(
                 score = hit.score + 1
             elif relation == _INTERMEDIATE:
                 score = hit.score
-            ranked[key] = _raised(ranked[key], score)
+            # A weak hit makes no fact strong: a search without weak hits would not have met it.
+            ranked[key] = _raised(
+                ranked[key], score if hit.score >= 0 else min(hit.score + 1, score, -1)
+            )
             if relation == REPLACED_BY:
                 instead.setdefault(key, hit.id)
     admitted = [hit for hit in ranked.values() if hit.score >= query.least]

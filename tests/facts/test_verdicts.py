@@ -485,6 +485,16 @@ async def test_reads_of_the_past_have_the_verdicts_of_their_moment(memory):
 
 
 @in_both_layouts
+async def test_verdict_changes_neither_weak_hits_nor_the_context_of_past_facts(memory):
+    facts, question = alice(memory), "Where does the user live?"
+    kiel, visby = await added(facts, "The ferry leaves from Kiel.", "The ferry leaves from Visby.")
+    await facts.relate(visby, "replaces", kiel)
+    strong = [str(hit.fact) for hit in await facts.recall(question) if not hit.weak]
+    assert await texts(facts, question, min_score=0) == strong
+    assert [one.context for one in await facts.as_of(await memory.joined())] == [None, None]
+
+
+@in_both_layouts
 async def test_undo_takes_back_a_verdict_a_judged_claim_and_the_change_that_ended_one(memory):
     facts = alice(memory)
     (rome,), (oslo,) = await added(facts, ROME), await added(alice(memory, "bob"), OSLO)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from operator import methodcaller
@@ -425,25 +425,31 @@ class FactsRead:
         since = await self._changed_since(moment)
         same_policy: bool | None = None
         found: dict[str, Fact] = {}
+        # Unchanged facts whose verdicts may differ; like all unchanged ones, they get no context.
+        judged: set[str] = set()
         async for fact in self.every(everybody=everybody, ended=True):
             if fact.contested and same_policy is None:
                 same_policy = await self._policy(None) == await self._policy(moment)
             claims = fact.claims or (fact,)
             may_have_ended = any(claim.expires_at_us is not None for claim in claims)
-            if may_have_ended or fact.verdicts or (fact.contested and not same_policy):
+            if may_have_ended or (fact.contested and not same_policy):
                 since[fact.id] = None
+            elif fact.verdicts and fact.id not in since:
+                judged.add(fact.id)
             elif fact.id not in since and wanted(look_up(fact.as_value())):
                 found[fact.id] = fact
+        since.update(dict.fromkeys(sorted(judged)))
         unread = list(since)
         for fact_id in unread:
             found.pop(fact_id, None)
             if (past := await self.get(fact_id, as_of=moment)) is None:
                 continue
             if wanted(look_up(past.as_value())):
-                found[fact_id] = past
+                found[fact_id] = replace(past, context=None) if fact_id in judged else past
             # A fact that has not changed itself may have lost a verdict with this one.
             others = [one.fact_id for one in past.verdicts if one.fact_id not in since]
             since.update(dict.fromkeys(others))
+            judged.update(others)
             unread += others
         return sorted(found.values(), key=place_of, reverse=True)
 
