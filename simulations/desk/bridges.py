@@ -122,14 +122,16 @@ class Bridge:
             raise MachineFailed(f"{self.name} {option} ended with {code}: {self._tail()}")
         return printed
 
-    async def verify(self, tampered: Sequence[str] = (), *, after_loss: bool = False) -> None:
+    async def verify(
+        self, tampered: Sequence[str] = (), *, after_loss: bool = False
+    ) -> Verification:
         """Run a verification, and record its report with the tampered names that it must find."""
         printed = await self.command("--verify")
         [report] = [one for one in printed if "equal" in one]
         has_copied = any(one.get("state") == "copies" for one in printed)
-        self._ledger.verified.append(
-            Verification(self.name, tampered, report, has_copied, after_loss)
-        )
+        verified = Verification(self.name, tampered, report, has_copied, after_loss)
+        self._ledger.verified.append(verified)
+        return verified
 
 
 class Bridges:
@@ -197,14 +199,19 @@ class Bridges:
                 bridge.start()
 
     async def _tamper_and_verify(self) -> None:
-        database = self._database
+        database, since_us = self._database, time.time_ns() // 1_000
         await self._stop(signal.SIGTERM)
         # The application must leave the row alone: its next change would mend it.
         key = database.frozen_key = database.draw(self._staff.customers)
         await database.migrate(key)
         damaged = await database.damage_copy()
         await self._taker.verify([key])
-        await self._follower.verify(damaged, after_loss=self._after_loss)
+        verified = await self._follower.verify(damaged, after_loss=self._after_loss)
+        async with self._staff.desk("admin", [self._follower.region], 60_000) as desk:
+            for name in [name for name in damaged if not name.startswith("stray-")]:
+                versions = (await desk.space.facts.history(name)).versions
+                if any(one.physical_us >= since_us for one in versions):
+                    verified.rewritten.add(name)
         database.frozen_key, self._after_loss = "", False
 
     async def close(self) -> None:

@@ -155,7 +155,8 @@ def verifications(ledger: Ledger) -> Findings:
     for one in ledger.verified:
         listed = one.report["differences"]
         mended = [found["name"] for found in listed if found["outcome"] == "mended"]
-        missed = [name for name in one.tampered if not any(name in found for found in mended)]
+        due = [name for name in one.tampered if name not in one.rewritten]
+        missed = [name for name in due if not any(name in found for found in mended)]
         yield from finding_for(
             () if one.has_copied else missed, f"tampering that the {one.bridge} missed"
         )

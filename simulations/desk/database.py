@@ -137,6 +137,7 @@ class Database:
 
         The fact is the one nearest to an age of three minutes. A new fact is written again if its
         ticket is retried, and an old one expires: either mends the row before the verification.
+        For the same reason the value is the copy of a row that does not expire.
         """
         stray = f"stray-{time.time_ns()}"
         changed = await self.query(
@@ -146,7 +147,7 @@ class Database:
         )
         added = await self.query(
             f"INSERT INTO {SCHEMA}.crdtmem_values SELECT (jsonb_populate_record(held, %s)).* "
-            f"FROM {SCHEMA}.crdtmem_values AS held LIMIT 1 RETURNING key",
+            f"FROM {SCHEMA}.crdtmem_values AS held WHERE expires_at IS NULL LIMIT 1 RETURNING key",
             json.dumps({"key": stray}),
         )
         return [name for (name,) in changed + added]

@@ -94,6 +94,8 @@ class Verification:
     """Whether the bridge began with a new copy, which leaves nothing to find."""
     after_loss: bool = False
     """Whether its node has just lost its disk, with last writes that only the bridge has seen."""
+    rewritten: set[str] = field(default_factory=set)
+    """The tampered facts that got a verdict meanwhile, so that the follower wrote them anyway."""
 
 
 @dataclass(slots=True)
