@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
@@ -15,10 +16,11 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.integrations.bridge import comparing, follower
 from crdtmem.integrations.bridge.comparing import ItemDigest, VerificationReport, find_differences
 from crdtmem.integrations.bridge.follower import Follower
-from crdtmem.integrations.bridge.target import Selection
+from crdtmem.integrations.bridge.target import Selection, TargetPosition
+from crdtmem.replica.expiry import ExpiryQueue
 from tests.bridge.systems import Dicts
 from tests.memories import fresh_url, with_memory
-from tests.waiting import eventually
+from tests.waiting import eventually, eventually_answered
 
 SIDES = st.dictionaries(
     st.tuples(st.text("ab", max_size=3), st.sampled_from(["", "1:1"])), st.binary(max_size=1)
@@ -100,6 +102,43 @@ def test_writes_cuts_and_erasures_during_a_verification_are_no_differences() -> 
                 ("changed", "team/register/tampered", "mended")
             ]
         assert set(target.held.values()) == {3, 4, 5, "new", "stays"}
+
+    with_memory(fresh_url(), body)
+
+
+def test_restarted_follower_rewrites_a_key_of_which_one_value_has_expired() -> None:
+    async def body(memory: Memory) -> None:
+        target, tags = Dicts(), memory.space("team").set("tags")
+        await tags.add("stays")
+        while len(target.held.get(("team/set/tags", ""), ())) < 2:
+            await tags.add("goes", ttl_ms=300)
+            await verified(memory, target)
+        stored = json.loads(json.dumps(target.position.as_value()))
+        assert "expiries" not in stored, "a follower of 0.3.0 refuses unknown fields"
+        target.position = TargetPosition.of(stored)
+
+        async def has_expired() -> bool:
+            return not await tags.contains("goes")
+
+        await eventually_answered(has_expired, "the expiry")
+        assert await verified(memory, target) == []
+        assert list(target.held["team/set/tags", ""]) == ["stays"]
+        assert target.position.expiries == {}
+
+    # The removal is late, as if the region of the writer were cut off.
+    with patch.object(ExpiryQueue, "next_us", lambda _: None):
+        with_memory(fresh_url(), body)
+
+
+def test_position_keeps_the_soonest_expiries() -> None:
+    async def body(memory: Memory) -> None:
+        target = Dicts()
+        for hours in range(60, 0, -1):
+            tags = memory.space("team").set(str(hours))
+            await tags.add("stays")
+            await tags.add("goes", ttl_ms=hours * 3_600_000)
+        await verified(memory, target)
+        assert {int(key) for *_, key in target.position.expiries} == set(range(1, 51))
 
     with_memory(fresh_url(), body)
 

@@ -172,6 +172,7 @@ class Follower:
                     erasures=position.erasures if erasures is None else erasures,
                 )
             self._writer.begin(position)
+            self._expiries |= position.expiries
             if position.is_copying:
                 await self._copy()
                 position = self._writer.position

@@ -7,7 +7,7 @@ target has reached after it. ``follower`` describes how the two work together.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 from crdtmem.crdt.batch import SpaceName
@@ -71,6 +71,8 @@ class TargetPosition:
       were written for the selection ``known_of``.
     - ``selection`` is the selection for which the target was written.
     - ``erasures`` is a hash of the erasures that were carried out in the target.
+    - ``expiries`` has the times at which keys lose some of their values and keep others. A target
+      cannot expire such a key by itself, so the next follower has to write it again.
     """
 
     context: str
@@ -82,9 +84,18 @@ class TargetPosition:
     known_of: Mapping[str, Any] | None = None
     selection: Mapping[str, Any] | None = None
     erasures: str = ""
+    expiries: Mapping[TypedKey, int] = field(default_factory=dict)
 
     def as_value(self) -> dict[str, Any]:
-        """Return the position as JSON has it."""
+        """Return the position as JSON has it.
+
+        A follower of 0.3.0 refuses unknown fields, but ignores ``known_of`` after a copy. So the
+        expiries are stored there, and only after a copy.
+        """
+        known_of = self.known_of
+        if self.expiries and not self.is_copying:
+            ends = [[[*space], *key, end] for (space, *key), end in self.expiries.items()]
+            known_of = {"expiries": ends}
         return {
             "context": self.context,
             "round": self.round,
@@ -92,7 +103,7 @@ class TargetPosition:
             "is_copying": self.is_copying,
             "streams": [[[*space], name, at] for (space, name), at in self.streams.items()],
             "known": self.known,
-            "known_of": self.known_of,
+            "known_of": known_of,
             "selection": self.selection,
             "erasures": self.erasures,
         }
@@ -103,7 +114,11 @@ class TargetPosition:
         place = value["copied"]
         copied = None if place is None else (tuple(place[0]), place[1], place[2])
         streams = {(tuple(space), name): at for space, name, at in value["streams"]}
-        return cls(**{**value, "copied": copied, "streams": streams})
+        position = cls(**{**value, "copied": copied, "streams": streams})
+        if ends := (position.known_of or {}).get("expiries"):
+            expiries = {(tuple(space), datatype, key): end for space, datatype, key, end in ends}
+            return replace(position, known_of=None, expiries=expiries)
+        return position
 
     def for_new_copy(self) -> TargetPosition:
         """Return the position that starts a new full copy; the caller must set its ``context``."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from heapq import nsmallest
+from operator import itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -21,6 +23,8 @@ from crdtmem.integrations.bridge.target import (
 )
 
 _READ_AT_ONCE: Final = 50
+_MOST_EXPIRIES: Final = 50
+"""The most expiries in a position, which is written with every part. The soonest are kept."""
 
 AfterWrite = Callable[[TargetPart, Sequence[Refusal]], Awaitable[None]]
 """Is called after each write to the target, with the part and what the target has refused."""
@@ -69,6 +73,18 @@ class TargetWriter:
         self.keys_per_read = 1 if size > PART_BYTES else min(2 * self.keys_per_read, _READ_AT_ONCE)
         await self._make_room(size, 1)
         self._part.keys.append(held)
+        self._note_partial_expiry(held)
+
+    def _note_partial_expiry(self, held: KeyReading) -> None:
+        """Record in the position when a key loses some of its values and keeps others."""
+        place, stored = (held.space, held.datatype, held.key), self.position.expiries
+        entries = () if held.reading is None else held.reading.entries
+        ends = {stamp.expires_at_us for _, _, stamp in entries}
+        end = min(filter(None, ends)) if len(ends) > 1 else None
+        if end != stored.get(place):
+            expiries = [one for one in stored.items() if one[0] != place]
+            expiries += [] if end is None else [(place, end)]
+            self.move(expiries=dict(nsmallest(_MOST_EXPIRIES, expiries, key=itemgetter(1))))
 
     async def add_events(self, part: StreamPart) -> None:
         """Buffer events of a stream, and advance its cursor unless they are being resent."""
