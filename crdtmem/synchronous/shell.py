@@ -17,7 +17,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
@@ -29,9 +29,23 @@ T = TypeVar("T")
 S = TypeVar("S", bound="Shell")
 
 _END_S: Final = 5.0
+_SIGNAL_POLL_S: Final = 0.2
 
 SHELLS: Final[dict[type, type[Shell]]] = {}
 """The synchronous class for each class of the asynchronous API, and for its subclasses."""
+
+
+def _get_interruptibly(queue: SimpleQueue[T]) -> T:
+    """Wait for an item, and let the handlers of signals run meanwhile.
+
+    A signal does not end a wait if it arrives just before the wait begins, or at another thread.
+    Without a time-out, Ctrl-C would then take effect only when the item arrives.
+    """
+    while True:
+        try:
+            return queue.get(timeout=_SIGNAL_POLL_S)
+        except Empty:
+            continue
 
 
 class LoopThread:
@@ -79,7 +93,7 @@ class LoopThread:
 
         try:
             self._schedule_unless_closed(partial(self._loop.call_soon_threadsafe, start))
-            error, result = ended.get()
+            error, result = _get_interruptibly(ended)
         except KeyboardInterrupt:
             with suppress(RuntimeError):  # Another thread has closed the loop.
                 self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])

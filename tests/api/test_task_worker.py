@@ -107,14 +107,17 @@ def test_sigterm_ends_all_workers_and_reaches_the_handler_of_the_program(
 
 @pytest.mark.usefixtures("signals")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("receiver", [threading.main_thread, threading.current_thread])
 def test_synchronous_worker_gives_the_task_of_a_thread_back_at_a_signal(
-    memory: SyncMemory, number: int
+    memory: SyncMemory, number: int, receiver: Any
 ) -> None:
-    tasks, may_end = memory.space(f"signal-{number}").tasks, threading.Event()
+    """A signal at another thread does not wake the main thread, like one just before its wait."""
+    tasks = memory.space(f"signal-{number}-{receiver.__name__}").tasks
+    may_end = threading.Event()
 
     def handle(task: Task) -> None:
         assert tasks.get(task.id) == task
-        signal.pthread_kill(threading.main_thread().ident or 0, number)
+        signal.pthread_kill(receiver().ident, number)
         may_end.wait()
 
     tasks.add("mow", max_claims=1)
