@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 
+from crdtmem.membership.membership import StateWait
 from crdtmem.node.kafka.wire.codes import Code
 from tests.access.keyed import make_key
 from tests.kafka.broker import (
@@ -223,6 +225,29 @@ def test_nodes_of_one_region_share_the_buckets() -> None:
         named = [[await client.leader(partition=at) for at in range(8)] for client in clients]
         assert named[0] == named[1] == 2 * named[0][:4]
         assert len(set(named[0])) == 2
+
+    play(scene)
+
+
+def test_node_that_awaits_its_state_answers_members_only_with_codes_that_clients_survive() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(b"a")
+        member = await client.join()
+        topics = [{"name": TOPIC, "partition_indexes": [0]}]
+        with patch.object(StateWait, "is_waiting", True):
+            answers = [
+                await client.ask("Heartbeat", **member),
+                await client.ask("SyncGroup", 3, **member),
+                await client.ask("LeaveGroup", 1, group_id="g", member_id=member["member_id"]),
+            ]
+            for version in (1, 3, 7):
+                fetched = await client.ask("OffsetFetch", version, group_id="g", topics=topics)
+                answers += fetched["topics"][0]["partitions"]
+        assert [one["error_code"] for one in answers] == [
+            Code.NONE, Code.REBALANCE_IN_PROGRESS, Code.UNKNOWN_MEMBER_ID,
+            *[Code.COORDINATOR_LOAD_IN_PROGRESS] * 3,
+        ]  # fmt: skip
 
     play(scene)
 

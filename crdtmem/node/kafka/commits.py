@@ -179,8 +179,9 @@ async def offset_fetch(caller: Caller, request: Request) -> Body:
             "groups": [{"group_id": name, **await _offsets(caller, asked[name])} for name in asked]
         }
     answer = await _offsets(caller, body)
-    if request.version == 1 and (code := answer.get("error_code")):
-        return {"topics": [_without_offsets(topic, code) for topic in body["topics"]]}
+    if code := answer.get("error_code"):
+        # Version 1 has no code for the whole, and aiokafka ignores it: it would reset its offsets.
+        answer["topics"] = [_without_offsets(topic, code) for topic in body["topics"] or ()]
     return answer
 
 

@@ -18,6 +18,8 @@ from crdtmem.node.kafka.wire.codes import Code
 
 _NO_BROKER: Final = {"node_id": -1, "port": -1}
 _MOST_LISTED: Final = 10_000
+_LOADING: Final = Code.COORDINATOR_LOAD_IN_PROGRESS
+"""Kafka never answers SyncGroup, Heartbeat or LeaveGroup with this code, and clients fail on it."""
 
 
 async def find_coordinator(caller: Caller, request: Request) -> Body:
@@ -71,7 +73,7 @@ async def sync_group(caller: Caller, request: Request) -> Body:
     """Answer SyncGroup."""
     body, sync = request.body, caller.service.coordinator.sync
     if code := check_coordinator(caller, body["group_id"]):
-        return {"error_code": code}
+        return {"error_code": Code.REBALANCE_IN_PROGRESS if code == _LOADING else code}
     group = caller.group(body["group_id"])
     return await _answered(caller, lambda ticket: sync(now_ms(), ticket, group, body))
 
@@ -80,14 +82,14 @@ async def heartbeat(caller: Caller, request: Request) -> Body:
     """Answer Heartbeat."""
     name, beat = request.body["group_id"], caller.service.coordinator.heartbeat
     code = check_coordinator(caller, name) or beat(now_ms(), caller.group(name), request.body)
-    return {"error_code": code}
+    return {"error_code": Code.NONE if code == _LOADING else code}
 
 
 async def leave_group(caller: Caller, request: Request) -> Body:
     """Answer LeaveGroup."""
     name, service = request.body["group_id"], caller.service
     if code := check_coordinator(caller, name):
-        return {"error_code": code}
+        return {"error_code": Code.UNKNOWN_MEMBER_ID if code == _LOADING else code}
     answer = service.coordinator.leave(now_ms(), caller.group(name), request.version, request.body)
     service.hand_out_answers()
     return answer
