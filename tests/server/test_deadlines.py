@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from pathlib import Path
+
+import pytest
 
 from crdtmem.crdt.version_vector import Context
 from tests.server.serving import Served, run
@@ -36,6 +39,25 @@ def test_second_request_head_of_connection_times_out_too(tmp_path: Path) -> None
         assert (await wire.answer())[0] == 200
         wire.send(request[:-1])
         assert (await wire.answer())[0] == 408
+        await wire.close()
+
+    run(tmp_path, scene, http__receive_ms=_RECEIVE_MS)
+
+
+@pytest.mark.parametrize("sent_before", [10, -3], ids=["head", "body"])
+def test_pause_of_the_node_times_no_request_out(tmp_path: Path, sent_before: int) -> None:
+    async def scene(served: Served) -> None:
+        request = (
+            f"PUT {_CITY} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+            'Content-Length: 12\r\n\r\n{"value": 1}'.encode()
+        )
+        wire = await served.wire()
+        wire.send(request[:sent_before])
+        await served.good("GET", _CITY)
+        time.sleep(2 * _RECEIVE_MS / 1_000)  # noqa: ASYNC251 - the node shares this event loop
+        await served.good("GET", _CITY)
+        wire.send(request[sent_before:])
+        assert (await wire.answer())[0] == 200
         await wire.close()
 
     run(tmp_path, scene, http__receive_ms=_RECEIVE_MS)

@@ -3,7 +3,7 @@
 aiohttp parses requests and writes responses; this module adds deadlines. One sweep over all
 connections enforces them, instead of a timer per request: it closes connections whose request head
 takes too long, or whose client does not read its response. A connection that waits for the node is
-never closed.
+never closed, and a pause of the node's process counts against no client.
 
 At the limit of connections, the one that has been idle the longest is closed for the new one:
 clients keep connections open for reuse, and reconnect.
@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from aiohttp.http_exceptions import HttpProcessingError
@@ -34,7 +35,31 @@ from crdtmem.node.http.websocket_size import MessageMeter, MeteredParser
 from crdtmem.runtime.admission import AdmissionControl
 
 _SWEEP_S: Final = 0.25
+_PAUSE_S: Final = 1.0
+"""A timer that is later than this shows that the process was paused, and has unread bytes."""
+
 _log = logging.getLogger("crdtmem.server")
+
+
+@asynccontextmanager
+async def timeout_unless_paused(seconds: float) -> AsyncIterator[None]:
+    """Like ``asyncio.timeout``, but the time begins anew if it ends during a pause."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def expire(due_s: float) -> None:
+        nonlocal timer
+        if loop.time() - due_s > _PAUSE_S:
+            timer = loop.call_later(seconds, expire, loop.time() + seconds)
+        else:
+            limit.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_later(seconds, expire, loop.time() + seconds)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 class HttpConnection(RequestHandler):
@@ -248,6 +273,11 @@ class HttpConnection(RequestHandler):
         answer.force_close()
         return answer
 
+    def excuse(self, now_s: float, paused_s: float) -> None:
+        """Move the deadlines by the length of a pause of the process."""
+        self.begun_s = self.begun_s and min(now_s, self.begun_s + paused_s)
+        self.stalled_s = min(now_s, self.stalled_s + paused_s)
+
     def check(self, now_s: float, receive_s: float, stalled_s: float) -> None:
         """Close the connection if a head takes too long, or if the client does not read."""
         transport = self.transport
@@ -289,6 +319,7 @@ class HttpConnections(Server):
         self._receive_s = receive_s
         self._stalled_s = stalled_s
         self._timer: asyncio.TimerHandle | None = None
+        self._due_s = 0.0
         # In the order in which their last requests ended, so the longest idle one is first.
         self.idle: dict[HttpConnection, None] = {}
 
@@ -316,8 +347,11 @@ class HttpConnections(Server):
     def sweep(self) -> None:
         """Check every connection, and again every ``_SWEEP_S`` until ``stop_sweep``."""
         now_s = self._loop.time()
+        late_s, self._due_s = now_s - self._due_s, now_s + _SWEEP_S
         for connection in self.connections:
             assert isinstance(connection, HttpConnection)
+            if late_s > _PAUSE_S:
+                connection.excuse(now_s, late_s)
             connection.check(now_s, self._receive_s, self._stalled_s)
         self._timer = self._loop.call_later(_SWEEP_S, self.sweep)
 

@@ -45,7 +45,7 @@ from crdtmem.node.access.rules import admit, salted_operation_id
 from crdtmem.node.containers import check_json, check_msgpack
 from crdtmem.node.handlers.request import Handler
 from crdtmem.node.handlers.shard_guard import require_owned
-from crdtmem.node.http.connection import HttpConnection
+from crdtmem.node.http.connection import HttpConnection, timeout_unless_paused
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.node.http.negotiation import (
     FORM,
@@ -318,7 +318,7 @@ class HttpExchange:
     async def _deadline(self) -> AsyncIterator[None]:
         """Raise ``Refusal`` if receiving takes too long."""
         try:
-            async with asyncio.timeout(self.face.receive_s):
+            async with timeout_unless_paused(self.face.receive_s):
                 yield
         except TimeoutError as error:
             raise Refusal(
