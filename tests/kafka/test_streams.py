@@ -14,8 +14,9 @@ from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.kafka.caller import Caller
 from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.runtime.streams import read_ahead
 from crdtmem.store.streams.archive import extent_of
-from tests.kafka.broker import TOPIC, Brokers, play, record
+from tests.kafka.broker import TOPIC, Brokers, play, record, service_of
 from tests.waiting import eventually
 
 
@@ -136,6 +137,36 @@ def test_buckets_at_different_offsets_get_each_record_once(most_bytes: int) -> N
         assert read == sent[0][10:] + sent[1] + sent[3][-1:]
         assert offsets == {at: await client.offset(at) for at in range(4)}
         assert offsets == {2: 0, **{at: first + count for at, first in firsts.items()}}
+
+    play(scene)
+
+
+@pytest.mark.parametrize("change", ["none", "erasure", "cut"])
+def test_page_that_was_read_ahead_is_sent_only_if_its_events_still_hold(
+    change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(read_ahead, "_KEPT_S", 3_600)
+
+    async def scene(brokers: Brokers) -> None:
+        client, stream = await brokers.client(), brokers.stream()
+        sent = [b"%d" % one for one in range(3_000)]
+        await client.put(*sent[:1_500])
+        await client.put(record(b"secret", headers=[("crdtmem-about", b"bob")]))
+        await client.put(*sent[1_500:])
+        first = (await client.fetch({0: 0}, most_bytes=40_000))[0]
+        ((_, reading, _),) = service_of(brokers.node()).logs.ahead._pages.values()
+        assert b"secret" in [one.record()[3] for one in (await reading).events]
+        if change == "cut":
+            await stream.cut(await stream.end())
+            refused = (await client.fetch({0: first["next"]}))[0]
+            assert (refused["error_code"], refused["records"]) == (Code.OFFSET_OUT_OF_RANGE, [])
+            return
+        if change == "erasure":
+            await brokers.node().memory.erase("bob", reason="asked")
+        else:
+            sent.insert(1_500, b"secret")
+        rest = await client.values(offsets={0: first["next"]})
+        assert [one[3] for one in first["records"]] + rest == sent
 
     play(scene)
 

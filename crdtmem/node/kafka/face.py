@@ -199,6 +199,7 @@ class KafkaFace:
         loops, self._loops = self._loops, []
         self.end_connections()
         await asyncio.gather(*loops, *self._connections, return_exceptions=True)
+        self.service.logs.ahead.close()
         while self._servers:
             await self._servers.pop().wait_closed()
 

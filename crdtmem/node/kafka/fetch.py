@@ -2,12 +2,13 @@
 
 A fetch reads each writer's events once, for all its buckets that stand near each other. A client
 that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
-the end.
+the end. For a client that is behind, as many pages as its fetch took are read ahead.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -57,6 +58,7 @@ class _Fetch:
         self._caller, self._room_bytes = caller, room_bytes
         self.size_bytes = 0
         self.logs: dict[tuple[Place, int], dict[int, _Partition]] = {}
+        self.pages: Counter[tuple[Place, int]] = Counter()
         self.has_failed = False
 
     async def add(self, topic: str, parts: Sequence[_Partition]) -> None:
@@ -106,7 +108,7 @@ class _Fetch:
         by_bucket = {part.index % BUCKETS: part for part in parts}
         for _ in range(_PAGES_PER_TURN):
             try:
-                page = await log.page(after)
+                page = await log.next_page(after)
             except FAILURES as error:
                 is_cut = isinstance(error, HistoryGap) and after < log.start - 1
                 reason = Refusal(Code.OFFSET_OUT_OF_RANGE) if is_cut else error
@@ -114,6 +116,7 @@ class _Fetch:
                     [one for one in parts if one.passed <= after and not one.records], reason
                 )
                 return after
+            self.pages[log.place, log.writer] += 1
             for event in page.events:
                 part = by_bucket.get(event.bucket)
                 if part is not None and event.offset > part.passed and not part.is_full:
@@ -182,6 +185,9 @@ async def fetch(caller: Caller, request: Request) -> Body:
         last = (await service.logs.last_sequences(place)).get(writer, 0) if is_behind else 0
         for part in sound:
             answers[part] = fetching.answer(part, service.logs.of(place, writer), last)
+        if is_behind and (count := min(fetching.pages[place, writer], _PAGES_PER_TURN)):
+            lowest = min([part.passed for part in sound if not part.has_ended])
+            service.logs.of(place, writer).read_ahead(lowest, count)
     failed = {"high_watermark": -1, "records": b""}
     responses = [
         {

@@ -14,16 +14,19 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import HistoryGap, NotCaughtUp, Unreachable
+from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp, Unreachable
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
+from crdtmem.runtime.streams.read_ahead import PagesAhead
+from crdtmem.runtime.streams.reader import stream_version
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory
@@ -63,6 +66,7 @@ class Logs:
 
     def __init__(self, memory: Memory) -> None:
         self.memory = memory
+        self.ahead = PagesAhead[Page]()
         self._ends: OrderedDict[tuple[Place, int], _Ends] = OrderedDict()
 
     def of(self, place: Place, writer: int) -> WriterLog:
@@ -124,6 +128,33 @@ class WriterLog:
     def joined(self) -> int:
         """The writer's last sequence that this node has, of an event or any other write."""
         return self._memory.engine.state.vector.get(self.writer, 0)
+
+    def read_ahead(self, after: int, count: int) -> None:
+        """Read and decode some pages in the background, one after the other, for ``next_page``.
+
+        A consumer asks for more only when it has processed an answer; the node would idle so long.
+        """
+
+        async def full_page() -> Page | None:
+            page = await self.page(after)
+            return None if page.ended else page
+
+        def go_on(reading: asyncio.Task[Page | None]) -> None:
+            if count > 1 and not reading.cancelled() and (page := reading.result()):
+                self.read_ahead(page.through, count - 1)
+
+        with suppress(CrdtmemError):  # The memory has ended, which the next fetch reports.
+            name = self.place, self.writer, after
+            if reading := self._logs.ahead.begin(name, self._version, full_page):
+                reading.add_done_callback(go_on)
+
+    async def next_page(self, after: int) -> Page:
+        """Return a page that was read ahead, or else read it."""
+        held = await self._logs.ahead.take((self.place, self.writer, after), self._version)
+        return held or await self.page(after)
+
+    def _version(self) -> object:
+        return stream_version(self._memory.runtime, *self.place)
 
     async def page(self, after: int, limit: int = _PAGE_EVENTS) -> Page:
         """Return the events that follow a sequence."""

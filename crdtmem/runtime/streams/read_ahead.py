@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
-from typing import Any, Final, TypeAlias
+from functools import partial
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from crdtmem.crdt.streams.event import EventPage
 from crdtmem.crdt.version_vector import VersionVector
@@ -24,50 +25,43 @@ _MOST_PAGES: Final = 8
 _KEPT_S: Final = 2.0
 """How long a page waits for its reader."""
 
+P = TypeVar("P")
 _Read: TypeAlias = Callable[..., Coroutine[Any, Any, EventPage]]
 
 
-class ReadAhead:
-    """The pages that one memory has read ahead. Belongs to the event loop."""
+class PagesAhead(Generic[P]):
+    """A few pages that were read before their readers ask. Belongs to the event loop.
+
+    The result of a ``version`` changes whenever stored events of the stream are hidden or changed.
+    """
 
     def __init__(self) -> None:
-        # By selection and cursor: the version of the stream, the page, and the timer that drops it.
-        self._pages: dict[
-            Hashable, tuple[object, asyncio.Task[EventPage | None], asyncio.TimerHandle]
-        ] = {}
+        # By name: the version of the stream, the page, and the timer that drops it.
+        self._pages: dict[Hashable, tuple[object, asyncio.Task[P | None], asyncio.TimerHandle]] = {}
 
-    async def page(
+    def begin(
         self,
-        read: _Read,
-        selection: Hashable,
+        name: Hashable,
         version: Callable[[], object],
-        *,
-        after: VersionVector | None,
-    ) -> EventPage:
-        """Return the page of ``read(after=after)``, and begin to read the next.
+        read: Callable[[], Coroutine[Any, Any, P | None]],
+    ) -> asyncio.Task[P | None] | None:
+        """Begin to read a page unless it is held; return its task, or ``None`` without room."""
+        if name not in self._pages:
+            if len(self._pages) >= _MOST_PAGES:
+                return None
+            loop, begun = asyncio.get_running_loop(), version()
+            timer = loop.call_later(_KEPT_S, self._drop, name)
+            self._pages[name] = begun, loop.create_task(_unless_failing(read)), timer
+        return self._pages[name][1]
 
-        ``selection`` names the stream and all other arguments of ``read``. The result of
-        ``version`` changes whenever stored events of the stream are hidden or changed.
-        """
-        page = None
-        if after and self._pages and (held := self._pages.pop(_name(selection, after), None)):
-            begun, reading, timer = held
-            timer.cancel()
-            page = await reading
-            page = page if begun == version() else None
-        if page is None:
-            page = await read(after=after)
-        # A first page says nothing yet of a replay.
-        if after and _is_full(page) and len(self._pages) < _MOST_PAGES:
-            name = _name(selection, page.cursor)
-            if (
-                name not in self._pages
-                and sum([len(row.data) for row in page.rows]) >= _LEAST_BYTES
-            ):
-                loop = asyncio.get_running_loop()
-                timer = loop.call_later(_KEPT_S, self._drop, name)
-                self._pages[name] = version(), loop.create_task(_full(read, page.cursor)), timer
-        return page
+    async def take(self, name: Hashable, version: Callable[[], object]) -> P | None:
+        """Remove a page, and return it if it is held and still true."""
+        if (held := self._pages.pop(name, None)) is None:
+            return None
+        begun, reading, timer = held
+        timer.cancel()
+        page = await reading
+        return page if begun == version() else None
 
     def _drop(self, name: Hashable) -> None:
         _, reading, timer = self._pages.pop(name)
@@ -80,12 +74,40 @@ class ReadAhead:
             self._drop(name)
 
 
-async def _full(read: _Read, after: VersionVector) -> EventPage | None:
-    """Return the next page if it is full."""
+class ReadAhead(PagesAhead[EventPage]):
+    """The pages that one memory has read ahead."""
+
+    async def page(
+        self,
+        read: _Read,
+        selection: Hashable,
+        version: Callable[[], object],
+        *,
+        after: VersionVector | None,
+    ) -> EventPage:
+        """Return the page of ``read(after=after)``, and begin to read the next.
+
+        ``selection`` names the stream and all other arguments of ``read``.
+        """
+        page = await self.take(_name(selection, after), version) if after and self._pages else None
+        if page is None:
+            page = await read(after=after)
+        # A first page says nothing yet of a replay.
+        if after and _is_full(page) and sum([len(row.data) for row in page.rows]) >= _LEAST_BYTES:
+            self.begin(_name(selection, page.cursor), version, partial(_full, read, page.cursor))
+        return page
+
+
+async def _unless_failing(read: Callable[[], Coroutine[Any, Any, P | None]]) -> P | None:
     try:
-        page = await read(after=after)
+        return await read()
     except CrdtmemError:
         return None  # The reader's own read meets the error, if it still holds.
+
+
+async def _full(read: _Read, after: VersionVector) -> EventPage | None:
+    """Return the next page if it is full."""
+    page = await read(after=after)
     return page if _is_full(page) else None
 
 

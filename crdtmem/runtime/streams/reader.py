@@ -156,12 +156,10 @@ class EventReader:
         return LazyEventsRead(page)
 
     def _version(self, space: SpaceName, stream: str) -> object:
-        """Return a value that changes whenever stored events of a stream are hidden or changed."""
-        self._runtime.check_alive()
+        """Return ``stream_version``, and have the pages that are read ahead dropped at the end."""
+        version = stream_version(self._runtime, space, stream)
         self._subscribe()
-        engine = self._runtime.engine
-        erasures, settled = engine.replica.erased.digest, dict(engine.epoch.settled)
-        return erasures, settled, self._extent(space, stream)[:4]
+        return version
 
     def _extent(self, space: SpaceName, stream: str) -> Extent:
         return extent_of(self._runtime.engine.state, space, stream)
@@ -246,6 +244,14 @@ class EventReader:
             self._ahead.close()
         for stream_name in list(self._waiting):
             self._wake(*stream_name)
+
+
+def stream_version(runtime: Runtime, space: SpaceName, stream: str) -> object:
+    """Return a value that changes whenever stored events of a stream are hidden or changed."""
+    runtime.check_alive()
+    engine = runtime.engine
+    erasures, settled = engine.replica.erased.digest, dict(engine.epoch.settled)
+    return erasures, settled, extent_of(engine.state, space, stream)[:4]
 
 
 async def _page_of_buckets(
