@@ -71,6 +71,24 @@ clients:
   #    crdtmem keys generate key && kubectl create secret generic crdtmem-admin --from-file=key
   adminKeySecret: ""
 
+# Kafka's clients: see ../../../docs/kafka-clients.md. They come over TLS, with an API key each, and begin
+# at RELEASE-kafka.NAMESPACE.svc:PORT. Not with shards.
+kafka:
+  # -- Port for the clients of this region, such as 9092; 0 for none.
+  port: 0
+  # -- Secret with tls.crt and tls.key. The certificate has to name RELEASE-kafka.NAMESPACE.svc, and the
+  #    host of each pod: *.RELEASE-mesh.NAMESPACE.svc, or those of `advertise`.
+  tlsSecret: ""
+  # -- Host at which clients reach a pod, at the ports given here; $(POD_NAME) stands for its name. Empty
+  #    for the pod's name in this Kubernetes cluster, which only its pods can use.
+  advertise: ""
+  # -- By region, the port at which these nodes serve its clients while it is away.
+  standIns: {}
+  #  us-east: 9093
+  # -- LoadBalancer for a Service POD-kafka for each pod, to which `advertise` has to lead. Empty for none.
+  serviceType: ""
+  serviceAnnotations: {}
+
 # Shards: see ../../../docs/scale.md. All values above describe the shard `number`.
 shards:
   # -- The content of the file of shards, the same in all regions: --set-file shards.file=shards.toml.
@@ -98,6 +116,9 @@ networkPolicy:
   meshFrom: []
   # -- Peers that may reach the HTTP API. Empty for all pods of this Kubernetes cluster.
   clientsFrom: []
+  # -- Peers that may reach Kafka's ports. Empty for all pods of this Kubernetes cluster, or for all peers
+  #    with kafka.advertise.
+  kafkaFrom: []
   # -- Peers that may scrape metrics. Empty for all pods of this Kubernetes cluster.
   metricsFrom: []
 

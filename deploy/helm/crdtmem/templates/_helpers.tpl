@@ -55,6 +55,24 @@ http.tls.key: /etc/crdtmem/tls/tls.key
 http.admin_key_file: /etc/crdtmem/admin/key
 {{- end }}
 {{- end }}
+{{- if .Values.kafka.port }}
+{{- $host := .Values.kafka.advertise | default (printf "$(POD_NAME).%s-mesh.%s.svc" (include "crdtmem.name" .) .Release.Namespace) }}
+kafka.listen: 0.0.0.0:{{ .Values.kafka.port }}
+kafka.advertise: {{ printf "%s:%d" $host (int .Values.kafka.port) | quote }}
+kafka.stand_ins: "{{ range $home, $port := .Values.kafka.standIns }}{{ $home }}={{ $port }},{{ end }}"
+kafka.tls.certificate: /etc/crdtmem/kafka-tls/tls.crt
+kafka.tls.key: /etc/crdtmem/kafka-tls/tls.key
+{{- end }}
+{{- end -}}
+
+{{/* The ports of Kafka's listeners, as a JSON array. */}}
+{{- define "crdtmem.kafkaPorts" -}}
+{{- $ports := list -}}
+{{- if .Values.kafka.port -}}
+{{- $ports = list .Values.kafka.port -}}
+{{- range .Values.kafka.standIns }}{{ $ports = append $ports . }}{{ end -}}
+{{- end -}}
+{{- toJson $ports -}}
 {{- end -}}
 
 {{/* Renders a template for the release's own shard, and for each of shards.more as if that were a release. */}}

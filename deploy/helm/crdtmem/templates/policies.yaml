@@ -37,6 +37,18 @@ spec:
         - namespaceSelector: {}
         {{- end }}
     {{- end }}
+    {{- if .Values.kafka.port }}
+    - ports:
+        {{- range include "crdtmem.kafkaPorts" . | fromJsonArray }}
+        - {port: {{ . }}, protocol: TCP}
+        {{- end }}
+      {{- if .Values.networkPolicy.kafkaFrom }}
+      from: {{- toYaml .Values.networkPolicy.kafkaFrom | nindent 8 }}
+      {{- else if not .Values.kafka.advertise }}
+      from:
+        - namespaceSelector: {}
+      {{- end }}
+    {{- end }}
     - ports:
         - {port: 7430, protocol: TCP}
       from:

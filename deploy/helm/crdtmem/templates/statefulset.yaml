@@ -73,6 +73,9 @@ spec:
             {{- if and .Values.clients.tlsSecret .Values.clients.httpPort }}
             - {name: https, containerPort: {{ .Values.clients.httpPort }}, protocol: TCP}
             {{- end }}
+            {{- range include "crdtmem.kafkaPorts" . | fromJsonArray }}
+            - {name: kafka-{{ . }}, containerPort: {{ . }}, protocol: TCP}
+            {{- end }}
           # Recovery of a large store takes minutes, and nothing answers before it is done.
           startupProbe:
             httpGet: {path: /livez, port: probes}
@@ -97,6 +100,9 @@ spec:
             - {name: temporary, mountPath: /tmp}
             {{- if .Values.clients.tlsSecret }}
             - {name: tls, mountPath: /etc/crdtmem/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.kafka.port }}
+            - {name: kafka-tls, mountPath: /etc/crdtmem/kafka-tls, readOnly: true}
             {{- end }}
             {{- if .Values.shards.file }}
             - {name: shards, mountPath: /etc/crdtmem/shards, readOnly: true}
@@ -137,6 +143,10 @@ spec:
         {{- with .Values.clients.tlsSecret }}
         - name: tls
           secret: {secretName: {{ . | quote }}}
+        {{- end }}
+        {{- if .Values.kafka.port }}
+        - name: kafka-tls
+          secret: {secretName: {{ .Values.kafka.tlsSecret | quote }}}
         {{- end }}
         {{- with .Values.clients.adminKeySecret }}
         # A node warns of a mounted key that every user can read.
