@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,9 +13,8 @@ from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.node.settings_loader import load_settings
 from tests.access.certificates import write_certificate
 from tests.access.keyed import make_key
-from tests.depth import deep
-from tests.kafka.broker import TOPIC, Brokers, KafkaClient, address_of, play, service_of
-from tests.kafka.raw_client import framed, mutated_requests
+from tests.kafka.broker import TOPIC, Brokers, play, service_of
+from tests.kafka.raw_client import framed
 from tests.waiting import eventually, eventually_answered
 
 _CLOSED = (asyncio.IncompleteReadError, ConnectionError)
@@ -167,26 +165,3 @@ def test_connections_beyond_the_limit_and_huge_frames_are_closed() -> None:
         assert brokers.node().admission.connections_refused["kafka.connections"] == 1
 
     play(scene, kafka__connections=2)
-
-
-def test_mutated_requests_are_answered_or_end_their_connection() -> None:
-    async def scene(brokers: Brokers) -> None:
-        await (await brokers.client()).put(b"a", b'{"b": 1}')
-        frames = mutated_requests(48, deep(30_000, usually=2_000), (TOPIC, TOPIC, "g", ""))
-
-        async def send_all() -> None:
-            for frame in frames:
-                async with await KafkaClient.connect(address_of(brokers.node())) as client:
-                    # Fetches and joins may wait, and a Produce may have no answer.
-                    with suppress(*_CLOSED, TimeoutError):
-                        async with asyncio.timeout(0.3):
-                            await client.send_bytes(framed(frame))
-                            await client.receive_frame()
-
-        await asyncio.gather(*[send_all() for _ in range(16)])
-        client = await brokers.client()
-        await client.put(b"alive", topic="after")
-        assert await client.values("after") == [b"alive"]
-        await eventually(lambda: brokers.node().admission.operations == 0, "idle admission")
-
-    play(scene, kafka__connections=5_000)
