@@ -20,7 +20,8 @@ _JOINING: Final = frozenset({"not_caught_up", "not_covered", "overloaded", "dura
 """A node that joins turns clients away, and their writes may time out while they wait."""
 
 EXPLAINED: Final[Mapping[str, frozenset[str]]] = {
-    "kill": _LOST | {"not_covered"},
+    # A call that has waited for the node may have too little time left to wait for its peers.
+    "kill": _LOST | {"not_covered", "durability_timeout"},
     "suspend": _LOST | {"not_covered", "durability_timeout"},
     "replace": _LOST | _JOINING,
     "restore": _LOST | _JOINING | {"closed"},

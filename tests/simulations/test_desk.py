@@ -401,6 +401,8 @@ def test_failed_write_may_or_may_not_count() -> None:
         ("fact", "unreachable", Accident("kill", "eu", 80, 99), ""),
         ("fact", "unreachable", Accident("kill", "eu", 102, 110), ""),
         ("fact", "not_caught_up", Accident("kill", "eu", 90, 110), ""),
+        ("fact", "durability_timeout", Accident("kill", "eu", 90, 110), "kill"),
+        ("fact", "durability_timeout", Accident("kill", "eu", 80, 99), ""),
         ("fact", "not_caught_up", Accident("replace", "eu", 90, 110), "replace"),
         ("fact", "condition_failed", Accident("suspend", "eu", 90, 110), ""),
         ("handle", "CancelledError", Accident("suspend", "eu", 90, 110), "suspend"),
