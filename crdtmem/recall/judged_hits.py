@@ -5,7 +5,9 @@ that conflict with it, and for a question about the past those that it replaces.
 the score of that hit by the part ``verdict``, also if it shares no word with the question. A
 replacement comes before the hit for a question about the present, and a replaced fact for one about
 the past; all others come just after it. If both the hit and its replacement match, they support
-each other: the replacement gets the higher score and half of the lower one.
+each other: the replacement gets the higher score and half of the lower one. But similar texts
+repeat the same evidence: two capitals of Chile match a question about that of Peru twice. So
+support lifts no fact above the best hit.
 
 Invariant: the result is a pure function of the hits and of the facts that the ``Rulings`` read.
 """
@@ -27,7 +29,8 @@ from crdtmem.crdt.verdicts import (
     Rulings,
     has_effects,
 )
-from crdtmem.recall.cues import wanted
+from crdtmem.recall.cues import Wanted, is_past_tense, wanted
+from crdtmem.recall.fact_documents import text_of
 from crdtmem.replica.facts.index import FactQuery, look_up
 
 _MOST_BROUGHT: Final = 3
@@ -50,8 +53,8 @@ def with_verdicts(
         rulings.note(hit.id, hit.fact)
     matches = FactQuery(query.scopes, query.where).compiled()
     sought = wanted(query.question)
-    # Work that is asked for needs what holds now, too.
-    is_present = sought.present or sought.wishes
+    # The facts that the best hit brings stand one below it.
+    most_supported = max(hit.score for hit in hits) - 2
     scores = {hit.id: max(hit.score, 0) for hit in hits}
 
     def shown(key: str) -> dict[str, object]:
@@ -60,6 +63,7 @@ def with_verdicts(
     ranked = {hit.id: _without_overruled_guess(hit, rulings) for hit in hits}
     instead: dict[str, str] = {}
     for hit in [hit for hit in hits if has_effects(hit.fact)]:
+        is_present = _asks_for_present(sought, hit)
         for key, relation in _brought(hit.id, rulings, is_present=is_present):
             if key not in ranked and hit.score > 0 and matches(look_up({**shown(key), "id": key})):
                 fact = rulings.fact(key) or {}
@@ -69,7 +73,7 @@ def with_verdicts(
             score = hit.score - 1
             if is_present and relation == REPLACED_BY:
                 lower, higher = sorted((hit.score, scores.get(key, 0)))
-                score = higher + max(lower, 0) // 2 + 1
+                score = max(hit.score + 1, min(higher + max(lower, 0) // 2, most_supported))
             elif relation == REPLACES:
                 score = hit.score + 1
             elif relation == _INTERMEDIATE:
@@ -87,6 +91,15 @@ def with_verdicts(
         earlier = next((one for one in named if one and one in best), "")
         best[key] = replace(hit, fact=rulings.shown(key, hit.fact), instead_of=earlier)
     return list(best.values())
+
+
+def _asks_for_present(sought: Wanted, hit: RecallHit) -> bool:
+    """Return whether a question asks for the last word on the matter of a hit.
+
+    Work needs what holds now, too. And "Where was Ann born?" asks for no earlier state if the hit
+    is in the past tense itself: its replacement corrects it.
+    """
+    return sought.present or sought.wishes or (sought.tense and is_past_tense(text_of(hit.fact)))
 
 
 def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:

@@ -3,7 +3,8 @@
 Each user's dialogues are written to a real memory, and ``Facts.judge`` chooses the pairs. The judge
 answers from the labels of the questions: an answer replaces what is outdated, and the two answers
 of a contradiction conflict. So a labelled pair that is never proposed gets no verdict. One
-more run stores all labels as verdicts, to show what recall makes of them.
+more run stores all labels as verdicts, to show what recall makes of them, and another one does so
+for short facts of one form.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from threadpoolctl import threadpool_limits
 from crdtmem import Fact, Facts, Memory, PairScreen
 from tests.bench.report import Row
 from tests.recall.dialogues import HITS, TUNED, Talks, talks
+from tests.recall.short_facts import ShortFacts, short_facts
 
 NEWER_FIRST_MISSED_LIMIT = 0.10
 UNJUDGED_MISSED_LIMIT = 0.45
@@ -96,6 +98,37 @@ def measure(users: list[Talks], nearest: int | None) -> tuple[dict[str, float], 
     return {name: sum(values) / len(values) for name, values in found.items()}, pairs
 
 
+async def first_places_judged(short: ShortFacts) -> dict[str, float]:
+    """Return the share of each kind of question whose first hit is the newest answer.
+
+    A verdict says of each fact that it replaces the one before it on its matter.
+    """
+    found: dict[str, list[bool]] = defaultdict(list)
+    async with await Memory.open("memory:") as memory:
+        facts, latest = memory.space("short").facts.of(user="all"), {}
+        for text in short.texts:
+            await facts.add(text.text, key=text.key, metadata={"n": text.dot})
+        held = {fact.metadata["n"]: fact async for fact in facts.every()}
+        for text in short.texts:
+            if earlier := latest.get(short.matters[text.key]):
+                await facts.relate(held[text.dot].id, "replaces", earlier)
+            latest[short.matters[text.key]] = held[text.dot].id
+        await facts.recall("a question that fills the index", at_least=await memory.joined())
+        for question, kind, answer in short.questions:
+            found[kind].append((await facts.recall(question))[0].fact.metadata["n"] == answer)
+    return {kind: sum(each) / len(each) for kind, each in sorted(found.items())}
+
+
+def short_facts_judged() -> list[Row]:
+    """Return how often the newest answer is not first among short facts with all verdicts."""
+    rows = []
+    for kind, first in asyncio.run(first_places_judged(short_facts(3))).items():
+        limit = None if kind.endswith("words") else NEWER_FIRST_MISSED_LIMIT
+        name = f"not first, short facts with all labels: {kind}"
+        rows.append(Row(name, 1 - first, "of questions", "limit", limit))
+    return rows
+
+
 def screened(learned: list[Any], tried: list[Any]) -> tuple[float, float]:
     """Return the share of pairs that a screen passes, and that of the findings which it loses."""
     screen, asked, lost = PairScreen(), 0, 0
@@ -127,6 +160,7 @@ def verdicts() -> list[Row]:
     asked, lost = screened(learned, pairs[3])
     return [
         *rows,
+        *short_facts_judged(),
         Row("screen, held out: pairs asked", asked, "of pairs", "limit", SCREEN_ASKED_LIMIT),
         Row("screen, held out: findings lost", lost, "of findings", "limit", SCREEN_LOST_LIMIT),
     ]
