@@ -20,7 +20,6 @@ from crdtmem.membership.members import replica_text
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.kafka.placement import Announcement, Registration, numbered
 from crdtmem.replica.transaction import Operation
-from crdtmem.wall_clock import elapsed_us
 from gossip.messages import State
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ class Directory:
         view = None if node.meshing.mesh is None else node.meshing.mesh.view(replica)
         is_connected = replica in node.memory.engine.sync.by_replica
         if view is None:
-            return is_connected or elapsed_us() - node.started_at_us < _UNHEARD_US
+            return is_connected or node.runtime.elapsed_us() - node.started_at_us < _UNHEARD_US
         is_up = view.state is State.ALIVE or (view.state is State.SUSPECT and is_connected)
         return is_up and view.record.generation == generation
 

@@ -110,7 +110,8 @@ class Service:
 
     def advance(self) -> None:
         """Follow the cluster and the time: move, start and stop groups, and end sessions."""
-        directory, coordinator, at_ms = self.directory, self.coordinator, now_ms()
+        directory, coordinator = self.directory, self.coordinator
+        at_ms = self.node.runtime.elapsed_us() // 1_000
         directory.refresh()
         self._brokers.clear()
         coordinator.tick(at_ms)
@@ -132,8 +133,8 @@ class Service:
 
     def hand_out_answers(self) -> None:
         """Complete the requests that the coordinator has answered; each ticket is a future."""
+        ticket: Any
         for ticket, answer in self.coordinator.take_answers():
-            assert isinstance(ticket, asyncio.Future)
             if not ticket.done():
                 ticket.set_result(answer)
 
