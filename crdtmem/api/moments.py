@@ -41,6 +41,7 @@ _UNITS_MS: Final = {
 }
 _PART: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*([a-z]+)[\s,]*", re.ASCII)
 _TIME: Final = re.compile(r"([0-9]{1,2}):([0-9]{2})(?::([0-9]{2}))?", re.ASCII)
+_LIKE_TIME: Final = re.compile(r"[0-9]{1,4}:[0-9]{1,4}", re.ASCII)
 _OFFSET: Final = re.compile(r"(?<=:[0-9]{2}) ?([+ -][0-9]{2}:?[0-9]{2})$", re.ASCII)
 _ZONE: Final = re.compile(r"(?:^|\s)([A-Za-z][A-Za-z_+-]*(?:/[A-Za-z0-9_+-]+)*)$")
 
@@ -101,7 +102,7 @@ def parse_as_of(text: str, now_us: int) -> Context | MomentArguments:
     """Parse a context, a dot, ``TIME`` or ``TIME@REGION``.
 
     Raises ``InvalidToken`` and ``InvalidValue``. A text such as ``16:20`` is a time, although it
-    could also be a dot.
+    could also be a dot, and ``25:99`` is a wrong time.
     """
     if text.startswith("c1."):
         return Context.parse(text)
@@ -109,7 +110,7 @@ def parse_as_of(text: str, now_us: int) -> Context | MomentArguments:
     try:
         return MomentArguments(parse_moment(time, now_us), region or None, None)
     except InvalidValue:
-        if parse_dot(text) is None:
+        if parse_dot(text) is None or _LIKE_TIME.fullmatch(text):
             raise
         return MomentArguments(None, None, text)
 

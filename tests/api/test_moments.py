@@ -59,6 +59,12 @@ def test_time_of_day_is_not_parsed_as_dot() -> None:
     assert parse_as_of(dot, NOW_US) == MomentArguments(None, None, dot)
 
 
+@pytest.mark.parametrize("text", ["25:99", "12:60", "9:5", "123:45"])
+def test_wrong_time_of_day_is_not_parsed_as_dot(text: str) -> None:
+    with pytest.raises(InvalidValue, match="is no time"):
+        parse_as_of(text, NOW_US)
+
+
 @pytest.mark.parametrize(
     ("text", "milliseconds"),
     [("250ms", 250), ("1h", 3_600_000), ("1.5 h", 5_400_000), ("1h30min", 5_400_000), ("90", 90)],
