@@ -38,6 +38,8 @@ class _SpaceIndex:
     """The keys of one space's tasks by state."""
 
     def __init__(self) -> None:
+        # The keys that the space had when the index was made, until they are noted.
+        self.unnoted: list[str] = []
         self.noted: OrderedDict[str, None] = OrderedDict()
         self.by_state: dict[str, Any] = {state: SortedList() for state in STATES}
         # The due tasks that wait, as pairs of the time since when, and the key.
@@ -128,7 +130,12 @@ class TaskIndex:
             if table is None or not table.slots:
                 return _SpaceIndex()
             index = self._spaces[space] = _SpaceIndex()
-            index.note(table.slots)
+            index.unnoted = list(table.slots)
+        while index.unnoted:
+            index.note(index.unnoted[-_FEW:])
+            del index.unnoted[-_FEW:]
+            if index.unnoted:
+                yield
         index.note([key for _, key in index.deadlines.take_reached(now_us)])
         for looked in range(len(index.noted)):
             if not index.noted:

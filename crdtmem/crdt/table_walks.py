@@ -177,7 +177,12 @@ def passes(table: Table, sieve: Sieve) -> Generator[None, None, bool]:
 
 
 def walk(
-    state: State, tables: Iterable[Table], sieve: Sieve | None = None, *, in_order: bool = False
+    state: State,
+    tables: Iterable[Table],
+    sieve: Sieve | None = None,
+    *,
+    in_order: bool = False,
+    keys_per_slice: int = _KEYS_PER_SLICE,
 ) -> Iterator[tuple[Table, list[str]]]:
     """Yield the keys of some tables in slices, each slice with the present content of its table.
 
@@ -189,7 +194,7 @@ def walk(
         if number % TABLES_PER_SLICE == 0:
             yield pause
         keys = yield from pausing(_keys_to_read(views, table, sieve, in_order=in_order), pause)
-        for some in sliced(keys, _KEYS_PER_SLICE):
+        for some in sliced(keys, keys_per_slice):
             yield views.of(table), some
 
 

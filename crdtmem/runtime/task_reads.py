@@ -7,7 +7,7 @@ does not grow with the number of workers that wait.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import live_entries
@@ -65,9 +65,14 @@ class LocalTaskReads:
         name, now_us = engine.replica.names.space(space), self._runtime.now_us()
         return await self._turns.run(engine.task_index.counts(engine.state, name, now_us))
 
-    async def all_counts(self) -> dict[SpaceName, dict[str, int]]:
-        """Return the counts of each space that has tasks, by its name without the last label."""
-        spaces = list(self._runtime.engine.state.index.spaces(REGISTER, SPACE_LABEL))
+    async def all_counts(
+        self, among: Callable[[SpaceName], bool] | None = None
+    ) -> dict[SpaceName, dict[str, int]]:
+        """Return the counts of each space that has tasks, by its name without the last label.
+
+        ``among`` chooses the spaces by their whole names; the others get no index.
+        """
+        spaces = list(filter(among, self._runtime.engine.state.index.spaces(REGISTER, SPACE_LABEL)))
         found = {}
         for space in spaces:
             counts = await self.counts(space)

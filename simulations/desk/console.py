@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import aiohttp
@@ -22,19 +23,23 @@ PAGES: Final = (
 )  # fmt: skip
 """What the operator opens; ``{user}`` stands for a customer."""
 
-_TIMEOUT: Final = aiohttp.ClientTimeout(total=30)
+_TIMEOUT_S: Final = 30
 
 
 async def open_page(address: str, key: str, path: str) -> str:
     """Return a page of a node. Raises the node's error, or ``Unreachable``."""
-    headers = {"Authorization": f"Bearer {key}"}
+    url, headers = f"http://{address}{path}", {"Authorization": f"Bearer {key}"}
     try:
-        async with aiohttp.request(
-            "GET", f"http://{address}{path}", headers=headers, timeout=_TIMEOUT
-        ) as answer:
-            if answer.ok:
-                return await answer.text()
-            problem = await answer.json(content_type=None)
+        async with asyncio.timeout(_TIMEOUT_S):
+            while True:
+                async with aiohttp.request("GET", url, headers=headers) as answer:
+                    if not answer.ok:
+                        problem = await answer.json(content_type=None)
+                        break
+                    if "Refresh" not in answer.headers:
+                        return await answer.text()
+                # The page is unfinished, and a browser would reload it.
+                await asyncio.sleep(float(answer.headers["Refresh"]))
     except (aiohttp.ClientError, TimeoutError) as error:
         raise Unreachable(f"{path}: {error!r}") from error
     failed: CrdtmemError = error_from_code(problem["code"], f"{path}: {problem['detail']}", "", {})

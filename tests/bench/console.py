@@ -1,7 +1,8 @@
 """Measures the console's pages on a node with many spaces, events and tasks.
 
 The node is a process of its own. While each page is fetched, a client reads a key again and again:
-its longest wait shows whether the page holds up others.
+its longest wait shows whether the page holds up others. A page that is unfinished is fetched again
+after a second, as a browser does.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from tests.console.furnished import furnish
 from tests.waiting import every
 
 PAGE_LIMIT_MS = 300
+_REFRESH_S = 1
 _PER_TRANSACTION = 1_000
 _PATHS = (
     "/", "/spaces", "/spaces?below=threads", "/spaces?name=threads/99", "/spaces/team",
@@ -32,10 +34,10 @@ _PATHS = (
     "/events/team?stream=calls&key=run-7", "/runs/team", "/runs/team?key=run-7", "/work",
     "/tasks/team", "/tasks/team?state=waiting", "/tasks/team?state=waiting&words=none",
     "/conflicts", "/budgets", "/activity", "/cluster", "/access", "/access/audit", "/persons",
-    "/persons?name=eve",
+    "/persons?name=eve", "/persons/erase?name=eve",
 )  # fmt: skip
-_WALKS = ("/persons?words=miller", "/persons/erase?name=eve")
-"""Pages that read all data, and are fetched only twice."""
+_WALKS = ("/persons?words=miller", "/persons/erase?name=eve&words=miller")
+"""Pages that read all data, and are opened only twice."""
 _OF_A_KEY = ("/", "/work", "/budgets", "/conflicts", "/activity")
 """Pages over all spaces, for a key that sees one."""
 
@@ -78,7 +80,7 @@ async def fill(client: Any, plan: Plan) -> None:
 
 
 async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "") -> Row:
-    waits_s, times_ms = [0.0], []
+    waits_s, times_ms, complete_ms = [0.0], [], []
 
     async def read_on() -> None:
         async for _ in every(0.005):
@@ -88,12 +90,22 @@ async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "
 
     reading = asyncio.create_task(read_on())
     for _ in range(rounds + 1):
-        began_s = time.perf_counter()
-        async with http.get(path, headers={"Authorization": f"Bearer {key}"}) as answer:
-            size = len(await answer.read())
-        times_ms.append(1_000 * (time.perf_counter() - began_s))
+        opened_s = time.perf_counter()
+        async for _ in every(_REFRESH_S):
+            began_s = time.perf_counter()
+            async with http.get(path, headers={"Authorization": f"Bearer {key}"}) as answer:
+                size = len(await answer.read())
+            times_ms.append(1_000 * (time.perf_counter() - began_s))
+            if "Refresh" not in answer.headers:
+                break
+        complete_ms.append(1_000 * (time.perf_counter() - opened_s))
     reading.cancel()
-    extra = {"first ms": round(times_ms[0]), "longest wait ms": round(1_000 * max(waits_s))}
+    extra = {
+        "first ms": round(times_ms[0]),
+        "slowest ms": round(max(times_ms)),
+        "first complete ms": round(complete_ms[0]),
+        "longest wait ms": round(1_000 * max(waits_s)),
+    }
     name, median_ms = path + (", for a key" if key else ""), statistics.median(times_ms[1:])
     return Row(name, median_ms, "ms", "limit", PAGE_LIMIT_MS, extra={**extra, "KiB": size >> 10})
 

@@ -102,6 +102,8 @@ class Operator:
         found = self.tab.get_by_role(role, name=name, exact=isinstance(name, str))
         async with self.tab.expect_navigation():
             await found.last.press("Enter")
+        await self.tab.get_by_text("This page reloads itself").wait_for(state="detached")
+        await self.tab.wait_for_load_state()
 
     async def type(self, label: str, text: str) -> None:
         await self.tab.get_by_label(label, exact=True).last.fill(text)

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 from yarl import URL
 
 from tests.server.serving import Answer, Served
+from tests.waiting import eventually_answered
 
 _VOID = {"meta", "input"}
 
@@ -68,9 +69,19 @@ class Page(html.parser.HTMLParser):
             self.buttons[data] = self._action
 
 
+async def finished(served: Served, path: str, **headers: str) -> Answer:
+    """Fetch a page, and again for as long as it says that it is unfinished."""
+
+    async def fetch() -> Answer | None:
+        answer = await served.ask("GET", path, headers=headers)
+        return None if "refresh" in answer.headers else answer
+
+    return await eventually_answered(fetch, f"finished page {path}")
+
+
 async def look(served: Served, path: str, status: int = 200, scripts: int = 0) -> Page:
     """Open a page as a browser does."""
-    answer = await served.ask("GET", path, headers={"Accept": "text/html,*/*;q=0.8"})
+    answer = await finished(served, path, Accept="text/html,*/*;q=0.8")
     assert answer.status == status, answer
     assert answer.headers["content-type"] == "text/html; charset=utf-8"
     policy = answer.headers["content-security-policy"]

@@ -9,7 +9,7 @@ from pathlib import Path
 from crdtmem.client.client import connect
 from crdtmem.crdt.redaction import redact_batch
 from tests.access.keyed import bearer, make_key
-from tests.console.page_reader import Page, look
+from tests.console.page_reader import Page, finished, look
 from tests.server.serving import Served, run
 
 _EVIL = "<script>alert(1)</script>\"'&{text}"
@@ -58,9 +58,9 @@ def test_activity_shows_what_authors_did_in_spaces_of_reader(tmp_path: Path) -> 
         assert _rows(page) == [recalled, *rows]
         assert "The sky is blue." in (await look(served, page.links["a fact"])).text
         assert "ring" in (await look(served, page.links["calls"], scripts=1)).text
-        seen = await served.ask("GET", "/activity", headers=reader)
+        seen = await finished(served, "/activity", **reader)
         assert _rows(Page(seen.value, scripts=1)) == [recalled, *rows[1:]]
-        hidden = await served.ask("GET", "/activity", headers=foreign)
+        hidden = await finished(served, "/activity", **foreign)
         assert _rows(Page(hidden.value, scripts=1)) == []
 
     run(tmp_path, scene)

@@ -143,6 +143,24 @@ def test_key_shows_its_last_use_and_is_revoked_by_an_operator(tmp_path: Path) ->
     run(tmp_path, scene)
 
 
+def test_verdict_compatible_is_listed_and_overruled(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("team").facts.of(user="eve")
+        rome, oslo = await facts.add("Lives in Rome"), await facts.add("Lives in Oslo")
+        await facts.relate(oslo.id, "compatible", rome.id)
+        path = f"/facts/team/{oslo.id}"
+        page = await look(served, path)
+        assert "1 compatible fact This fact is compatible with Lives in Rome" in page.text
+        assert (await press(served, path, {**page.fields, "relation": "replaces"})).status == 303
+        assert (await facts.verdict(oslo.id, rome.id)).relation == "replaces"
+        page = await look(served, path)
+        assert "compatible fact" not in page.text
+        assert (await press(served, path, {**page.fields, "relation": "compatible"})).status == 303
+        assert "1 compatible fact" in (await look(served, path)).text
+
+    run(tmp_path, scene)
+
+
 def test_erasure_removes_what_its_preview_showed_and_nothing_else(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory, path = served.node.memory, "/persons/erase"

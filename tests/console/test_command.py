@@ -63,11 +63,17 @@ def test_console_shows_every_page_of_a_store_that_no_program_has_open(short_fold
         async with _console(short_folder) as browser:
 
             async def fetch(path: str) -> bytes:
-                return await (await browser.get(URL(path, encoded=True))).read()
+                while True:
+                    answer = await browser.get(URL(path, encoded=True))
+                    data = await answer.read()
+                    if "Refresh" not in answer.headers:
+                        return data
 
             pages = await crawl(fetch, "/", *searches("alice", "team"))
             assert "The memory is ready." in pages["/"].text
             assert {"/activity", "/work", "/persons/erase?name=alice"} <= pages.keys()
+            for path in ("/access", "/access/audit", "/access/revoke?id=1"):
+                assert b"This store has no node, so it has no API keys" in await fetch(path)
             assert b"Lives in Oslo" in await fetch("/v1/export?about=alice")
             said = {"reason": "asked", "repeated": "alice"}
             await browser.post(
@@ -84,6 +90,7 @@ def test_console_changes_a_store_that_another_program_hosts(short_folder: Path) 
             await furnish(memory, "alice", "team")
             async with _console(short_folder, "agents.db") as browser:
                 await _retry_failed_task(browser, memory)
+                assert "This store has no node" in await (await browser.get("/access")).text()
 
     asyncio.run(scene())
 
@@ -93,6 +100,7 @@ def test_change_of_a_store_that_a_node_serves_is_in_its_audit_log(short_folder: 
         await furnish(served.node.memory, "alice", "team")
         async with _console(short_folder, "node.db") as browser:
             await _retry_failed_task(browser, served.node.memory)
+            assert "No API keys" in await (await browser.get("/access")).text()
         await eventually(lambda: served.node.audit.latest(1, "console: retry task"), "the record")
 
     run(short_folder, scene, store=f"sqlite:///{short_folder}/node.db")

@@ -41,6 +41,8 @@ own_desk = pytest.fixture(_desk, name="own_desk")
 
 async def check_look(tab: Any) -> None:
     """Check that a page fits the screen's width, has a few screens, and that axe finds nothing."""
+    await tab.get_by_text("This page reloads itself").wait_for(state="detached")
+    await tab.wait_for_load_state()
     width = tab.viewport_size["width"]
     assert await tab.evaluate("document.documentElement.scrollWidth") <= width, tab.url
     assert width < 1_000 or await tab.evaluate("document.body.scrollHeight") <= _SCREENS_PX, tab.url
@@ -94,7 +96,8 @@ def test_changes_ask_first_and_reach_the_audit_log(own_desk: Any) -> None:
             await operator.use(re.compile("450"))
             await tab.get_by_text("Overrule…").press("Enter")
             await confirm(operator, "Overrule")
-            assert await tab.get_by_text("Judged by").count() == 0
+            await tab.get_by_text(re.compile("compatible facts?$")).press("Enter")
+            await operator.sees("This fact is compatible with")
             await take(desk_tour.person, tab)
             name = await tab.get_by_label("Data about").input_value()
             await operator.use("Erase…")

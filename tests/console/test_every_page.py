@@ -14,7 +14,7 @@ from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.routing import Router
 from tests.access.keyed import bearer, make_key
 from tests.console.furnished import furnish
-from tests.console.page_reader import Page
+from tests.console.page_reader import Page, finished
 from tests.server.serving import Served, run
 
 _EVIL = "<i>\"'><script>alert(1)</script>&{{7*7}}"
@@ -39,7 +39,7 @@ async def crawl(fetch: Callable[[str], Awaitable[bytes]], *paths: str) -> dict[s
 
 def fetcher(served: Served, **headers: str) -> Callable[[str], Awaitable[bytes]]:
     async def fetch(path: str) -> bytes:
-        answer = await served.ask("GET", path, headers=headers)
+        answer = await finished(served, path, **headers)
         assert answer.status == 200, (path, answer.value)
         return answer.value
 

@@ -148,6 +148,8 @@ def test_page_of_answers_explains_their_scores(tmp_path: Path) -> None:
         nothing = await look(served, f"{path}?words=Bruno&contested=true")
         assert "Nothing that is remembered answers that." in nothing.text
         await look(served, f"{path}?words=x&as_of=then", 400)
+        refusal = await look(served, f"{path}?words=x&as_of=25:99", 400)
+        assert "'25:99' is not a moment. Write 2026-03-01" in refusal.text
 
     run(tmp_path, scene)
 

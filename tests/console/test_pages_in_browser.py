@@ -11,8 +11,10 @@ import pytest
 from crdtmem.cli.demo.cluster import LINKS, REGIONS
 from crdtmem.client.client import connect
 from tests.capabilities import needs
+from tests.console.test_slow_reads import WORDS, held_searches
 from tests.node.linked import LinkedNodes, linked_nodes
 from tests.server.browser_tab import open_tab
+from tests.server.serving import Served, run
 from tests.waiting import eventually_answered
 
 pytestmark = pytest.mark.slow
@@ -54,6 +56,19 @@ def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> No
             assert await tab.locator("svg .link.good").count() == 2
 
     _play(short_folder, scene)
+
+
+def test_slow_search_shows_its_result_without_scripts(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        held = await held_searches(served)
+        async with open_tab(served.base, java_script_enabled=False) as tab:
+            await tab.goto(WORDS)
+            await tab.get_by_text("so far").wait_for()
+            held.free.set()
+            await tab.get_by_text("Miller called").wait_for()
+        assert held.calls == 1
+
+    run(tmp_path, scene)
 
 
 def test_conflict_is_settled_by_keyboard_in_all_regions(short_folder: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from crdtmem.client.client import connect
 from tests.access.keyed import bearer, make_key
-from tests.console.page_reader import look
+from tests.console.page_reader import finished, look
 from tests.server.serving import Served, run
 
 _EVIL = "<script>alert(1)</script>"
@@ -33,7 +33,7 @@ def test_page_of_persons_shows_entries_and_erasures(tmp_path: Path) -> None:
         assert "requested by dpo" in page.text
         async with await connect(served.node.readiness()["control"]) as owner:
             reader = bearer(await make_key(owner, "read", "team"))
-        answer = await served.ask("GET", "/persons?words=miller", None, reader)
+        answer = await finished(served, "/persons?words=miller", **reader)
         assert answer.status == 200
         assert "Alice Miller called" not in str(answer.value)
         assert "Only a key of an operator" in str(answer.value)

@@ -667,7 +667,7 @@ class _MemoryVerbs:
             require(type(limit) is int and 0 < limit <= _SPACES_PER_PAGE, "the limit of a page")
             users = self._memory.engine.replica.facts.users
             first = () if after is None else decode_space(after)
-            if shown is None:
+            if shown is None and users.is_ordered():
                 request.set_result(list(islice(users.shown(first, hidden=HIDDEN_SPACES), limit)))
             else:
                 request.run(self._covered_page(shown, request.grant, first, limit))
@@ -691,9 +691,14 @@ class _MemoryVerbs:
         return list(filter(shown, await self._memory.spaces(prefix=prefix)))
 
     async def _covered_page(
-        self, shown: Callable[[SpaceName], bool], grant: Grant | None, after: SpaceName, limit: int
+        self,
+        shown: Callable[[SpaceName], bool] | None,
+        grant: Grant | None,
+        after: SpaceName,
+        limit: int,
     ) -> list[SpaceName]:
         """Return the next spaces that are ``shown``; other requests are served in between."""
+        await self._memory.turns.run(self._memory.engine.replica.facts.users.order_spaces())
         found: list[SpaceName] = []
         while len(found) < limit:
             users = self._memory.engine.replica.facts.users

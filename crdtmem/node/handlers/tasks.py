@@ -46,11 +46,11 @@ class _TaskVerbs:
 
     async def queues(self, request: VerbRequest, space: SpaceName | None) -> tuple[Any, int]:
         shown = shown_spaces(self._memory, request.grant)
-        counts = {
-            name: counted
-            for name, counted in (await self._reads.all_counts()).items()
-            if space in (None, name) and (shown is None or shown((*name, SPACE_LABEL)))
-        }
+
+        def is_wanted(queue: SpaceName) -> bool:
+            return space in (None, queue[:-1]) and (shown is None or shown(queue))
+
+        counts = await self._reads.all_counts(is_wanted)
         return [(name, counts[name]) for name in most_urgent(counts)], len(counts)
 
     def task_home(self, _: VerbRequest, space: SpaceName) -> Work:

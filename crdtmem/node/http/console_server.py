@@ -18,6 +18,7 @@ from aiohttp import web
 from crdtmem.errors import ConfigError, CrdtmemError, Forbidden
 from crdtmem.node.http.exchange import ExchangeServer, HttpExchange
 from crdtmem.node.http.origins import Origins
+from crdtmem.node.http.pages.slow_reads import SlowReads
 from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.pages.visit import ClientExchange, redirect
 from crdtmem.node.http.problems import Refusal, problem_of
@@ -40,6 +41,7 @@ class _ConsoleServer:
     def __init__(self, client: Client) -> None:
         self.origins = Origins(())
         self.body_bytes = client.limits.frame_bytes
+        self.slow_reads = SlowReads()
         self.secret = secrets.token_urlsafe(24)
         self._client = client
         # Browsers share cookies among the ports of a host, so each console needs a name of its own.
@@ -53,7 +55,7 @@ class _ConsoleServer:
         try:
             return await self._dispatch(request)
         except (Refusal, CrdtmemError) as error:
-            return problem_answer(request, *problem_of(error))
+            return await problem_answer(request, *problem_of(error))
 
     def _is_secret(self, text: str) -> bool:
         return hmac.compare_digest(text.encode(errors="replace"), self.secret.encode())
@@ -108,3 +110,4 @@ async def serving_console(client: Client, port: int) -> AsyncIterator[str]:
         yield f"http://{_HOST}:{runner.addresses[0][1]}/?secret={server.secret}"
     finally:
         await runner.cleanup()
+        server.slow_reads.clear()

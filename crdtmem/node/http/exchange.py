@@ -70,6 +70,7 @@ if TYPE_CHECKING:
 
     from crdtmem.node.http.consumers import HttpConsumers
     from crdtmem.node.http.origins import Origins
+    from crdtmem.node.http.pages.slow_reads import SlowReads
     from crdtmem.node.parts import NodeParts
 
 CONTEXT: Final = "X-Context"
@@ -145,6 +146,7 @@ class ExchangeServer(Protocol):
     origins: Origins
     sent_keys: IdempotencyKeys
     consumers: HttpConsumers
+    slow_reads: SlowReads
     latest_context: tuple[Mapping[int, int] | None, str]
     errors: Counter[str]
     body_bytes: int

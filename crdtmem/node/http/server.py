@@ -48,6 +48,7 @@ from crdtmem.node.http.exchange import HEADERS, PARTLY_WRITTEN, HttpExchange, Id
 from crdtmem.node.http.negotiation import encode
 from crdtmem.node.http.origins import Origins
 from crdtmem.node.http.pages.parts import page_headers, render
+from crdtmem.node.http.pages.slow_reads import SlowReads
 from crdtmem.node.http.problems import MEDIA_TYPE, Refusal, problem_of
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routes.blobs import BLOB_HELD_BYTES, is_blob_path
@@ -108,6 +109,7 @@ class HttpFace:
         # A lock per place, for requests that check a place and then write to it.
         self.write_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
         self.consumers = HttpConsumers()
+        self.slow_reads = SlowReads()
         self.closing = asyncio.Event()
         self.streams: set[asyncio.Task[Any]] = set()
         # For metrics: requests by route name, and errors by code.
@@ -159,6 +161,10 @@ class HttpFace:
             ) from error
         self._address = self._server.sockets[0].getsockname()[:2]
         self._connections.sweep()
+        # The first page lists spaces, and need not wait until they are sorted.
+        memory = self.node.memory
+        ordering = memory.engine.replica.facts.users.order_spaces()
+        memory.runtime.spawn(memory.turns.run_when_free(ordering))
         if self.certificate is not None:
             self._load_certificate()
             self.node.gate.watch_files(self._load_certificate)
@@ -208,6 +214,7 @@ class HttpFace:
 
     def end_connections(self) -> None:
         """End the streamed answers: their readers reconnect, and get the new replica id."""
+        self.slow_reads.clear()
         for task in list(self.streams):
             task.cancel()
 
@@ -224,6 +231,7 @@ class HttpFace:
             connections.pre_shutdown()
             await connections.shutdown(timeout_s)
             await self.consumers.close()
+            self.slow_reads.clear()
         if self._server is not None:
             await self._server.wait_closed()
             self._server = None
@@ -238,11 +246,13 @@ class HttpFace:
                 answer.headers.update(shared)
         return answer
 
-    def _refused(self, request: web.BaseRequest, error: CrdtmemError | Refusal) -> web.Response:
+    async def _refused(
+        self, request: web.BaseRequest, error: CrdtmemError | Refusal
+    ) -> web.Response:
         """Return an error as the answer, and count it."""
         status, problem, headers = problem_of(error)
         self.errors[problem["code"]] += 1
-        return problem_answer(request, status, problem, headers)
+        return await problem_answer(request, status, problem, headers)
 
     async def _answer_or_problem(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = request.protocol
@@ -254,21 +264,21 @@ class HttpFace:
                 connection.admit_request(size_bytes)
             return await self._dispatch(request)
         except (Refusal, CrdtmemError) as error:
-            return self._refused(request, error)
+            return await self._refused(request, error)
         except web.HTTPException as error:
             # Refused by aiohttp itself, such as an invalid upgrade to a WebSocket.
             said = Refusal("malformed_request", error.text or error.reason, status=error.status)
-            return self._refused(request, said)
+            return await self._refused(request, said)
         except ConnectionError as error:
             # The client has disconnected: aiohttp needs an answer, but cannot send it.
-            return self._refused(request, Closed(f"the connection was lost: {error}"))
+            return await self._refused(request, Closed(f"the connection was lost: {error}"))
         except RecursionError:
             too_deep = LimitExceeded("a value is nested too deep", hint="flatten it")
-            return self._refused(request, too_deep)
+            return await self._refused(request, too_deep)
         except Exception as error:  # noqa: BLE001 - a defect fails one request, not the node
             _log.error("a request failed unexpectedly", exc_info=error)
             failed = CrdtmemError("the node failed to answer", hint="see the node's log")
-            return self._refused(request, failed)
+            return await self._refused(request, failed)
         finally:
             connection.finish()
 
@@ -496,13 +506,14 @@ def _is_local(url: str) -> bool:
     return name is not None and is_loopback(name)
 
 
-def problem_answer(
+async def problem_answer(
     request: web.BaseRequest, status: int, problem: dict[str, Any], headers: dict[str, str]
 ) -> web.Response:
     """Return the answer to a failed request: a page for a browser, or else a problem document."""
     # Only browsers ask for HTML.
     if is_page := "text/html" in request.headers.get("Accept", ""):
-        body, media = render("problem", problem=problem), page_headers()
+        # On a thread: the first page imports Jinja2, and compiles its templates.
+        body, media = await asyncio.to_thread(render, "problem", problem=problem), page_headers()
     else:
         body, media = encode(problem), {"Content-Type": MEDIA_TYPE}
     if status == 401:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator,
 from itertools import islice
 from typing import Any, Final
 
-from sortedcontainers import SortedSet
+from sortedcontainers import SortedList
 
 from crdtmem.crdt.batch import Batch, Segment, SpaceName
 from crdtmem.crdt.chunks import keys_of
@@ -39,6 +39,7 @@ _NOTHING: Final[dict[str, Place]] = {}
 _FEW_SPACES: Final = 100
 """The ids of more spaces are added to the locator in bulk."""
 
+_SPACES_PER_SLICE: Final = 500
 _KEYS_PER_SLICE: Final = 2_000
 _KEYS_PER_TABLE: Final = 50
 """Opening a packed table takes as long as adding so many keys to the locator."""
@@ -84,8 +85,10 @@ class UserSpaces:
         self._homes: dict[SpaceName, list[SpaceName]] = {}
         self._spaces: list[SpaceName] = []
         self._numbers: dict[SpaceName, int] = {}
-        # The names that callers see, in order; made by the first listing.
+        # The names that callers see, in order; made by ``order_spaces`` or the first listing.
         self._shown: Any = None
+        # The spaces that it still lacks, the oldest last.
+        self._unordered: list[SpaceName] = []
         self._locator = Locator()
         # By home: the spaces whose ids the locator may lack, and whether it has some of them.
         self._behind: dict[SpaceName, dict[SpaceName, bool]] = {}
@@ -122,14 +125,35 @@ class UserSpaces:
         in_space = self._state.in_space
         new = list(islice(reversed(in_space), len(in_space) - self._examined))
         self._examined = len(in_space)
-        if self._shown is not None:
-            self._shown.update(map(home_of, new))
         for space in filter(is_user_space, reversed(new)):
             home = home_of(space)
             self._numbers[space] = len(self._spaces)
             self._spaces.append(space)
             self._homes.setdefault(home, []).append(space)
             self._behind.setdefault(home, {})[space] = False
+        if self._shown is not None and len(new) <= _SPACES_PER_SLICE:
+            self._order(new)
+        elif self._shown is not None:
+            self._unordered += new
+
+    def _order(self, spaces: Iterable[SpaceName]) -> None:
+        """Add discovered spaces to the names that callers see; only a home can come twice."""
+        names = dict.fromkeys(map(home_of, spaces))
+        self._shown.update([n for n in names if n not in self._homes or n not in self._shown])
+
+    def is_ordered(self) -> bool:
+        """Return whether ``shown`` has no spaces to sort first."""
+        self._discover()
+        if self._shown is None:
+            self._shown, self._unordered = SortedList(), list(reversed(self._state.in_space))
+        return not self._unordered
+
+    def order_spaces(self) -> Generator[None, None, None]:
+        """Sort the spaces for ``shown``, a slice at a time. Several callers share the work."""
+        while not self.is_ordered():
+            self._order(self._unordered[-_SPACES_PER_SLICE:])
+            del self._unordered[-_SPACES_PER_SLICE:]
+            yield
 
     def spaces_for(self, home: SpaceName, scopes: Mapping[str, str] | None) -> list[SpaceName]:
         """Return the spaces in which facts of these scopes may lie, the home first."""
@@ -151,10 +175,10 @@ class UserSpaces:
 
         A home stands for its users' spaces. Valid until the next write.
         """
-        self._discover()
+        if not self.is_ordered():
+            self._order(self._unordered)
+            self._unordered = []
         in_space = self._state.in_space
-        if self._shown is None:
-            self._shown = SortedSet(map(home_of, in_space))
         for name in self._shown.irange(after, inclusive=(False, True)):
             tables = in_space.get(name, {}).values()
             if name not in hidden and (any(one.size for one in tables) or self.hold_facts(name)):

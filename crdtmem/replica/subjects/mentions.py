@@ -45,6 +45,9 @@ from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
 
 _KEYS_AT_ONCE: Final = 1_000
+_KEYS_PER_SLICE: Final = 100
+"""Looking for words in so many small documents takes a few milliseconds."""
+
 _EVIDENCE: Final = "v"
 _SHOWN_CHARACTERS: Final = 300
 _SHORT_LETTERS: Final = 4
@@ -179,7 +182,8 @@ def mentions(
         yield []
     none: list[Mention] = []
     tables = yield from pausing(sorted_in_slices(tables, attrgetter("space", "datatype")), none)
-    for table, keys in walk(state, tables, partial(_sieve, query), in_order=True):
+    sieve = partial(_sieve, query)
+    for table, keys in walk(state, tables, sieve, in_order=True, keys_per_slice=_KEYS_PER_SLICE):
         if table.datatype == DocumentType.code:
             for key in keys:
                 yield from _document_mentions(table, key, query)

@@ -14,14 +14,20 @@ from tests.product.doors.http import Http
 from tests.product.rules.facts import add_fact
 from tests.product.rules.work import add, check_tasks
 from tests.product.step import Step, rule
+from tests.waiting import wait_until
 
 
 def open_page(step: Step, path: str, **form: str) -> Page:
     """Open a page of the step's node, or send its form; no page may show erased data."""
     base = step.product.door(Http, step.region).http
     sent = urlencode(form).encode() if form else None
-    with urlopen(Request(base + path, sent, {"Origin": base}), timeout=60) as answer:
-        data = answer.read()
+
+    def fetch() -> bytes:
+        # No form leads to a page that can be unfinished.
+        with urlopen(Request(base + path, sent, {"Origin": base}), timeout=60) as answer:
+            return b"" if "Refresh" in answer.headers else answer.read()
+
+    data = wait_until(fetch, f"finished page {path}")
     step.product.trace.append(f"  page {path} {form or ''}")
     page = Page(data, scripts=data.count(b"<script>"))
     step.product.check_not_erased(page.text, f"the page {path}")

@@ -7,10 +7,18 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.errors import UnknownName
+from crdtmem.errors import ConfigError, UnknownName
 from crdtmem.node.access.audit import RING
 from crdtmem.node.http.models.requests import QueryModel
-from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
+from crdtmem.node.http.pages.visit import (
+    ROWS,
+    ClientExchange,
+    PageHandler,
+    Visit,
+    form,
+    page,
+    redirect,
+)
 from crdtmem.wall_clock import now_us
 
 _PATH: Final = "/access/revoke"
@@ -35,6 +43,20 @@ class RevokeForm(KeyQuery):
     descendants: bool = Field(False, description="Also revoke the keys created with it.")
 
 
+def _of_node(handler: PageHandler) -> PageHandler:
+    """Wrap a handler whose verbs need a node, which the store of ``crdtmem console`` may lack."""
+
+    async def handle(visit: Visit) -> web.StreamResponse:
+        try:
+            return await handler(visit)
+        except ConfigError:
+            if not isinstance(visit.exchange, ClientExchange):
+                raise
+            return await visit.reply("no_node", section="access")
+
+    return handle
+
+
 def _page_of(visit: Visit, rows: list[dict[str, Any]], *columns: str) -> dict[str, Any]:
     """Return the values of a template for the rows that fit the query."""
     query: SearchQuery = visit.query()
@@ -49,6 +71,7 @@ def _has_ended(key: dict[str, Any]) -> bool:
     return key["revoked_us"] is not None or 0 < (key["expires_us"] or 0) <= now_us()
 
 
+@_of_node
 async def _keys(visit: Visit) -> web.StreamResponse:
     """Return a page of the API keys, the valid ones first."""
     keys = [{**key, "has_ended": _has_ended(key)} for key in await visit.call("api_keys", True)]
@@ -57,6 +80,7 @@ async def _keys(visit: Visit) -> web.StreamResponse:
     return await visit.reply("keys", **shown)
 
 
+@_of_node
 async def _audit(visit: Visit) -> web.StreamResponse:
     """Return a page of the audit log, the newest record first."""
     records = await visit.call("audit", RING, "")
@@ -64,6 +88,7 @@ async def _audit(visit: Visit) -> web.StreamResponse:
     return await visit.reply("audit", **shown)
 
 
+@_of_node
 async def _ask_to_revoke(visit: Visit) -> web.StreamResponse:
     """Return the question whether to revoke a key."""
     keys, key_id = await visit.call("api_keys", True), visit.query().id
@@ -75,6 +100,7 @@ async def _ask_to_revoke(visit: Visit) -> web.StreamResponse:
     return await visit.reply("revoke", section="access", key=key, children=len(children))
 
 
+@_of_node
 async def _revoke(visit: Visit) -> web.StreamResponse:
     """Revoke a key; the verb writes the audit log."""
     sent: RevokeForm = await visit.form()

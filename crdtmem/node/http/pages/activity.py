@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, page
 from crdtmem.recall.search import ASKED_KEPT
 
@@ -21,7 +23,12 @@ class ActivityQuery(OfSpaceQuery):
 async def _activity(visit: Visit) -> web.StreamResponse:
     """Return a page of the last hour's activity in the spaces that the visitor may read."""
     query: ActivityQuery = visit.query()
-    found = await visit.call("activity", query.labels(), query.before, query.until_us)
+    asked = "activity", query.labels(), query.before, query.until_us
+    # The first read of the history may have to index the log.
+    found = await visit.slow_read(asked, partial(visit.call, *asked))
+    if isinstance(found, Unfinished):
+        doing = "Reading the log"
+        return await visit.reply_unfinished(found, "Activity", doing, "/", section="activity")
     older = found["older"]
     return await visit.reply(
         "activity", script="" if query.before else "live", section="activity",

@@ -8,12 +8,12 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.export import from_text
-from crdtmem.api.facts import Claim, Facts, Remembered, missing
+from crdtmem.api.facts import Claim, Facts, Remembered, Verdict, missing
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.crdt.datatypes.fact import SCOPES, content_of
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
+from crdtmem.crdt.verdicts import COMPATIBLE, JUDGED, REPLACED_BY, REPLACES
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
@@ -109,6 +109,15 @@ async def _recall(visit: Visit) -> web.StreamResponse:
     )  # fmt: skip
 
 
+async def _compatible(visit: Visit) -> list[Verdict]:
+    """Return the verdicts ``compatible`` that a fact stores; ``Fact.verdicts`` leaves them out."""
+    stored = (await visit.memory.read(visit.space, "fact", visit.key)).value or {}
+    others = {one["fact_id"] for one in stored.get(JUDGED, ()) if one["relation"] == COMPATIBLE}
+    facts = visit.opened().facts
+    rulings = [await facts.verdict(visit.key, other) for other in sorted(others)]
+    return [one for one in rulings if one is not None and one.relation == COMPATIBLE]
+
+
 async def _fact(visit: Visit) -> web.StreamResponse:
     """Return the page of a fact: its claims by content, and its verdicts."""
     held = await visit.opened().facts.get(visit.key)
@@ -117,7 +126,8 @@ async def _fact(visit: Visit) -> web.StreamResponse:
     fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
     for claim in fact.claims or (fact,):
         groups.setdefault(content_of(claim.as_value()), []).append(claim)
-    pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in fact.verdicts]
+    verdicts = *fact.verdicts, *await _compatible(visit)
+    pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in verdicts]
     return await visit.reply(
         "fact", tab="facts", fact=fact, groups=groups, query=visit.query(),
         # A resolver may choose a value that equals no claim, or none at all.

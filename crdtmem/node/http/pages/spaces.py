@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import groupby, takewhile
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from aiohttp import web
@@ -14,6 +15,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, space_in_url
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.values import VALUE_DATATYPES, listed_files
 from crdtmem.node.http.pages.visit import Visit, page
 from crdtmem.node.http.routing import space_of
@@ -91,22 +93,31 @@ async def spaces_page(visit: Visit) -> web.StreamResponse:
     )  # fmt: skip
 
 
+async def _queue_of(visit: Visit) -> tuple[SpaceName, dict[str, int]]:
+    """Return the space whose tasks a summary counts, and their counts."""
+    space = visit.space
+    # Lists show the queue of a space as a space of its own.
+    is_queue = len(space) > 1 and space[-1] == SPACE_LABEL
+    for name in (space[:-1], space) if is_queue else (space,):
+        rows, _ = await visit.call("queues", name)
+        if rows:
+            return tuple(rows[0][0]), rows[0][1]
+    return space, {}
+
+
 async def _space(visit: Visit) -> web.StreamResponse:
     """Return what a space holds, with its policy and quotas."""
     space, memory = visit.space, visit.memory
     counts: dict[str, int] = await visit.call("contents", space)
-    queues = [space]
-    if len(space) > 1 and space[-1] == SPACE_LABEL:
-        # Lists show the queue of a space as a space of its own.
-        queues.insert(0, space[:-1])
-    found = {one: (await visit.call("queues", one))[0] for one in queues}
-    queue: Any = next((rows[0] for rows in found.values() if rows), (space, {}))
+    counted = await visit.slow_read(("summary", space), partial(_queue_of, visit))
+    queue, tasks = (space, {}) if isinstance(counted, Unfinished) else counted
     policy, own = await find_policy(memory, space)
     files, rest = await listed_files(visit, "", "", limit=None)
     return await visit.reply(
         "space", tab="spaces", counts=counts, usage=await memory.usage(space),
         values=sum(counts.get(name, 0) for name in VALUE_DATATYPES),
-        files=len(files), has_all_files=not rest, queue=tuple(queue[0]), tasks=queue[1],
+        files=len(files), has_all_files=not rest, queue=queue, tasks=tasks,
+        unfinished=counted if isinstance(counted, Unfinished) else None,
         policy=policy.as_shown(), has_own_policy=own.exists,
         spaces=await listed_spaces(visit, SpacesPageQuery(below=space_in_url(space)), _LISTED // 5),
     )  # fmt: skip

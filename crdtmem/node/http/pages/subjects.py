@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 from pydantic import Field
@@ -13,11 +15,16 @@ from pydantic import Field
 from crdtmem.api.subject_entries import entries_about
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.replica.subjects.mentions import Mention
+from crdtmem.wall_clock import now_us
 
 _ERASURES: Final = 5
 _PATH: Final = "/persons/erase"
+_KEPT_ENTRIES: Final = 1_000
+"""The entries of a result that are kept for its pages; a page beyond them searches again."""
 
 
 class PersonsQuery(QueryModel):
@@ -48,25 +55,105 @@ class EraseForm(QueryModel):
     requested_by: str = Field("", description="Who has asked for it.")
 
 
-def _entries(visit: Visit, found: Sequence[Mention] | None, first: int) -> dict[str, Any]:
-    end = first + ROWS
+class _Search(NamedTuple):
+    """What a page of persons looks for."""
+
+    name: str
+    words: str
+    derived: bool = False
+
+    @property
+    def reads_all(self) -> bool:
+        """Whether the search reads all data, since no index covers it."""
+        return bool(self.words) or self.derived
+
+    async def entries(self, visit: Visit) -> list[Mention]:
+        """Return all entries that the search finds."""
+        if not self.name:
+            return await visit.memory.mentions(self.words)
+        words = filter(None, [self.words])
+        return await entries_about(visit.memory, self.name, words, derived=self.derived)
+
+
+@dataclass(frozen=True)
+class _Found:
+    """The result of a complete search, with the entries of some of its pages."""
+
+    began_us: int
+    total: int
+    entries: list[Mention]
+    others: int = 0
+    """In a preview, the number of entries that are not marked as being about the person."""
+    digest: str = ""
+
+
+def _digest_of(others: list[Mention]) -> str:
+    """Return the digest of the entries of an erasure that are not about the person.
+
+    Entries about the person are erased whenever they were written. The others were found by words
+    or evidence, so only those that the operator has seen may be erased.
+    """
+    return sha256(" ".join(sorted(one.dot for one in others)).encode()).hexdigest()[:32]
+
+
+async def _found(
+    visit: Visit, search: _Search, first: int, *, is_preview: bool = False
+) -> _Found | Unfinished:
+    """Return the result of a search, with the entries around the page that begins at ``first``."""
+    reads, begin = visit.exchange.face.slow_reads, first - first % _KEPT_ENTRIES
+    kept = slice(begin, begin + _KEPT_ENTRIES + ROWS)
+
+    def preview(began_us: int, found: list[Mention]) -> _Found:
+        others = [one for one in found if search.name not in one.about]
+        # The entries that need a look come first.
+        found = others + [one for one in found if search.name in one.about]
+        return _Found(began_us, len(found), found[kept], len(others), _digest_of(others))
+
+    async def work() -> _Found:
+        async with reads.walks if search.reads_all else nullcontext():
+            began_us, found = now_us(), await search.entries(visit)
+        if is_preview:
+            return await asyncio.to_thread(preview, began_us, found)
+        return _Found(began_us, len(found), found[kept])
+
+    return await reads.result(
+        visit, (search, is_preview, begin), work,
+        has_more=lambda found: found.total > ROWS, is_further_page=first > 0,
+    )  # fmt: skip
+
+
+def _entries(visit: Visit, found: _Found | None, first: int) -> dict[str, Any]:
+    at, end = first % _KEPT_ENTRIES, first + ROWS
     return {
         "section": "persons",
-        "total": None if found is None else len(found),
-        "entries": (found or [])[first:end],
-        "more": len(found or ()) > end and visit.path_with(first=end),
+        "found": found,
+        "entries": [] if found is None else found.entries[at : at + ROWS],
+        "more": found is not None and found.total > end and visit.path_with(first=end),
     }
+
+
+async def _searching(
+    visit: Visit, read: Unfinished, search: _Search, title: str
+) -> web.StreamResponse:
+    """Return the page of a search that goes on: it has no entries, and offers no erasure."""
+    if search.reads_all:
+        doing = "Searching all data"
+        note = "No index covers this search, so it reads every entry and event. Clients go on."
+    else:
+        doing = "Searching for the person"
+        note = "The first search after a start also builds an index."
+    return await visit.reply_unfinished(
+        read, title, doing, path_to("persons"), note, section="persons"
+    )
 
 
 async def _persons(visit: Visit) -> web.StreamResponse:
     """Return what is held of a person, and the latest erasures."""
     query: PersonsQuery = visit.query()
-    found = None
-    if query.name:
-        words = filter(None, [query.words])
-        found = await entries_about(visit.memory, query.name, words, derived=False)
-    elif query.words:
-        found = await visit.memory.mentions(query.words)
+    search = _Search(query.name, query.words)
+    found = await _found(visit, search, query.first) if query.name or query.words else None
+    if isinstance(found, Unfinished):
+        return await _searching(visit, found, search, "Persons")
     erasures, end = await visit.if_allowed("erasures"), query.first_erasure + _ERASURES
     return await visit.reply(
         "persons", query=query, **_entries(visit, found, query.first),
@@ -76,30 +163,20 @@ async def _persons(visit: Visit) -> web.StreamResponse:
     )  # fmt: skip
 
 
-async def _erased_by(visit: Visit, asked: PreviewQuery | EraseForm) -> tuple[list[Mention], str]:
-    """Return the entries that an erasure removes, and a digest of those not about the person.
-
-    Entries about the person are erased whenever they were written. The others were found by words
-    or evidence, so only those that the operator has seen may be erased.
-    """
+async def _require_erasable(visit: Visit) -> None:
     visit.exchange.require("erase", ())
     await visit.require_whole_memory("crdtmem erase")
-    words = filter(None, [asked.words])
-    found = await entries_about(visit.memory, asked.name, words, derived=asked.derived)
-    # The entries that need a look come first.
-    found.sort(key=lambda one: asked.name in one.about)
-    others = sorted(one.dot for one in found if asked.name not in one.about)
-    return found, sha256(" ".join(others).encode()).hexdigest()[:32]
 
 
 async def _preview(visit: Visit) -> web.StreamResponse:
     """Return the entries that an erasure would remove, and the form that confirms it."""
     query: PreviewQuery = visit.query()
-    found, digest = await _erased_by(visit, query)
-    return await visit.reply(
-        "erase", query=query, previewed=digest, **_entries(visit, found, query.first),
-        others=sum(query.name not in one.about for one in found),
-    )  # fmt: skip
+    await _require_erasable(visit)
+    search = _Search(query.name, query.words, query.derived)
+    found = await _found(visit, search, query.first, is_preview=True)
+    if isinstance(found, Unfinished):
+        return await _searching(visit, found, search, "Preview of an erasure")
+    return await visit.reply("erase", query=query, **_entries(visit, found, query.first))
 
 
 def _names_person(text: str, sent: EraseForm) -> bool:
@@ -110,7 +187,7 @@ def _names_person(text: str, sent: EraseForm) -> bool:
 async def _erase(visit: Visit) -> web.StreamResponse:
     """Erase what the preview showed; the verb writes the audit log."""
     sent: EraseForm = await visit.form()
-    found, digest = await _erased_by(visit, sent)
+    await _require_erasable(visit)
     if sent.repeated != sent.name:
         raise InvalidValue("the typed name is not that of the preview", hint="go back, and type it")
     if not sent.reason.strip() or _names_person(sent.reason, sent):
@@ -118,13 +195,16 @@ async def _erase(visit: Visit) -> web.StreamResponse:
             "the reason is kept for good, so it has to be given, and must not name the person",
             hint="go back, and write one such as “asked by mail”",
         )
-    if digest != sent.previewed:
+    # Never a kept result: the words may find other entries by now.
+    found = await _Search(sent.name, sent.words, sent.derived).entries(visit)
+    others = [one for one in found if sent.name not in one.about]
+    if _digest_of(others) != sent.previewed:
         raise ConditionFailed(
             "the words now find other entries than in the preview", hint="go back, and reload"
         )
     await visit.memory.erase(
         sent.name, reason=sent.reason, requested_by=sent.requested_by, derived=sent.derived,
-        places=[one for one in found if sent.name not in one.about],
+        places=others,
     )  # fmt: skip
     return redirect("/persons#erasures")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, Literal
 
 from aiohttp import web
@@ -12,11 +13,13 @@ from crdtmem.errors import UnknownName
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.cluster_map import answers
 from crdtmem.node.http.pages.parts import path_to, value_text
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 
 _SEARCHED: Final = 500
 """The tasks among which one page looks for words, which no index covers."""
 _URGENT_STATES: Final = ("failed", "waiting", "claimed")
+_COUNTING: Final = "Counting the tasks"
 _PATH: Final = "/tasks/{space}/{id}"
 
 
@@ -57,7 +60,10 @@ class ChangeTaskForm(QueryModel):
 async def _work(visit: Visit) -> web.StreamResponse:
     """Return the queues that need attention most, and a page of the streams of all spaces."""
     query: WorkQuery = visit.query()
-    queues, total = await visit.call("queues", None)
+    counted = await visit.slow_read("work", partial(visit.call, "queues", None))
+    if isinstance(counted, Unfinished):
+        return await visit.reply_unfinished(counted, "Work", _COUNTING, "/", section="work")
+    queues, total = counted
     streams = await visit.memory.select(
         (), datatype="stream", after=query.after or None, limit=ROWS
     )
@@ -77,7 +83,11 @@ async def _tasks(visit: Visit) -> web.StreamResponse:
     """Return a page of the tasks in one state, the oldest first."""
     query: TasksPageQuery = visit.query()
     tasks = visit.opened().tasks
-    counts = (await tasks.counts()).as_value()
+    # The first read of a queue builds its index.
+    counted = await visit.slow_read(("tasks", visit.space), tasks.counts)
+    if isinstance(counted, Unfinished):
+        return await visit.reply_unfinished(counted, "Tasks", _COUNTING, "/", tab="tasks")
+    counts = counted.as_value()
     state = query.state or next(filter(counts.get, _URGENT_STATES), "all")
     limit = _SEARCHED if query.words.strip() else ROWS + 1
     read = await tasks.list("" if state == "all" else state, after=query.after, limit=limit)

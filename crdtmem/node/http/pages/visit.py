@@ -8,10 +8,10 @@ foreign web page can make a browser send: see ``HttpExchange.form``.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import parse_qsl
 
 from aiohttp import web
@@ -28,15 +28,19 @@ from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.routing import Route, space_of
 from crdtmem.replica.transaction import WriteOptions
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
 
+T = TypeVar("T")
+
 ROWS: Final = 25
 """The rows of a list, so that a page has a few screens."""
 
+_REFRESH: Final = {"Refresh": "1"}
 _READ_REFUSALS: Final = frozenset({404, 409, 410, 413, 429, 503, 504})
 _WRITE_REFUSALS: Final = _READ_REFUSALS | {412, 422, 507}
 
@@ -99,6 +103,35 @@ class Visit:
         """The key or id in the path."""
         return self.exchange.key
 
+    @property
+    def identity(self) -> Hashable:
+        """The visitor's API key with its rights; ``None`` without a key."""
+        grant = self.exchange.grant
+        return None if grant is None else (grant.key_id, grant.role, grant.spaces)
+
+    def has_ended(self) -> bool:
+        """Return whether the visitor's API key was revoked, or has expired."""
+        return self.exchange.grant is not None and self.exchange.grant.has_ended()
+
+    async def erasure_state(self) -> object:
+        """Return a value that changes whenever an erasure may have removed entries.
+
+        The digest of the erasures is not enough: entries leave the state some time after it has
+        changed. No verb tells that to every key, so a node is asked directly.
+        """
+        if not self._has_node:
+            listed = await self.memory.erasures()
+            return [(one["id"], [row["erased_us"] for row in one["members"]]) for one in listed]
+        memory = self.exchange.face.node.memory
+        erased, swept = memory.engine.replica.erased, len(memory.engine.eraser.swept)
+        return erased.digest, erased.late_arrivals, swept, erased.has_unreported(memory.replica_id)
+
+    async def slow_read(
+        self, question: Hashable, work: Callable[[], Coroutine[Any, Any, T]]
+    ) -> T | Unfinished:
+        """Return the result of a read that may go on after this request: see ``slow_reads``."""
+        return await self.exchange.face.slow_reads.result(self, question, work)
+
     def opened(self, options: WriteOptions | None = None) -> Space[Any]:
         """Return the space in the path; by default it is written as the author of the API key."""
         options = options or WriteOptions(self.exchange.author)
@@ -159,7 +192,10 @@ class Visit:
         return path + path_to("", **dict(parse_qsl(self.exchange.target.query)) | changes)[1:]
 
     async def reply(self, template: str, *, script: str = "", **values: Any) -> web.Response:
-        """Render a page on a thread, so that other requests are served meanwhile."""
+        """Render a page on a thread, so that other requests are served meanwhile.
+
+        A page with the value ``unfinished`` reloads itself.
+        """
         grant = self.exchange.grant
         role = Role.ADMIN if grant is None else grant.role
         is_operator = grant is None or grant.is_operator
@@ -169,7 +205,16 @@ class Visit:
         if "{space}" in self.exchange.route.path:
             values = {"space": self.space, "section": "spaces", **values}
         body = await asyncio.to_thread(render, template, script=script, **values)
-        return web.Response(body=body, headers={**HEADERS, **page_headers(script)})
+        refresh = {} if values.get("unfinished") is None else _REFRESH
+        return web.Response(body=body, headers={**HEADERS, **page_headers(script), **refresh})
+
+    async def reply_unfinished(
+        self, read: Unfinished, title: str, doing: str, back: str, note: str = "", **values: Any
+    ) -> web.Response:
+        """Return the page that stands for another until its read has ended."""
+        return await self.reply(
+            "unfinished", unfinished=read, title=title, doing=doing, back=back, note=note, **values
+        )
 
 
 PageHandler = Callable[[Visit], Awaitable[web.StreamResponse]]
