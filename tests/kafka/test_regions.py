@@ -252,6 +252,21 @@ def test_node_that_awaits_its_state_answers_members_only_with_codes_that_clients
     play(scene)
 
 
+def test_silent_node_counts_as_dead_but_not_right_after_a_pause_of_the_observer() -> None:
+    async def scene(brokers: Brokers) -> None:
+        node, counts = brokers.node(), []
+        directory, resumed_us = service_of(node).directory, node.runtime.now_us() + 8_000_000
+        for step in range(3):
+            with patch.object(
+                type(node.runtime), "now_us", return_value=resumed_us + step * 600_000
+            ):
+                directory.refresh()
+            counts.append(len(directory.others))
+        assert counts == [1, 1, 0]
+
+    play(scene, "eu", "us")
+
+
 async def _shards(brokers: Brokers, *numbers: int) -> None:
     """Tell the running nodes of each other's listeners, whose ports were not known at the start."""
     listed = tuple(f"{one}={address_of(brokers.node(shard=one))}" for one in numbers)

@@ -11,7 +11,7 @@ import pytest
 
 from crdtmem.crdt.version_vector import Context
 from tests.server.serving import Served, run
-from tests.waiting import eventually
+from tests.waiting import eventually, wait_until
 
 _CITY = "/v1/spaces/team/register/city"
 _RECEIVE_MS = 1_500
@@ -54,7 +54,9 @@ def test_pause_of_the_node_times_no_request_out(tmp_path: Path, sent_before: int
         wire = await served.wire()
         wire.send(request[:sent_before])
         await served.good("GET", _CITY)
-        time.sleep(2 * _RECEIVE_MS / 1_000)  # noqa: ASYNC251 - the node shares this event loop
+        # This wait blocks the event loop, which the node shares.
+        until_s = time.monotonic() + 2 * _RECEIVE_MS / 1_000
+        wait_until(lambda: time.monotonic() > until_s, "end of the pause")
         await served.good("GET", _CITY)
         wire.send(request[sent_before:])
         assert (await wire.answer())[0] == 200

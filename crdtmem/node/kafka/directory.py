@@ -30,6 +30,12 @@ _WRITER: Final = "kafka-writer:"
 _UNHEARD_US: Final = 3_000_000
 """For so long after its start, a node takes members for alive of which the mesh has no news yet."""
 
+_PROBE_US: Final = 2_000_000
+"""A node counts as dead once its connection has been silent for so long beyond a due probe."""
+
+_PAUSE_US: Final = 1_000_000
+"""After a longer pause of its own, a node reads its connections for so long before it judges."""
+
 
 class Directory:
     """The writers and the live Kafka nodes of the cluster, as of the last ``refresh``."""
@@ -37,6 +43,7 @@ class Directory:
     def __init__(self, node: NodeParts) -> None:
         self._node = node
         self._revision: object = None
+        self._refreshed_us = self._awake_since_us = 0
         self._registrations: list[Registration] = []
         # By replica: the generation, the dot of the record, and its content.
         self._announced: dict[int, tuple[int, int, Announcement]] = {}
@@ -49,7 +56,10 @@ class Directory:
 
     def refresh(self) -> None:
         """Follow the state and the mesh."""
-        engine = self._node.memory.engine
+        engine, now_us = self._node.memory.engine, self._node.runtime.now_us()
+        if now_us - self._refreshed_us > _PAUSE_US:
+            self._awake_since_us = now_us
+        self._refreshed_us = now_us
         revision = engine.state.digest_of(SYSTEM_SPACE).value(), engine.replica_id
         is_changed, self._revision = revision != self._revision, revision
         if is_changed:
@@ -83,16 +93,26 @@ class Directory:
     def _is_alive(self, replica: int, generation: int) -> bool:
         """Return whether a node runs in the generation of its record.
 
-        A suspect without a connection counts as dead: waiting for the mesh's verdict would double
-        the pause of a failover, and a mistake only repeats events.
+        A suspect without a connection counts as dead, and so does a node whose connection has
+        fallen silent: waiting for the mesh's verdict would double the pause of a failover, and a
+        mistake only repeats events.
         """
         node = self._node
+        if self._has_fallen_silent(replica):
+            return False
         view = None if node.meshing.mesh is None else node.meshing.mesh.view(replica)
         is_connected = replica in node.memory.engine.sync.by_replica
         if view is None:
             return is_connected or node.runtime.elapsed_us() - node.started_at_us < _UNHEARD_US
         is_up = view.state is State.ALIVE or (view.state is State.SUSPECT and is_connected)
         return is_up and view.record.generation == generation
+
+    def _has_fallen_silent(self, replica: int) -> bool:
+        sync, now_us = self._node.memory.engine.sync, self._refreshed_us
+        session = sync.by_replica.get(replica)
+        if session is None or now_us - self._awake_since_us < _PAUSE_US:
+            return False
+        return now_us - session.received_us > sync.config.ping_us + _PROBE_US
 
     @property
     def regions(self) -> set[str]:

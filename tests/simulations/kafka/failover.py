@@ -13,14 +13,18 @@ TITLE = "A Kafka group works in one region, and in another when that dies"
 SIMULATOR_ONLY = "it drives the listeners without sockets"
 
 
-def _expect_work(stage: Stage, kafka: KafkaListeners, group: str, *sides: Whom) -> None:
+def _expect_work(
+    stage: Stage, kafka: KafkaListeners, group: str, *sides: Whom, within_s: int = 10
+) -> None:
     """Wait until a group works at one machine of each side, and see that it stays there."""
 
     def has_settled() -> bool:
         at = set(kafka.working(group))
         return len(at) == len(sides) and all(at.intersection(stage.named(one)) for one in sides)
 
-    took_s = stage.wait_until(has_settled, f"group that works once in each of {sides}", within_s=30)
+    took_s = stage.wait_until(
+        has_settled, f"group that works once in each of {sides}", within_s=within_s
+    )
     at = kafka.working(group)
     stage.run(3)
     stage.expect(kafka.working(group) == at, f"after {took_s:.1f} s {group} stays at {at}")
@@ -55,7 +59,8 @@ def play(stage: SimulatedStage) -> None:
     _expect_work(stage, kafka, "audit", home)
     kafka.consumers.remove(members.pop(home))
     stage.crash(home, silent=True)
-    _expect_work(stage, kafka, "billing", stage.others(home))
+    # A claim may have to wait for an acknowledgement that another node of its region relays.
+    _expect_work(stage, kafka, "billing", stage.others(home), within_s=15)
     _expect_work(stage, kafka, "audit", min(members))
     stage.restart(home)
     _expect_work(stage, kafka, "audit", home)
@@ -63,4 +68,4 @@ def play(stage: SimulatedStage) -> None:
     (home,) = [region for region in members if kafka.working("billing")[0] in stage.named(region)]
     stage.say(f"the member in {home} dies")
     kafka.consumers.remove(members.pop(home))
-    _expect_work(stage, kafka, "billing", list(members))
+    _expect_work(stage, kafka, "billing", list(members), within_s=30)
