@@ -134,35 +134,42 @@ def _spelled(plain: bytes, spelling: Any) -> bytes:
 
 
 class StoredEvent:
-    """An event of one writer, decoded as far as its partition and time."""
+    """An event of one writer, decoded as far as its partition and time.
 
-    __slots__ = ("_own", "_parts", "_replica", "_whole", "bucket", "offset", "time_ms")
+    ``plain`` is its record if that has only a key, and text or bytes. Such an event keeps nothing
+    else, so the garbage collector has little to walk while a page waits for its consumer.
+    """
+
+    __slots__ = ("_own", "_replica", "_whole", "bucket", "offset", "plain", "time_ms", "written_us")
+
+    plain: Record | None
+    bucket: int
+    time_ms: int
 
     def __init__(self, replica: int, sequence: int, data: bytes) -> None:
-        self._replica, self.offset = replica, sequence
-        self._whole = whole = unpack(data)
-        self._parts = parts = whole[5] + _NO_PARTS[len(whole[5]) :]
-        own = parts[3] and parts[3].get(KAFKA)
+        whole = unpack(data)
+        self.offset, self.written_us, parts = sequence, whole[1], whole[5]
+        own = len(parts) > 3 and parts[3] and parts[3].get(KAFKA)
         bucket: Any
         time_ms: Any
         bucket, time_ms = (own.get("bucket"), own.get("time_ms")) if type(own) is dict else (0, "")
-        is_record = type(bucket) is type(time_ms) is int and time_ms.bit_length() < 64
-        self._own: dict[str, Any] | None = own if is_record else None
-        self.time_ms: int = time_ms if is_record else self.written_ms
-        self.bucket: int = (
-            bucket if is_record else bucket_of_row(replica, sequence, data)
-        ) % BUCKETS
-
-    @property
-    def written_ms(self) -> int:
-        """When the writer published the event, by its own clock."""
-        at_us: int = self._whole[1]
-        return at_us // 1_000
+        if not (type(bucket) is type(time_ms) is int and time_ms.bit_length() < 64):
+            own, bucket, time_ms = {}, bucket_of_row(replica, sequence, data), whole[1] // 1_000
+        self.bucket, self.time_ms = bucket % BUCKETS, time_ms
+        if len(own) == 2 and len(parts) == 4 and len(whole) == 6:
+            value, kind, key, headers = parts
+            raw = value.encode() if type(value) is str else value
+            if type(raw) is bytes and len(headers) == 1 and not kind:
+                self.plain = sequence, time_ms, key.encode() if key else None, raw, ()
+                return
+        self.plain, self._replica, self._whole, self._own = None, replica, whole, own
 
     def record(self) -> Record:
         """Return the event as a record."""
-        value, kind, key, headers, answers = self._parts
-        own, raw, raw_key = self._own or {}, _raw(value), key.encode() or None
+        if self.plain is not None:
+            return self.plain
+        value, kind, key, headers, answers = self._whole[5] + _NO_PARTS[len(self._whole[5]) :]
+        own, raw, raw_key = self._own, _raw(value), key.encode() or None
         if len(own) == 2 and len(headers) == 1 and not (kind or answers or self._whole[6:]):
             return self.offset, self.time_ms, raw_key, raw, ()
         if raw and SPELLING in own:

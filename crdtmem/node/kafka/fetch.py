@@ -117,10 +117,7 @@ class _Fetch:
                 )
                 return after
             self.pages[log.place, log.writer] += 1
-            for event in page.events:
-                part = by_bucket.get(event.bucket)
-                if part is not None and event.offset > part.passed and not part.is_full:
-                    self._take(part, event)
+            self._distribute(page.events, by_bucket)
             after = page.through
             for part in parts:
                 if not part.is_full:
@@ -132,18 +129,26 @@ class _Fetch:
                 break
         return after
 
-    def _take(self, part: _Partition, event: StoredEvent) -> None:
-        _, _, key, value, headers = record = event.record()
-        size_bytes = _RECORD_BYTES + len(key or b"") + len(value or b"")
-        if headers:
-            size_bytes += sum([len(name) + len(one or b"") + 4 for name, one in headers])
-        fits = part.size_bytes + size_bytes <= part.room_bytes
-        if self.size_bytes and not (fits and self.size_bytes + size_bytes <= self._room_bytes):
-            part.is_full, part.passed = True, event.offset - 1
-            return
-        part.records.append(record)
-        part.size_bytes += size_bytes
-        self.size_bytes += size_bytes
+    def _distribute(self, events: list[StoredEvent], by_bucket: dict[int, _Partition]) -> None:
+        """Give each event to its partition if that has room; the first of a fetch always has."""
+        total_bytes, room_bytes = self.size_bytes, self._room_bytes
+        for event in events:
+            part = by_bucket.get(event.bucket)
+            if part is None or event.offset <= part.passed or part.is_full:
+                continue
+            _, _, key, value, headers = record = event.plain or event.record()
+            size_bytes = _RECORD_BYTES + (len(key) if key else 0) + (len(value) if value else 0)
+            if headers:
+                size_bytes += sum([len(name) + len(one or b"") + 4 for name, one in headers])
+            part_bytes = part.size_bytes + size_bytes
+            is_over = part_bytes > part.room_bytes or total_bytes + size_bytes > room_bytes
+            if is_over and total_bytes:
+                part.is_full, part.passed = True, event.offset - 1
+                continue
+            part.records.append(record)
+            part.size_bytes = part_bytes
+            total_bytes += size_bytes
+        self.size_bytes = total_bytes
 
     def answer(self, part: _Partition, log: WriterLog, last: int) -> Body:
         """Return the answer for a partition; ``last`` is its writer's last event, if needed."""

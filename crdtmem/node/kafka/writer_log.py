@@ -223,7 +223,7 @@ class WriterLog:
         while high - low > _PAGE_EVENTS:
             middle = (low + high) // 2
             events = (await self.page(middle, 1)).events
-            is_early = bool(events) and events[0].written_ms < time_ms
+            is_early = bool(events) and events[0].written_us < time_ms * 1_000
             low, high = (middle, high) if is_early else (low, middle)
         found: dict[int, StoredEvent] = {}
         async for events in self._between(max(low - LOOKED_BACK, 0), last):
