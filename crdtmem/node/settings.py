@@ -438,9 +438,9 @@ class HttpSettings(ListenerSettings):
     50 KiB and one descriptor."""
 
     receive_ms: Pause = 10_000
-    """How long the head of a request may take to arrive, and then its body; a pause of the node does
-    not count. A lower value frees the connections of slow or silent clients sooner; a higher one
-    suits bad links."""
+    """How long the head of a request may take to arrive, and then its body; a pause of the node
+    does not count. A lower value frees the connections of slow or silent clients sooner; a higher
+    one suits bad links."""
 
     stalled_ms: Pause = 30_000
     """How long a client may leave its answer unread before its connection is closed. An unread

@@ -149,7 +149,7 @@ class StoredEvent:
     def __init__(self, replica: int, sequence: int, data: bytes) -> None:
         whole = unpack(data)
         self.offset, self.written_us, parts = sequence, whole[1], whole[5]
-        own = len(parts) > 3 and parts[3] and parts[3].get(KAFKA)
+        own: Any = len(parts) > 3 and parts[3] and parts[3].get(KAFKA)
         bucket: Any
         time_ms: Any
         bucket, time_ms = (own.get("bucket"), own.get("time_ms")) if type(own) is dict else (0, "")
