@@ -99,5 +99,5 @@ def _way_out(shown: list[Conflict]) -> str:
     first = shown[0]
     space = space_text(first.space)
     if first.datatype == _FACT:
-        return f"to settle one: crdtmem facts resolve {space} {first.key}"
+        return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
     return "to settle one: write its value again, or open /conflicts of a node in a browser"

@@ -81,6 +81,27 @@ def test_erased_record_leaves_fetches_ends_and_files() -> None:
     play(scene)
 
 
+def test_search_for_words_finds_all_that_a_producer_sent_and_no_note_of_the_listener() -> None:
+    holding = [
+        record(b'{"to": "Wilma", "to": "x"}'),
+        record(b"a", b"\0\0\nWilma"),
+        record(b"b", headers=[("to", b"Wilma"), ("to", b"x")]),
+    ]
+
+    async def scene(brokers: Brokers) -> None:
+        client, memory = await brokers.client(), brokers.node().memory
+        await client.put(*holding, record(b'{"n": 1.50}', time_ms=1_798_448_333_455))
+        found = await memory.mentions("Wilma")
+        assert len(found) == len(holding)
+        for words in ("48333", "bucket", "spelling"):
+            assert await memory.mentions(words) == []
+        assert [one.text for one in await memory.mentions("1.5")] == ["n 1.5"]
+        await memory.erase("wilma", reason="asked", places=found)
+        assert await client.values() == [b'{"n": 1.50}']
+
+    play(scene)
+
+
 def test_undo_of_a_producer_publishes_events_that_take_its_records_back() -> None:
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client()

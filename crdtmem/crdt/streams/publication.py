@@ -7,6 +7,7 @@ staging call it without the datatype, and so take only events to which no rule a
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from crdtmem.crdt.codec import freeze
@@ -22,6 +23,9 @@ KAFKA: Final = "kafka"
 
 SPELLING: Final = "spelling"
 """The part of that header which holds the producer's bytes of a JSON value."""
+
+HEXADECIMAL: Final = re.compile("(?:[0-9a-f]{2})*")
+_NOTES: Final = {"bucket": int, "time_ms": int, "hex": bool, SPELLING: bytes}
 
 
 def event_parts(
@@ -51,6 +55,20 @@ def without_spelling(headers: Any) -> Any:
     if type(own) is not dict or SPELLING not in own:
         return headers
     return {**headers, KAFKA: {name: one for name, one in own.items() if name != SPELLING}}
+
+
+def given_parts(key: str, headers: dict[str, Any]) -> tuple[Any, ...]:
+    """Return what a search reads of an event's headers: all but the notes of Kafka's listener.
+
+    A number would otherwise be found in every timestamp. A key that the listener has stored in
+    hexadecimal is added as its bytes.
+    """
+    own = headers.get(KAFKA)
+    if type(own) is not dict or not type(own.get("bucket")) is type(own.get("time_ms")) is int:
+        return (headers,)
+    rest = [one for name, one in own.items() if type(one) is not _NOTES.get(name)]
+    raw_key = bytes.fromhex(key) if "hex" in own and HEXADECIMAL.fullmatch(key) else None
+    return {name: one for name, one in headers.items() if name != KAFKA}, rest, raw_key
 
 
 def kind_of(parts: tuple[Any, ...]) -> str:

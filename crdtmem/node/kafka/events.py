@@ -20,7 +20,6 @@ another value, key, kind or author than agents see.
 from __future__ import annotations
 
 import json
-import re
 import zlib
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
@@ -30,7 +29,7 @@ from crdtmem.crdt.codec import freeze, unpack
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Dot
 from crdtmem.crdt.streams.event import bucket_of_row
-from crdtmem.crdt.streams.publication import KAFKA, SPELLING
+from crdtmem.crdt.streams.publication import HEXADECIMAL, KAFKA, SPELLING
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.node.containers import check_json
@@ -47,13 +46,23 @@ _DOT: Final = "crdtmem-dot"
 _RESERVED: Final = frozenset({_KIND, _ANSWERS, _ABOUT, _AUTHOR, _DOT})
 """The headers of a record that stand for parts of the event."""
 
-_HEXADECIMAL: Final = re.compile("(?:[0-9a-f]{2})*")
 _OPENING: Final = (b"{", b"[")
 _MOST_SPELLED_BYTES: Final = 4 << 20
 _NO_PARTS: Final = (None, "", "", None, "")
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 
 _Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+
+
+def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Refuse a repeated name, whose first value consumers would see, but no rule and no search."""
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        raise ValueError("an object repeats a name")
+    return members
+
+
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_members)
 
 
 def publication(place: Place, bucket: int, record: Record) -> Operation:
@@ -97,7 +106,7 @@ def _value(raw: bytes | None, own: dict[str, Any]) -> Any:
         return text
     try:
         check_json(raw)
-        value = freeze(json.loads(text))
+        value = freeze(_DECODER.decode(text))
         plain = _ENCODER.encode(value).encode()
     except (ValueError, RecursionError, InvalidValue, LimitExceeded):
         return text
@@ -128,7 +137,7 @@ def _spelled(plain: bytes, spelling: Any) -> bytes:
     try:
         unpacker = zlib.decompressobj(zdict=plain)
         raw = unpacker.decompress(spelling, _MOST_SPELLED_BYTES)
-        return raw if json.loads(raw) == json.loads(plain) else plain
+        return raw if _DECODER.decode(raw.decode()) == json.loads(plain) else plain
     except (zlib.error, TypeError, ValueError, RecursionError):
         return plain
 
@@ -174,7 +183,7 @@ class StoredEvent:
             return self.offset, self.time_ms, raw_key, raw, ()
         if raw and SPELLING in own:
             raw = _spelled(raw, own[SPELLING])
-        if "hex" in own and _HEXADECIMAL.fullmatch(key):
+        if "hex" in own and HEXADECIMAL.fullmatch(key):
             raw_key = bytes.fromhex(key)
         parts = [(_KIND, kind), (_ANSWERS, answers)]
         parts += [(_ABOUT, name) for persons in self._whole[6:] for name in persons]

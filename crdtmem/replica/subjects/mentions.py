@@ -36,6 +36,7 @@ from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import PART_OF, Event, EventRow, event_of
+from crdtmem.crdt.streams.publication import given_parts
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
@@ -307,7 +308,8 @@ class EventSearch:
 def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> Mention | None:
     place = row.space, StreamType.name, row.stream, event.key or None
     stamp = event.author, event.region, event.at_us, event.dot, event.about
-    return _mention_if_words_match(query, place, (event.value, event.headers), stamp)
+    content = event.value, *given_parts(event.key, event.headers)
+    return _mention_if_words_match(query, place, content, stamp)
 
 
 def _entries(table: Table, key: str) -> list[tuple[Field | None, Entry]]:
