@@ -141,14 +141,15 @@ def _bills(ledger: Ledger) -> list[Step]:
 def order(ledger: Ledger) -> Findings:
     """Check that the events of a key are first billed in the order in which they were published.
 
-    That order is known for the events of one replica, and for a call and its result.
+    That order is known for the events of one replica, and for a call and its result. Events without
+    a key are spread over the buckets, and have no order.
     """
     billed: set[str] = set()
     answered: set[str] = set()
     last: dict[tuple[str, str], int] = {}
     late = []
     for event in [event for step in _bills(ledger) for event in step.details["events"]]:
-        if name_of(event) in billed:
+        if not event.key or name_of(event) in billed:
             continue
         billed.add(name_of(event))
         replica, _, sequence = event.dot.rpartition(":")
