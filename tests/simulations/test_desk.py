@@ -356,6 +356,12 @@ def test_checks_pass_what_is_not_promised(happen: Plant) -> None:
     assert run.found() == []
 
 
+def test_order_is_not_expected_of_events_without_a_key() -> None:
+    run = Run()
+    run.bill(*[replace(event(at, "error", ""), key="") for at in (9, 8)])
+    assert judge(run.ledger, run.nodes)["order"] == []
+
+
 def test_checks_pass_a_sound_run() -> None:
     assert Run().found() == []
 
