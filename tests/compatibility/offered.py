@@ -32,11 +32,13 @@ DOCUMENTED = {
     "crdtmem.crdt.entries": "Entry",
     "crdtmem.crdt.resolvers.base": "recency",
     "crdtmem.integrations.anthropic": "AsyncMemoryTool MemoryTool",
-    "crdtmem.integrations.claude": "CrdtSessionStore",
+    "crdtmem.integrations.bridge.postgres": "vector_of",
+    "crdtmem.integrations.claude": "CrdtEvents CrdtSessionStore",
     "crdtmem.integrations.folder.conformance": "CHECKS",
     "crdtmem.integrations.langgraph": "CrdtSaver CrdtStore",
     "crdtmem.integrations.langgraph.conformance": "CHECKS",
-    "crdtmem.integrations.openai": "CrdtSession",
+    "crdtmem.integrations.langgraph.events": "CrdtEvents",
+    "crdtmem.integrations.openai": "CrdtEvents CrdtSession",
     "simulations.stage": "Stage",
 }
 """The names that the manual imports from other modules than ``crdtmem``."""
@@ -191,6 +193,8 @@ def defined_in(module: str, name: str) -> Iterator[str]:
         elif isinstance(node, ast.AnnAssign) and ast.unparse(node.target) == original:
             yield f"{module}.{name}"
         elif isinstance(node, ast.ClassDef) and node.name == original:
+            if not any(getattr(part, "name", "") == "__init__" for part in node.body):
+                yield f"{module}.{name}"
             for part in node.body:
                 if not isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef):
                     continue

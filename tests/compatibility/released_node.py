@@ -16,8 +16,10 @@ from typing import Any, Self
 from tests.capabilities import RELEASES
 from tests.servers import cached
 
-WHEELS = {"0.1.0": ".", "0.2.0": "8046874e", "0.3.0": "701c2d05"}
-"""The folder of each release's wheel."""
+WHEELS = {"0.1.0": ".", "0.2.0": "8046874e", "0.3.0": "701c2d05", "0.4.0": "2f31c4f0"}
+"""The folder of each release's wheel, oldest first. Since 0.2.0 it is named after the commit."""
+
+LAST_RELEASE = list(WHEELS)[-1]
 
 
 def unpacked(version: str, program: Path) -> dict[str, str]:

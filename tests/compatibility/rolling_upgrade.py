@@ -1,14 +1,15 @@
-"""Upgrades a cluster of commit 50cdb80 one node at a time, while clients write.
+"""Upgrades a cluster of a release one node at a time, while clients write.
 
-``python -m tests.compatibility.rolling_upgrade`` runs it. Three released nodes with a sealed mesh
-are stopped one after the other, and started again with this version on the same store. Meanwhile a
-program of each version writes through them. For each program it prints how many writes were
-acknowledged, how many of these are missing at any node in the end, the errors that it got, and its
-longest pause between two acknowledged writes.
+``python -m tests.compatibility.rolling_upgrade [VERSION]`` runs it, by default from the last
+release. Three released nodes with a sealed mesh are stopped one after the other, and started again
+with this version on the same store. Meanwhile a program of each version writes through them. For
+each program it prints how many writes were acknowledged, how many of these are missing at any node
+in the end, the errors that it got, and its longest pause between two acknowledged writes.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import shutil
@@ -25,7 +26,7 @@ from typing import Any, NamedTuple, Self
 from crdtmem import connect_sync
 from crdtmem.node.peers.keyring import create_ring
 from tests.capabilities import ROOT
-from tests.compatibility.released_node import ReleasedNode
+from tests.compatibility.released_node import LAST_RELEASE, WHEELS, ReleasedNode
 from tests.node.processes import NodeProcess, crdtmem
 from tests.waiting import wait_until
 
@@ -137,8 +138,8 @@ def _arguments(home: Path, peers: Iterable[ReleasedNode | NodeProcess]) -> list[
     ]
 
 
-def upgrade(folder: Path, write: Callable[[str], object]) -> list[Outcome]:
-    """Upgrade three nodes one by one, and return the outcome of each program's writes."""
+def upgrade(folder: Path, version: str, write: Callable[[str], object]) -> list[Outcome]:
+    """Upgrade three nodes of a release one by one; return the outcome of each program's writes."""
     homes = [folder / region for region in _REGIONS]
     create_ring(folder / "ring")
     cluster: dict[Path, ReleasedNode | NodeProcess] = {}
@@ -147,7 +148,7 @@ def upgrade(folder: Path, write: Callable[[str], object]) -> list[Outcome]:
             home.mkdir()
             shutil.copy(folder / "ring", home / "ring")
             flags = [*_arguments(home, cluster.values()), "--set=mesh.plain_text=false"]
-            cluster[home] = stack.enter_context(ReleasedNode(home, *flags))
+            cluster[home] = stack.enter_context(ReleasedNode(home, *flags, version=version))
         urls = [node.url for node in cluster.values()]
         # Each begins at another node. The folder of a released node has its program.
         writers = [
@@ -172,8 +173,11 @@ def upgrade(folder: Path, write: Callable[[str], object]) -> list[Outcome]:
 
 def main() -> None:
     """Upgrade a cluster in a temporary folder, and print a line for each program."""
+    parser = argparse.ArgumentParser(prog="python -m tests.compatibility.rolling_upgrade")
+    parser.add_argument("version", nargs="?", choices=WHEELS, default=LAST_RELEASE)
+    version = parser.parse_args().version
     with tempfile.TemporaryDirectory() as folder:
-        outcomes = upgrade(Path(folder), sys.stdout.write)
+        outcomes = upgrade(Path(folder), version, sys.stdout.write)
     for one in outcomes:
         errors = ", ".join(f"{count} {code}" for code, count in one.errors.items()) or "none"
         sys.stdout.write(

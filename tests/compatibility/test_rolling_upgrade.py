@@ -1,4 +1,4 @@
-"""A cluster of commit 50cdb80 is upgraded one node at a time, and no client notices."""
+"""A cluster of a release is upgraded one node at a time, and no client notices."""
 
 from __future__ import annotations
 
@@ -7,14 +7,22 @@ from pathlib import Path
 import pytest
 
 from tests.capabilities import needs
+from tests.compatibility.released_node import WHEELS
 from tests.compatibility.rolling_upgrade import upgrade
 
 pytestmark = [pytest.mark.slow]
 
+FIRST, *BETWEEN, LAST = WHEELS
 
-def test_no_acknowledged_write_is_lost_while_nodes_are_upgraded(tmp_path: Path) -> None:
+
+@pytest.mark.parametrize(
+    "version", [FIRST, *(pytest.param(one, marks=pytest.mark.deep) for one in BETWEEN), LAST]
+)
+def test_no_acknowledged_write_is_lost_while_nodes_are_upgraded(
+    version: str, tmp_path: Path
+) -> None:
     needs("releases")
-    outcomes = upgrade(tmp_path, lambda _: None)
+    outcomes = upgrade(tmp_path, version, lambda _: None)
     assert [outcome.version for outcome in outcomes] == ["released", "present"]
     for outcome in outcomes:
         assert outcome.acknowledged >= 400

@@ -71,9 +71,11 @@ class Released(Door):
 
     def answer(self, call: Call) -> Answer:
         method, _, options = links_of(call)[-1]
-        # A client computes an undo itself, and those of releases do so wrongly across gaps.
+        # A client computes an undo itself, and those before 0.4.0 do so wrongly across gaps.
+        if (method == "undo" or "events" in options) and self.name < "0.4":
+            raise NotOffered
         # So it does the facts of a past moment, which it reads across an erasure since 0.3.0.
-        if method == "undo" or "events" in options or (method == "as_of" and self.name < "0.3"):
+        if method == "as_of" and self.name < "0.3":
             raise NotOffered
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
@@ -83,7 +85,7 @@ class Released(Door):
             return in_json(as_json(answer))
         if method == "all_keys" and self.name == "0.2.0":
             return Answer(answer, _without_streams)
-        if parts_of(call).name in ("tasks.list", "tasks.get"):
+        if parts_of(call).name in ("tasks.list", "tasks.get") and self.name < "0.4":
             return Answer(answer, lambda found: _known(answer, _not_cancelled(found)))
         if method == "assemble":
             # Each release words its prompts itself, from the hits that ``recall`` compares.
@@ -91,6 +93,8 @@ class Released(Door):
         if method == "recall" and self.name == "0.1.0":
             # Its default leaves out hits without a positive score.
             return Answer(answer, lambda found: _known(answer, _positive(found)))
+        if self.name < "0.4":
+            return Answer(answer, lambda found: _without_replaced(_known(answer, found)))
         return Answer(answer, partial(_known, answer))
 
 
@@ -109,6 +113,16 @@ def _positive(found: Any) -> Any:
     return replace(found, hits=[hit for hit in found.hits if hit.score > 0])
 
 
+def _without_replaced(found: Any) -> Any:
+    """Return a plain answer as clients before 0.4.0 read it: their hits lack ``instead_of``."""
+    if type(found) in (list, tuple):
+        return type(found)(map(_without_replaced, found))
+    if type(found) is not dict:
+        return found
+    parts = {name: _without_replaced(part) for name, part in found.items()}
+    return parts | ({"instead_of": ""} if CLASS in found and "instead_of" in found else {})
+
+
 def _known(released: Any, present: Any) -> Any:
     """Return an answer of this version with the fields that the answer of a release has."""
     present = plain(present)
@@ -117,9 +131,7 @@ def _known(released: Any, present: Any) -> Any:
             # Clients of 0.1.0 show the operation id among the metadata of an entry.
             shown = {"i": released["i"]} if "i" in released else {}
             return shown | {name: _known(released.get(name), one) for name, one in present.items()}
-        known = {name: _known(released[name], present.get(name)) for name in released}
-        # No client before 0.4.0 can read which fact a hit replaces.
-        return known | ({"instead_of": ""} if "instead_of" in known else {})
+        return {name: _known(released[name], present.get(name)) for name in released}
     if type(present) in (list, tuple) and type(released) in (list, tuple):
         if len(present) == len(released):
             return type(present)(map(_known, released, present))
