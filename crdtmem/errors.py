@@ -359,7 +359,7 @@ class Undecided(StoreError):
 
 
 class StoreVersion(StoreError):
-    """A newer version of crdtmem wrote the store. Install that version."""
+    """The store has a format or data of a newer version of crdtmem. Install that version."""
 
     code = "store_version"
 

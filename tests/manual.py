@@ -16,7 +16,7 @@ from typing import Any, Final
 from crdtmem import cli, errors
 from crdtmem.api.wire.verbs import VERBS, Verb
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.features import FEATURES
+from crdtmem.crdt.features import FEATURE_TABLE
 from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.errors import CrdtmemError, LocalError, RemoteError, StoreError
 from crdtmem.node.http.problems import STATUSES
@@ -39,28 +39,6 @@ _TOPICS: Final = {
     **dict.fromkeys(("pages", "about"), "Pages and descriptions"),
 }
 """The heading under which the routes with each tag stand."""
-
-_FEATURES: Final = {
-    "prolonging": ("0.2.0", "reads entries that move the expiry of other entries"),
-    "resolver-merge": ("0.2.0", "has the resolver `merge`"),
-    "resolvers-by-trust": (
-        "0.2.0",
-        "has version 2 of the other resolvers, which reads only the siblings of the highest trust",
-    ),
-    "import-notes": ("0.3.0", "recognises imported records by one note per transaction"),
-    "policies-below": ("0.3.0", "applies a policy to the spaces below its own"),
-    "rights-on-request": ("0.3.0", "answers requests for the rights of a budget"),
-    "streams": ("0.3.0", "reads the datatype `stream`"),
-    "subject-erasure": ("0.3.0", "carries out erasures, and reads the subjects of events"),
-    "verdicts": ("0.4.0", "reads the verdicts on pairs of facts"),
-    "facts-per-user": ("0.4.0", "reads the facts in users' spaces as those of the space above"),
-    "marked-copies": ("0.4.0", "marks its copies of an entry with the subjects of that entry"),
-    "shards": ("0.4.0", "obeys the record of its shard, and drops the tenants of a split"),
-    "space-buckets": ("0.4.0", "compares only the spaces whose digests differ"),
-    "task-scheduling": ("0.4.0", "keeps due times, priorities, keys and cancellations of tasks"),
-    "rule-formats": ("0.4.0", "checks `format` in the rules of streams"),
-}
-"""The first release with each feature, and its meaning."""
 
 
 def updated(page: str) -> str:
@@ -137,8 +115,8 @@ def _is_of_every_datatype(route: Route) -> bool:
 
 
 def features() -> str:
-    """Return every feature that this program announces; a new one needs a line in ``_FEATURES``."""
-    rows = sorted((*_FEATURES[name], f"`{name}`") for name in FEATURES)
+    """Return every feature that this program announces."""
+    rows = sorted((one.since, one.meaning, f"`{name}`") for name, one in FEATURE_TABLE.items())
     return _table(
         ("feature", "since", "a member that announces it"),
         ((name, version, meaning) for version, meaning, name in rows),

@@ -104,6 +104,7 @@ COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
         "verify": CommandEntry("crdtmem.cli.status", "Check everything that a node has stored."),
         "backup": CommandEntry("crdtmem.cli.backup", "Copy a running node's store."),
         "restore": CommandEntry("crdtmem.cli.backup", "Create a new store from a backup."),
+        "downgrade": CommandEntry("crdtmem.cli.backup", "Let version 0.4.0 open a store again."),
         "rescue": CommandEntry("crdtmem.cli.rescue", "List or re-apply writes beyond a cut."),
         "budgets": CommandEntry("crdtmem.cli.budgets", "Take back the budgets of lost nodes."),
         "members": CommandEntry("crdtmem.cli.members", "Show the members of the cluster."),

@@ -1,9 +1,10 @@
-"""``crdtmem backup`` and ``crdtmem restore``: copies of a store, which get a replica id each."""
+"""``crdtmem backup``, ``restore`` and ``downgrade``: copies of a store, and ways back."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Awaitable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +72,29 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
             leftover.unlink(missing_ok=True)
     text = f"{store}: {counted(records, 'record')}; start it with --store sqlite:///{store}"
     print_result({"store": f"sqlite:///{store}", "records": records}, text, as_json=as_json)
+
+
+@click.command("downgrade")
+@click.argument("store")
+@json_option
+def downgrade_command(store: str, as_json: bool) -> None:
+    """Let version 0.4.0 open STORE again: a file or a URL that no process has open.
+
+    A store with data that 0.3.0 would misread, such as delayed tasks, has a format that 0.4.0
+    refuses too. This lowers the format, and changes no data. It lasts until this version opens
+    the store again; meanwhile keep 0.3.0 away from it. A store with data that 0.4.0 would misread
+    is refused.
+
+    \b
+    crdtmem downgrade agents.db
+    """
+    url = store if "://" in store else Path(store)
+    # Unlike a writer, a reader creates no store at a mistyped path.
+    open_store(url, read_only=True).close()
+    with closing(open_store(url)) as opened:
+        opened.downgrade()
+    report = {"store": opened.url, "features": sorted(opened.features)}
+    print_result(report, f"{opened.where}: version 0.4.0 opens it now", as_json=as_json)
 
 
 def _verified(path: Path) -> int:

@@ -4,32 +4,41 @@ A replica refuses a batch with a datatype that it does not know, and then neithe
 other's writes. So each member announces the features that it reads, and a feature is written only
 once every member has announced it (``membership.members``). A member that announces nothing reads
 only the data that needs no feature. Every new datatype or resolver names its feature.
+
+A feature is a row of ``FEATURE_TABLE``, whose traces describe its data. They keep a version without
+the feature from joining a cluster that has such data, and from opening a store that holds it
+(``store.held_features``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.entries import Field, as_siblings
+from crdtmem.crdt.entries import Field
 from crdtmem.crdt.policy import (
     ERASURES_SPACE,
     POLICIES_BELOW,
     SETTING_FEATURES,
     SYSTEM_SPACE,
+    Policy,
     policy_space,
 )
-from crdtmem.crdt.prolonging import PROLONGING
-from crdtmem.crdt.resolvers import RESOLVERS
+from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
+from crdtmem.crdt.resolvers import BY_TRUST, RESOLVERS
 from crdtmem.crdt.shard_map import SHARDS
-from crdtmem.crdt.streams.rules import RULE_FORMATS
+from crdtmem.crdt.streams.fields import ATTRIBUTE
+from crdtmem.crdt.streams.rules import FORMATS, RULE, RULE_FORMATS
 from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
+from crdtmem.crdt.traces import Trace
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space
 from crdtmem.crdt.verdicts import VERDICTS, other_of
+from crdtmem.errors import InvalidValue
 
 RIGHTS_ON_REQUEST: Final = "rights-on-request"
 """Announced by members that answer requests for rights. No data needs it."""
@@ -49,59 +58,16 @@ TASK_SCHEDULING: Final = "task-scheduling"
 NEEDS: Final = "needs"
 """The field in which a task, or a request about one, names ``TASK_SCHEDULING``."""
 
-FEATURES: Final = frozenset(
-    {datatype.feature for datatype in DATATYPES.values()}
-    | {resolver.feature for resolver in RESOLVERS.values()}
-    | {
-        PROLONGING,
-        POLICIES_BELOW,
-        RIGHTS_ON_REQUEST,
-        SUBJECT_ERASURE,
-        RULE_FORMATS,
-        IMPORT_NOTES,
-        MARKED_COPIES,
-        SPACE_BUCKETS,
-        TASK_SCHEDULING,
-        FACTS_PER_USER,
-        SHARDS,
-        VERDICTS,
-    }
-) - {""}
-"""The features that this program reads."""
 
+class Feature(NamedTuple):
+    """A row of the table of features."""
 
-def used_features(state: State) -> set[str]:
-    """Return the features that a replica needs to accept the batches of a state."""
-    tasks = {TASK_SCHEDULING} if _has_scheduled_task(state) else set()
-    prolonging = {PROLONGING} if state.prolonged else set()
-    policies = _features_of_policies(state)
-    users = {FACTS_PER_USER} if any(map(is_user_space, state.index.spaces(FACT))) else set()
-    erasing = {SUBJECT_ERASURE} if state.find(ERASURES_SPACE, REGISTER) else set()
-    datatypes = {DATATYPES_BY_CODE[code].feature for code in state.index.datatypes()} - {""}
-    system = state.find(SYSTEM_SPACE, REGISTER)
-    shards = {SHARDS} if system is not None and SHARDS in system.slots else set()
-    return datatypes | prolonging | policies | users | erasing | tasks | shards
-
-
-def unread_features(state: State, read: Collection[str]) -> list[str]:
-    """Return the features of a state that a newcomer does not ``read``.
-
-    Only for a newcomer without ``VERDICTS`` does this look at the fields of all facts.
-    """
-    judged = {VERDICTS} if VERDICTS not in read and _has_verdict(state) else set()
-    return sorted((used_features(state) | judged).difference(read))
-
-
-def _has_verdict(state: State) -> bool:
-    for space in state.index.spaces(FACT):
-        table = state.tables[space, FACT]
-        if table.packed is None:
-            fields: Iterable[Iterable[Field]] = table.slots.values()
-        else:
-            fields = (columns.fields or () for columns in table.packed.columns())
-        if any(other_of(field) for some in fields for field in some):
-            return True
-    return False
+    since: str
+    """The first release that reads it."""
+    meaning: str
+    """What a member that announces it does, for the manual."""
+    traces: Sequence[Trace]
+    """The data that a version without it would misread."""
 
 
 def needs_scheduling(value: object) -> bool:
@@ -109,23 +75,162 @@ def needs_scheduling(value: object) -> bool:
     return type(value) is dict and value.get(NEEDS) == TASK_SCHEDULING
 
 
-def _has_scheduled_task(state: State) -> bool:
-    return any(
-        needs_scheduling(value)
-        for space in state.index.spaces(REGISTER, TASKS_LABEL)
-        for slot in state.tables[space, REGISTER].slots.values()
-        for _, value, _ in as_siblings(slot)
-    )
+def _record(space: SpaceName, in_value: Callable[[str, Any], bool] | None = None) -> Trace:
+    """Return the trace of some registers of one hidden space."""
+    return Trace(REGISTER, space[-1], space.__eq__, in_value=in_value)
 
 
-def _features_of_policies(state: State) -> set[str]:
-    """Return the features that the settings of the stored policies need."""
-    system = state.find(SYSTEM_SPACE, REGISTER)
+def _datatypes(feature: str) -> list[Trace]:
+    """Return the traces of the datatypes that name a feature."""
+    return [Trace(one.code) for one in DATATYPES.values() if one.feature == feature]
+
+
+def _policies(feature: str) -> list[Trace]:
+    """Return the trace of the policies with a setting or a resolver that names a feature."""
+    return [_record(SYSTEM_SPACE, lambda key, value: feature in _features_of_policy(key, value))]
+
+
+def _features_of_policy(key: str, value: Any) -> set[str]:
+    """Return the features that a register of the system space needs, if it is a policy."""
+    if policy_space(key) is None or type(value) is not dict:
+        return set()
+    settings = {feature for name, feature in SETTING_FEATURES.items() if value.get(name) == feature}
+    try:
+        named = Policy.from_value(value).resolvers()
+    except InvalidValue:
+        # No version reads with the resolvers of a malformed policy.
+        return settings
+    return settings | {RESOLVERS[one].feature for one in named if one in RESOLVERS}
+
+
+def _is_rule(field: Field | None) -> bool:
+    return type(field) is str and field.startswith(ATTRIBUTE + RULE)
+
+
+def _checks_formats(_: str, rule: Any) -> bool:
+    return type(rule) is tuple and any(type(part) is dict and FORMATS in part for part in rule)
+
+
+_NO_DATA: Final[Sequence[Trace]] = ()
+"""The traces of a feature that only tells members what to expect of each other."""
+
+_IN_STAMPS: Final[Sequence[Trace]] = ()
+"""The traces of prolongations, which may be in any table: the searches below read their stamps."""
+
+FEATURE_TABLE: Final[Mapping[str, Feature]] = {
+    "resolver-merge": Feature("0.2.0", "has the resolver `merge`", _policies("resolver-merge")),
+    BY_TRUST: Feature(
+        "0.2.0",
+        "has version 2 of the other resolvers, which reads only the siblings of the highest trust",
+        _policies(BY_TRUST),
+    ),
+    PROLONGING: Feature("0.2.0", "reads entries that move the expiry of other entries", _IN_STAMPS),
+    RIGHTS_ON_REQUEST: Feature("0.3.0", "answers requests for the rights of a budget", _NO_DATA),
+    POLICIES_BELOW: Feature(
+        "0.3.0", "applies a policy to the spaces below its own", _policies(POLICIES_BELOW)
+    ),
+    SUBJECT_ERASURE: Feature(
+        "0.3.0", "carries out erasures, and reads the subjects of events", [_record(ERASURES_SPACE)]
+    ),
+    "streams": Feature("0.3.0", "reads the datatype `stream`", _datatypes("streams")),
+    IMPORT_NOTES: Feature(
+        "0.3.0", "recognises imported records by one note per transaction", _NO_DATA
+    ),
+    RULE_FORMATS: Feature(
+        "0.4.0",
+        "checks `format` in the rules of streams",
+        [Trace(DATATYPES["stream"].code, at_field=_is_rule, in_value=_checks_formats)],
+    ),
+    SPACE_BUCKETS: Feature("0.4.0", "compares only the spaces whose digests differ", _NO_DATA),
+    TASK_SCHEDULING: Feature(
+        "0.4.0",
+        "keeps due times, priorities, keys and cancellations of tasks",
+        [Trace(REGISTER, TASKS_LABEL, in_value=lambda _, value: needs_scheduling(value))],
+    ),
+    MARKED_COPIES: Feature(
+        "0.4.0", "marks its copies of an entry with the subjects of that entry", _NO_DATA
+    ),
+    SHARDS: Feature(
+        "0.4.0",
+        "obeys the record of its shard, and drops the tenants of a split",
+        [_record(SYSTEM_SPACE, lambda key, _: key == SHARDS)],
+    ),
+    FACTS_PER_USER: Feature(
+        "0.4.0",
+        "reads the facts in users' spaces as those of the space above",
+        [*_policies(FACTS_PER_USER), Trace(FACT, in_space=is_user_space)],
+    ),
+    VERDICTS: Feature(
+        "0.4.0",
+        "reads the verdicts on pairs of facts",
+        [Trace(FACT, at_field=lambda field: bool(other_of(field)))],
+    ),
+}
+"""The features that this program reads, by name."""
+
+FEATURES: Final = frozenset(FEATURE_TABLE)
+
+
+def later_than(release: str, features: Iterable[str]) -> list[str]:
+    """Return those of some features that a release does not read, sorted."""
+
+    def number(version: str) -> list[int]:
+        return [*map(int, version.split("."))]
+
+    return sorted(one for one in features if number(FEATURE_TABLE[one].since) > number(release))
+
+
+_TracesByLabel: TypeAlias = dict[SpaceName, list[tuple[str, Trace]]]
+
+
+def _traces_by_label(datatype: int) -> _TracesByLabel:
+    """Return the traces to test in a space, by its last label; under ``()`` for any other label."""
+    named = [
+        (name, trace)
+        for name, feature in FEATURE_TABLE.items()
+        for trace in feature.traces
+        if trace.datatype == datatype
+    ]
     return {
-        feature
-        for key, slot in ({} if system is None else system.slots).items()
-        if policy_space(key) is not None
-        for _, value, _ in as_siblings(slot)
-        for name, feature in SETTING_FEATURES.items()
-        if type(value) is dict and value.get(name) == feature
+        () if label is None else (label,): [one for one in named if one[1].label in (None, label)]
+        for label in (None, *(trace.label for _, trace in named))
     }
+
+
+_TRACES: Final = {code: _traces_by_label(code) for code in DATATYPES_BY_CODE}
+
+
+def features_in(batches: Iterable[Batch], known: frozenset[str] = frozenset()) -> frozenset[str]:
+    """Return ``known`` and the further features that some batches need.
+
+    Every commit calls it, so a segment without a trace to test costs only two lookups.
+    """
+    for batch in batches:
+        for segment in batch.segments:
+            traces = _TRACES[segment.datatype]
+            for name, trace in traces.get(segment.space[-1:]) or traces[()]:
+                if name not in known and trace.is_in_segment(segment):
+                    known |= {name}
+            if PROLONGS in segment.stamp.metadata and PROLONGING not in known:
+                known |= {PROLONGING}
+    return known
+
+
+def unread_features(state: State, read: Collection[str]) -> list[str]:
+    """Return the features of a state's data that are not among ``read``, sorted.
+
+    It walks the tables only if ``read`` lacks a feature, and unpacks none.
+    """
+    sought = set(FEATURES.difference(read))
+    found = {PROLONGING} & sought if state.prolonged else set()
+    for table in state.tables.values() if sought else ():
+        traces = _TRACES[table.datatype]
+        for name, trace in traces.get(table.space[-1:]) or traces[()]:
+            if name in sought and name not in found and trace.is_in_table(table):
+                found.add(name)
+    return sorted(found)
+
+
+def used_features(state: State) -> set[str]:
+    """Return the features that a replica needs to read a state."""
+    return set(unread_features(state, ()))

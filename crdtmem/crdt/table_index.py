@@ -7,7 +7,7 @@ is asked. Writes do nothing for it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -42,11 +42,6 @@ class TableIndex:
             self._by_datatype.setdefault(datatype, []).append(space)
             if space and space[-1] in REQUEST_LABELS:
                 self._by_label.setdefault((space[-1], datatype), []).append(space)
-
-    def datatypes(self) -> Collection[int]:
-        """Return the datatypes that have a table."""
-        self.catch_up()
-        return self._by_datatype.keys()
 
     def spaces(self, datatype: int, label: str | None = None) -> Sequence[SpaceName]:
         """Return the spaces with a table of a datatype, oldest first; the list may grow later.

@@ -22,6 +22,7 @@ from inspect import GEN_RUNNING, getgeneratorstate
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.features import features_in, unread_features
 from crdtmem.crdt.hybrid_clock import SteadyClock
 from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.version_vector import Beginning, VersionVector
@@ -738,9 +739,15 @@ def write_flight(store: Store, flight: Flight, arrived_at_us: int) -> None:
         )
     if rows := list(event_rows(flight.batches)):
         store.change_events(partial(EventTable.insert, rows=rows))
+    noted = store.features
+    features = features_in(flight.batches, noted)
     if flight.installation is not None:
         store.append_markers(flight.markers, arrived_at_us=arrived_at_us)
         _open_gaps(store, flight)
+        features = features_in(flight.installation.batches, features)
+        features = features.union(unread_features(flight.installation.state, features))
+    if len(features) > len(noted):
+        store.note_features(features)
     if flight.metadata:
         store.put_metadata(flight.metadata)
     if flight.clustered is not None:

@@ -21,6 +21,7 @@ from typing import Final
 from crdtmem.crdt.batch import REGION_BYTES, BatchHeader, decode_batch
 from crdtmem.crdt.codec import check_label, pack, unpack
 from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.features import unread_features
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import id_in_shard
 from crdtmem.crdt.redaction import is_redacted
@@ -97,6 +98,9 @@ def open_engine(
         finally:
             if collecting:
                 gc.enable()
+    if not store.lists_all_features:
+        store.note_features(unread_features(engine.state, store.features), are_all=True)
+        store.sync()
     drop_lost_beginnings(store, engine.replica.state.vector)
     metadata = store.metadata()
     engine.replica.recovered(metadata)

@@ -16,6 +16,7 @@ The conformance suite checks these invariants for every engine:
    the disk shows which records reached it.
 6. A store whose continuity is not proven reports that at every open, until the caller has durably
    taken a new replica id (``claim_identity``).
+7. Features become durable with the records of their transaction, and are never forgotten.
 
 All calls block and never overlap: a node runs them in one worker thread. Group commit is DeWitt et
 al. 1984, checkpoint and log are ARIES. A failed fsync is never retried, after the findings about
@@ -197,6 +198,26 @@ class Store(Protocol):
     @property
     def broken(self) -> StoreError | None:
         """The error after which only ``reopen`` and ``close`` are allowed, or ``None``."""
+
+    @property
+    def features(self) -> frozenset[str]:
+        """The durable features of ``note_features``. A version that lacks one refuses the store."""
+
+    @property
+    def lists_all_features(self) -> bool:
+        """False after a version that notes no features has written the store: see ``are_all``."""
+
+    def note_features(self, features: Iterable[str], *, are_all: bool = False) -> None:
+        """Add, in the open transaction, features that the store's data needs.
+
+        ``are_all`` declares that the caller has searched all data for them.
+        """
+
+    def downgrade(self) -> None:
+        """Lower the format to one that 0.4.0 opens, durably, until the next open for writing.
+
+        Raises ``ConditionFailed`` if the store has a feature that 0.4.0 lacks.
+        """
 
     def append(self, records: Sequence[LogRecord], *, arrived_at_us: int) -> None:
         """Add batches to the open transaction, all or none.

@@ -63,6 +63,12 @@ class StoreEngine(ABC):
         self._require_writable()
         self._pending.claims_identity = True
 
+    def note_features(self, features: Iterable[str], *, are_all: bool = False) -> None:
+        """Add features that the store's data needs, in the open transaction."""
+        self._require_writable()
+        self._pending.features = frozenset(features).union(self._pending.features or ())
+        self._pending.has_all_features |= are_all
+
     def change_events(self, work: Callable[[EventTable], None]) -> None:
         """Change the table of events as a part of the open transaction."""
         self._require_writable()

@@ -160,12 +160,27 @@ class MemoryStore(StoreEngine):
             raise again(fault[0])
         self._pending.committed()
 
+    @property
+    def features(self) -> frozenset[str]:
+        """The durable features of the disk."""
+        return self.disk.features
+
+    @property
+    def lists_all_features(self) -> bool:
+        """True: no other version has written a disk in memory."""
+        return True
+
+    def downgrade(self) -> None:
+        """Do nothing: no other version opens a disk in memory."""
+        self._require_writable()
+
     def _commit(self) -> None:
         disk, pending = self.disk, self._pending
         markers = [record for page in pending.marker_pages() for record in page]
         disk.records.extend(pending.records + markers)
         for change in pending.events:
             change(disk.events)
+        disk.features |= pending.features or frozenset()
         for name, value in pending.metadata.items():
             if value is None:
                 disk.metadata.pop(name, None)

@@ -74,6 +74,8 @@ class PendingWrites:
     __slots__ = (
         "claims_identity",
         "events",
+        "features",
+        "has_all_features",
         "heads",
         "last_ordinal",
         "markers",
@@ -90,13 +92,18 @@ class PendingWrites:
         self.metadata: dict[str, bytes | None] = {}
         self.events: list[Callable[[EventTable], None]] = []
         self.claims_identity = False
+        # The features to add, if any were noted, and whether the store then lists all.
+        self.features: frozenset[str] | None = None
+        self.has_all_features = False
 
     def __bool__(self) -> bool:
         return bool(self.records) or self._has_more_than_records
 
     @property
     def _has_more_than_records(self) -> bool:
-        return bool(self.metadata or self.events or self.claims_identity or self.markers)
+        return self.features is not None or bool(
+            self.metadata or self.events or self.claims_identity or self.markers
+        )
 
     @property
     def is_one_record(self) -> bool:
@@ -184,7 +191,8 @@ class PendingWrites:
         self.markers = []
         self.metadata = {}
         self.events = []
-        self.claims_identity = False
+        self.claims_identity = self.has_all_features = False
+        self.features = None
 
 
 def exact_position(begun: int, wanted: int | None, last: int) -> int:

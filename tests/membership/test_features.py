@@ -70,19 +70,26 @@ def test_new_datatype_waits_for_the_upgrade_of_every_member(
     assert old.get("journal", "log") == ["hello"]
 
 
+@pytest.mark.parametrize(
+    ("attribute", "value", "lacking"),
+    [
+        ("content", "text", ["streams"]),
+        ("rule *", {"version": 1, "schema": {"format": "date"}}, ["rule-formats", "streams"]),
+    ],
+)
 def test_node_without_used_feature_is_not_admitted(
-    monkeypatch: pytest.MonkeyPatch,
+    attribute: str, value: Any, lacking: list[str]
 ) -> None:
     world = World()
     founder = world.node("new", peers=0).start()
     world.until(lambda: founder.engine.epoch.is_member, "founding")
-    monkeypatch.setattr(type(DATATYPES["log"]), "feature", next(iter(FEATURES)))
-    written = founder.operate("log", "journal", "append", "hello")
+    written = founder.operate("stream", "days", "set", attribute, value)
     world.until(lambda: written in founder.replies, "an answer")
     old = as_released(world.node("old").start())
     world.link(old, founder)
     world.until(lambda: "not admitted" in [alarm.name for alarm in founder.alarms], "an alarm")
     assert "upgrade that node" in founder.alarms[-1].message
+    assert founder.alarms[-1].details["features"] == lacking
     assert not old.engine.epoch.is_member
 
 

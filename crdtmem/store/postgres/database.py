@@ -29,11 +29,10 @@ from crdtmem.errors import StoreFailed, StoreLocked, StoreVersion
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.store.base import LogRecord
 from crdtmem.store.error_translation import ServerError
+from crdtmem.store.held_features import POSTGRES_FORMAT, postgres_format, read_held
 from crdtmem.store.postgres.connection import PostgresConnection
 from crdtmem.store.sql.database import INSERT, RECORD_COLUMNS, SqlDatabase, row_of
 from crdtmem.store.streams.table import EventTable
-
-VERSION: Final = 1
 
 UNSAMPLED: Final = (
     ("log", "data"), ("chunk", "data"), ("quarantine", "data"), ("event", "data"), ("event", "key"),
@@ -185,6 +184,7 @@ class PostgresDatabase(SqlDatabase):
             )
             self._lock()
             self._prepare_tables()
+            self.held = read_held(self.get_metadata(), where)
             self._table_id, self._server_start, self._is_standby = self.rows(_FALLBACK_IDENTITY)[0]
             self._server = self._value_if_permitted(_SERVER)
             self._timeline = None if self._is_standby else self._value_if_permitted(_TIMELINE)
@@ -234,13 +234,13 @@ class PostgresDatabase(SqlDatabase):
                 self.connection.command(_TABLES)
                 for table, column in UNSAMPLED:
                     self.connection.command(f"ALTER TABLE {table} ALTER {column} SET STATISTICS 0")
-        version = self.value("SELECT max(version) FROM place") or VERSION
-        if version > VERSION:
+        version = self.value("SELECT max(version) FROM place") or 0
+        if version > POSTGRES_FORMAT:
             raise StoreVersion(
-                f"{self.where} has version {version}; this program reads up to {VERSION}",
+                f"{self.where} has version {version}; this program reads up to {POSTGRES_FORMAT}",
                 hint="run the newer crdtmem that wrote it; formats do not go back",
                 found=version,
-                supported=VERSION,
+                supported=POSTGRES_FORMAT,
             )
         if self.read_only:
             self.connection.command("SET default_transaction_read_only = on")
@@ -291,11 +291,20 @@ class PostgresDatabase(SqlDatabase):
 
     def record_place(self, token: bytes, secret: bytes) -> None:
         """Record the present server and timeline with the writer's token, inside a transaction."""
+        version = postgres_format(self.held.names)
         self.connection.command("DELETE FROM place")
         self.connection.execute(
             "INSERT INTO place(version, server, timeline, written_by, token, secret) "
             "VALUES (?, ?, ?, pg_current_xact_id(), ?, ?)",
-            (VERSION, self._server or self._table_id, self._timeline_or_start(), token, secret),
+            (version, self._server or self._table_id, self._timeline_or_start(), token, secret),
+        )
+
+    def set_format(self, features: frozenset[str]) -> None:
+        """Set the version in ``place``, inside a transaction."""
+        # With an outdated ``written_by``, the row would look like one from a dump.
+        self.connection.execute(
+            "UPDATE place SET version = ?, written_by = pg_current_xact_id()",
+            (postgres_format(features),),
         )
 
     @contextmanager

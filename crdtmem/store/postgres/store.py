@@ -164,6 +164,7 @@ class PostgresStore(SqlStore):
     def _record_boot(self, place: StorePlace) -> None:
         """Record this opening of the store: a new token, and any reason for a new replica id."""
         token = os.urandom(TOKEN_BYTES)
+        held = self._database.held.at_boot(self._state.boot, self._state.boot + 1)
         self._state = BootState(self._state.boot + 1, token, owed=self.boot.reason)
         # The outcome of the commit may stay unknown.
         self._tokens.add(token)
@@ -171,6 +172,8 @@ class PostgresStore(SqlStore):
             self._log.raise_ordinal_floor(self._acknowledged.ordinal)
             self._database.put_metadata([(BOOT, self._state.encode()), (_CLOSED, None)])
             self._database.record_place(token, place.secret or os.urandom(SECRET_BYTES))
+            self._database.put_features(held)
+        self._database.held = held
         self._checkpoints.discard_leftovers()
         self._position = replace(self._position, ordinal=self._log.last_ordinal())
         self._acknowledged = self._position

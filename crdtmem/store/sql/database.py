@@ -15,6 +15,7 @@ from typing import Any
 from crdtmem.errors import StoreCorrupt
 from crdtmem.store.base import LogRecord
 from crdtmem.store.columns import signed, unsigned
+from crdtmem.store.held_features import HELD, HeldFeatures
 from crdtmem.store.open_transaction import seal_of
 from crdtmem.store.streams.table import EventTable
 
@@ -82,6 +83,8 @@ class SqlDatabase(ABC):
 
     connection: Any
     events: EventTable
+    held: HeldFeatures
+    """The features as of the last commit that changed them."""
     read_only: bool
     where: str
 
@@ -117,6 +120,18 @@ class SqlDatabase(ABC):
     @abstractmethod
     def commit_record(self, record: LogRecord) -> None:
         """Insert one record into the log, durably."""
+
+    @abstractmethod
+    def set_format(self, features: frozenset[str]) -> None:
+        """Set the format version that some features and the tables need, inside a transaction."""
+
+    def put_features(self, held: HeldFeatures) -> None:
+        """Store the list of features with its format version, inside a transaction.
+
+        The caller sets ``held`` after the commit.
+        """
+        self.put_metadata([(HELD, held.encode())])
+        self.set_format(held.names)
 
     @abstractmethod
     def close(self) -> None:

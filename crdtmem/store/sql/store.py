@@ -13,7 +13,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TypeVar
 
-from crdtmem.errors import InvalidValue, StoreError, StoreFull, StoreReadOnly
+from crdtmem.crdt.features import later_than
+from crdtmem.errors import ConditionFailed, InvalidValue, StoreError, StoreFull, StoreReadOnly
 from crdtmem.store.base import (
     RESERVED_PREFIX,
     BootReport,
@@ -24,6 +25,7 @@ from crdtmem.store.base import (
 )
 from crdtmem.store.engine import StoreEngine
 from crdtmem.store.error_translation import IO_ERRORS, is_doubtful, store_error
+from crdtmem.store.held_features import LAST_WITHOUT_LIST, HeldFeatures
 from crdtmem.store.identity_check import BootState, StorePosition
 from crdtmem.store.open_transaction import PendingWrites, corrupt_record, require_covered
 from crdtmem.store.sql.checkpoint import SqlCheckpoints, SqlCheckpointWriter
@@ -75,10 +77,14 @@ class SqlStore(StoreEngine):
         if pending.claims_identity:
             state = replace(state, owed="")
             metadata[BOOT] = state.encode()
+        database = self._database
+        held = database.held
+        if pending.features is not None:
+            boot = state.boot if pending.has_all_features else held.boot
+            held = HeldFeatures(held.names | pending.features, boot)
         revision = self._position.revision + bool(metadata)
         if metadata:
             metadata[REVISION] = b"%d" % revision
-        database = self._database
         payload_bytes = sum(len(record.data) for record in pending.records)
         # A group commit may keep its statements in memory until its end.
         begin = database.transaction if pending.markers else database.group_commit
@@ -90,8 +96,33 @@ class SqlStore(StoreEngine):
             database.put_metadata(metadata.items())
             for change in pending.events:
                 change(database.events)
+            if held != database.held:
+                database.put_features(held)
         self._position = StorePosition(pending.last_ordinal, revision)
-        self._state = state
+        self._state, database.held = state, held
+
+    @property
+    def features(self) -> frozenset[str]:
+        """The durable features of the store's data."""
+        return self._database.held.names
+
+    @property
+    def lists_all_features(self) -> bool:
+        """Whether only versions that note features have written since the data was searched."""
+        return self._database.held.boot == self._state.boot
+
+    def downgrade(self) -> None:
+        """Lower the format to one that 0.4.0 opens."""
+        self._require_writable()
+        if later := later_than(LAST_WITHOUT_LIST, self.features):
+            raise ConditionFailed(
+                f"{self.where} holds data that {LAST_WITHOUT_LIST} would misread: "
+                f"{', '.join(later)}",
+                hint="restore a backup from before the upgrade",
+                features=later,
+            )
+        with self._guard("lowering the format"), self._database.transaction():
+            self._database.set_format(self.features.difference(later_than("0.3.0", self.features)))
 
     @abstractmethod
     def _committed(self) -> None:

@@ -11,7 +11,7 @@ Work that a power failure may undo (checkpoint chunks, deletions) commits with `
 without an fsync, but in order in the WAL, so that a later durable commit covers it.
 
 Schema changes are steps in ``MIGRATIONS``, each in one transaction with its ``user_version``. There
-is no way back to an earlier version.
+is no way back to an earlier schema. The number also rises with the data: see ``held_features``.
 
 Sources: sqlite.org/wal.html, sqlite.org/howtocorrupt.html.
 """
@@ -26,6 +26,7 @@ from pathlib import Path
 
 from crdtmem.errors import StoreCorrupt, StoreFailed, StoreReadOnly, StoreVersion
 from crdtmem.store.base import LogRecord
+from crdtmem.store.held_features import SQLITE_FORMAT, read_held, sqlite_format
 from crdtmem.store.sql.database import INSERT, SqlDatabase, row_of
 from crdtmem.store.sqlite.connection import SqliteConnection
 from crdtmem.store.sqlite.remains import empty_wal, overwrite_gaps, pages_in
@@ -75,6 +76,7 @@ _CREATE = (
         arrived_at_us ANY, kind ANY, seal ANY, digest ANY, data ANY) STRICT""",
 )
 
+# Versions 3 and 4 depend on what a store holds, so the next migration has to lead to version 5.
 # Version 2 has the same schema. Its number keeps version 0.1.0 from opening a store whose node has
 # announced features, excluded members or redacted its log: it would read on, and be wrong.
 _UNCHANGED: tuple[str, ...] = ()
@@ -124,6 +126,7 @@ class SqliteDatabase(SqlDatabase):
             self._page_bytes: int = self.value("PRAGMA page_size")
             self._check_application()
             self._migrate()
+            self.held = read_held(self.get_metadata(), self.where)
             self.events = EventTable(self.connection)
             if not read_only:
                 with self.transaction():
@@ -176,12 +179,12 @@ class SqliteDatabase(SqlDatabase):
 
     def _migrate(self) -> None:
         (version,) = self.connection.execute("PRAGMA user_version").fetchone()
-        if version > EVENTS_FORMAT:
+        if version > SQLITE_FORMAT:
             raise StoreVersion(
-                f"{self.path} has store format {version}; this program reads up to {EVENTS_FORMAT}",
+                f"{self.path} has store format {version}; this program reads up to {SQLITE_FORMAT}",
                 hint="run the newer crdtmem that wrote it; formats do not go back",
                 found=version,
-                supported=EVENTS_FORMAT,
+                supported=SQLITE_FORMAT,
             )
         if self.read_only:
             if not version:
@@ -200,6 +203,12 @@ class SqliteDatabase(SqlDatabase):
                     self.connection.execute(statement)
                 self.connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
                 self.connection.execute(f"PRAGMA user_version = {step + 1}")
+
+    def set_format(self, features: frozenset[str]) -> None:
+        """Set ``user_version``, inside a transaction."""
+        events = EVENTS_FORMAT if self.events.exists else 0
+        version = max(len(MIGRATIONS), events, sqlite_format(features))
+        self.connection.execute(f"PRAGMA user_version = {version}")
 
     def commit_record(self, record: LogRecord) -> None:
         """Insert one record into the log, durably: the statement is a transaction by itself."""

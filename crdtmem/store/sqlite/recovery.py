@@ -131,7 +131,7 @@ def boot_writer(
     # after this write would make a rolled-back database look like the one that the mark knows.
     known = found.state.token if found.report.continuous else mark.token
     announced = mark_file.advance(mark, durable=True, token=known, next_token=token, clean=False)
-    cut = 0
+    cut, held = 0, database.held.at_boot(found.state.boot, boot)
     with database.transaction():
         if log.last_ordinal() > found.position.ordinal:
             cut = log.set_aside(found.position.ordinal, found.report.reason)
@@ -139,6 +139,8 @@ def boot_writer(
         if mark.position.ordinal > log.last_ordinal():
             log.raise_ordinal_floor(mark.position.ordinal)
         database.put_metadata([(BOOT, state.encode())])
+        database.put_features(held)
+    database.held = held
     checkpoints.discard_leftovers()
     database.settle()
     position = StorePosition(log.last_ordinal(), found.position.revision)

@@ -414,7 +414,8 @@ class EventTable:
         if not self.exists:
             for statement in _CREATE:
                 self.connection.execute(statement)
-            self.connection.execute(f"PRAGMA user_version = {FORMAT}")
+            if self._value("PRAGMA user_version") < FORMAT:
+                self.connection.execute(f"PRAGMA user_version = {FORMAT}")
             self.exists = True
         self.index_operations()
 
