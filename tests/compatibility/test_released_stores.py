@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import SyncMemory, connect_sync
+from crdtmem import SyncMemory, attach_sync, connect_sync
 from crdtmem.crdt.features import later_than
 from crdtmem.replica.install_snapshot import Kind
 from crdtmem.store import open_store
@@ -177,3 +177,32 @@ def test_last_release_shares_all_its_features_and_they_mark_the_stores_that_rece
             assert store.features == {*names} - {PLAIN}
     assert installations(tmp_path / "batches") == []
     assert installations(tmp_path / "snapshot") == [Kind.WHOLE]
+
+
+ATTACHING = """
+import sys
+from crdtmem import StoreVersion, attach_sync
+
+try:
+    with attach_sync(sys.argv[1], timeout_ms=60_000) as memory:
+        print(memory.space("facts-per-user").facts.of(user="alice").count())
+except StoreVersion as error:
+    print(error.code)
+"""
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_released_program_attaches_to_a_newer_host_but_does_not_become_the_host(
+    release: str, short_folder: Path
+) -> None:
+    url = f"sqlite:///{short_folder}/agents.db"
+
+    def attach() -> str:
+        environment = unpacked(release, short_folder / release)
+        command = [sys.executable, "-P", "-c", ATTACHING, url]
+        return subprocess.check_output(command, env=environment, text=True).strip()
+
+    with attach_sync(url) as memory:
+        write(memory, ["facts-per-user"])
+        assert attach() == "1"
+    assert attach() == REFUSED
