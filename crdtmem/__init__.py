@@ -24,7 +24,7 @@ _EXPORTS: Final = """
 api.backend ChangeFeed
 api.blob Blob
 api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found Instruction Proposal
-api.facts Judged Recalled Recollection Remembered Said Verdict settle
+api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
 api.moved_facts MovedFacts

@@ -10,6 +10,7 @@ from crdtmem.api.facts import Facts as Facts
 from crdtmem.api.facts import Found as Found
 from crdtmem.api.facts import Instruction as Instruction
 from crdtmem.api.facts import Judged as Judged
+from crdtmem.api.facts import LeftOut as LeftOut
 from crdtmem.api.facts import Proposal as Proposal
 from crdtmem.api.facts import Recalled as Recalled
 from crdtmem.api.facts import Recollection as Recollection

@@ -6,9 +6,11 @@ import sys
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from rich.table import Table
 
-from crdtmem.api.facts import Facts, Recalled
+from crdtmem.api.facts import Assembled, Facts, Recalled
+from crdtmem.api.facts.prompt import FILTER, HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.search_query import HITS_AT_MOST, PARTS_EXPLAINED, WEIGHTS
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
@@ -51,7 +53,16 @@ def _weights(pairs: tuple[str, ...]) -> dict[str, int]:
 @click.argument("space")
 @click.argument("question")
 @click.option(
-    "--explain", is_flag=True, help="Show the parts that make up each score, and what they mean."
+    "--explain",
+    is_flag=True,
+    help="Show the parts that make up each score, and whether a prompt has each hit, or why not.",
+)
+@click.option(
+    "--budget",
+    type=click.IntRange(1),
+    metavar="TOKENS",
+    help=f"Show the text for a prompt of this size, made of {HITS_FOR_PROMPTS} hits unless "
+    "--limit is given.",
 )
 @past_option
 @where_option
@@ -78,6 +89,7 @@ def recall_command(
     space: str,
     question: str,
     explain: bool,
+    budget: int | None,
     as_of: str | None,
     where: str | None,
     pairs: tuple[str, ...],
@@ -96,13 +108,15 @@ def recall_command(
     \b
     crdtmem recall team/notes "Where does Alice live?" --user alice
     crdtmem recall team/notes "Who is Bruno?" --everybody --explain --weight recency=0.5
+    crdtmem recall team/notes "Plan a picnic." --user alice --budget 200 --explain
     """
+    is_usual = click.get_current_context().get_parameter_source("limit") is ParameterSource.DEFAULT
     asked: dict[str, Any] = {
         "where": filter_of(where),
         "weights": _weights(pairs),
         "min_score": min_score,
         "include_drifted": not no_drifted,
-        "count": limit,
+        "count": HITS_FOR_PROMPTS if budget and is_usual else limit,
         "everybody": everybody,
     }
 
@@ -110,25 +124,40 @@ def recall_command(
         return await facts.recall(question, as_of=as_of, **asked)
 
     found = ask_facts(space, given, recall, as_of=as_of)
+    prompt = assembled(found, budget or sys.maxsize)
     if as_json:
-        print_json({**found.as_value(), **moment_field()})
+        with_prompt = {"prompt": prompt.as_value()} if budget or explain else {}
+        print_json({**found.as_value(), **with_prompt, **moment_field()})
         return
     if as_of is not None:
         click.echo(f"as of {found.context}", err=True)
-    _show(found, explain=explain)
-    if found.behind:
-        click.echo(f"{found.behind} changed facts are not in the index yet: ask again", err=True)
+    if explain or not (budget and found.hits):
+        _show(found, places_in(prompt) if explain else None)
+    if budget and found.hits:
+        _show_prompt(prompt, explain=explain)
+    if found.degraded:
+        click.echo(one_line(found.degraded), err=True)
 
 
-def _show(found: Recalled, *, explain: bool) -> None:
-    """Print the hits, best first; with ``explain``, a column for each part of the score."""
+def _show_prompt(prompt: Assembled, *, explain: bool) -> None:
+    if explain:
+        click.echo(f"\nprompt of about {prompt.tokens} tokens:")
+    for line in prompt.text.splitlines():
+        click.echo(one_line(line))
+    if prompt.left_out and not explain:
+        click.echo(f"{len(prompt.left_out)} left out: --explain says why", err=True)
+
+
+def _show(found: Recalled, places: dict[str, str] | None) -> None:
+    """Print the hits, best first; with their ``places`` in a prompt, explain each."""
+    explain = places is not None
     present = {name for hit in found.hits for name in hit.parts}
     parts = [name for name in PARTS_EXPLAINED if name in present] if explain else []
     table = Table(box=None, pad_edge=False)
     for column in ("score", *parts):
         table.add_column(column, justify="right", no_wrap=True)
-    for column in ("fact", "says", "since", "contested"):
-        table.add_column(column, no_wrap=column != "fact")
+    for column in ("fact", "says", "since", "contested", *(["prompt"] if explain else [])):
+        table.add_column(column, no_wrap=column not in ("fact", "prompt"))
     for hit in found.hits:
         fact = hit.fact
         since = local_time(began_us(fact))[:16]
@@ -141,13 +170,17 @@ def _show(found: Recalled, *, explain: bool) -> None:
                 since,
                 cell(competing_authors(fact)),
             ),
+            *([places[fact.id]] if places else []),
         )
     if not found.hits:
-        click.echo("nothing that is remembered here answers that", err=True)
+        known = "nothing that is remembered here answers that"
+        click.echo("no fact was found" if found.degraded else known, err=True)
         return
     wide_console().print(table)
     if found.hits[0].weak:
         click.echo("no fact is near the question: these are the nearest", err=True)
+    for name in found.filtered if places else ():
+        click.echo(f"{one_line(name)} is left out: {REASONS[FILTER]}")
     for name in parts:
         click.echo(f"{name}: {PARTS_EXPLAINED[name]}")
     if explain:

@@ -172,9 +172,11 @@ class Rulings:
         if key not in self._held:
             stored = (self.fact(key) or {}).get(JUDGED, ())
             others = sorted({one["fact_id"] for one in stored if one["relation"] != COMPATIBLE})
-            rulings = [self.between(key, other) for other in others]
+            rulings = [one for other in others if (one := self.between(key, other))]
+            # Readers that take only the first few must get the trusted ones.
+            rulings.sort(key=lambda one: -one["claim"]["trust"])
             self._held[key] = {
-                one["fact_id"]: one for one in rulings if one and one["relation"] != COMPATIBLE
+                one["fact_id"]: one for one in rulings if one["relation"] != COMPATIBLE
             }
         return self._held[key]
 

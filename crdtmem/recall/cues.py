@@ -186,6 +186,11 @@ def is_past_tense(text: str) -> bool:
     return _cues("tense").count(_Tokenized(text)) > 0
 
 
+def is_addition(text: str) -> bool:
+    """Return whether a text says that it adds to what held before, as by "also" or "started"."""
+    return _cues("addition").count(_Tokenized(text)) > 0
+
+
 def marks_of(text: str) -> int:
     """Return the flags that the words of a text show, as a bit mask.
 

@@ -38,6 +38,7 @@ from crdtmem.recall.index_folders import (
     write_seal,
 )
 from crdtmem.recall.lexical import LexicalIndex
+from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.scoring import Weights
 from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, SpaceIndex
@@ -67,12 +68,29 @@ def filter_of(scopes: Mapping[str, str] | None, only: Iterable[int] | None) -> F
     return allowed
 
 
-def question_vector(embedder: Embedder, asked: str) -> tuple[Rows | None, bool]:
-    """Return the vector of a question, if it has one, and whether the model was reachable."""
+def question_vector(
+    embedder: Embedder, asked: str, health: ModelHealth
+) -> tuple[Rows | None, bool]:
+    """Return the vector of a question, if it has one, and whether the model has failed."""
     if not asked.strip():
-        return None, True
+        return None, False
     attempt = attempted(embedder, [asked])
-    return None if attempt.vectors[0] is None else attempt.vectors[0][0], not attempt.is_away
+    has_failed = health.note(embedder, attempt)
+    return None if attempt.vectors[0] is None else attempt.vectors[0][0], has_failed
+
+
+def degradation(has_failed: bool, lacks_vectors: bool) -> str:
+    """Return what an answer says about a failing model, or empty text.
+
+    The cause is for operators only, since it may name a service or quote its answer.
+    """
+    if not (has_failed or lacks_vectors):
+        return ""
+    found = "facts were" if has_failed else "some facts were"
+    return (
+        f"the embedding model fails, so {found} searched by their words only, and answers may be "
+        "missing; the log of the node names the cause"
+    )
 
 
 class IndexKeeper:
@@ -82,15 +100,21 @@ class IndexKeeper:
     """
 
     def __init__(
-        self, embedder: Embedder, folder: Path | None = None, *, is_large: bool = False
+        self,
+        embedder: Embedder,
+        folder: Path | None = None,
+        *,
+        is_large: bool = False,
+        health: ModelHealth | None = None,
     ) -> None:
         self.embedder = embedder
+        self._health = health or ModelHealth()
         self.failure = ""
         """Why some texts have no vector: the latest failure, or empty."""
         self.is_away = False
         """Whether the model could not be reached, so that texts wait for their vectors."""
-        self.was_reachable = True
-        """Whether the model was reachable for the last question."""
+        self.degraded = ""
+        """The ``Recalled.degraded`` of the last question."""
         self.folder = folder
         self._unsaved = 0
         self._refused: set[int] = set()
@@ -279,6 +303,7 @@ class IndexKeeper:
         for start in range(0, len(texts), _BATCH):
             part = texts[start : start + _BATCH]
             attempt = attempted(self.embedder, [text for _, text in part])
+            self._health.note(self.embedder, attempt)
             self.failure = attempt.failure or self.failure
             self.is_away |= attempt.is_away
             pairs = [(dot, vector) for (dot, _), vector in zip(part, attempt.vectors, strict=True)]
@@ -314,7 +339,9 @@ class IndexKeeper:
 
         ``only`` are the dots of the documents to search, ``None`` for all.
         """
-        vector, self.was_reachable = question_vector(self.embedder, self.index.to_embed(question))
+        asked = self.index.to_embed(question)
+        vector, has_failed = question_vector(self.embedder, asked, self._health)
+        self.degraded = degradation(has_failed, self.is_away)
         return self.index.search(
             question,
             vector,

@@ -67,6 +67,7 @@ from crdtmem.recall.index_folders import (
     write_seal,
 )
 from crdtmem.recall.index_state import CallbackSubscription, FollowedIndex
+from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.open_indexes import OpenIndexes
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.facts.users import keys_in
@@ -110,6 +111,7 @@ class RecallIndexer:
         self.runtime = runtime
         self._folders = Folders(runtime.store.url)
         self._embedder: str | Embedder | None = DEFAULT_EMBEDDER
+        self.health = ModelHealth()
         self._thread: ThreadPoolExecutor | None = None
         # The work that the thread has not finished, also that of cancelled callers.
         self._unfinished: set[asyncio.Future[Any]] = set()
@@ -131,7 +133,7 @@ class RecallIndexer:
         self._rebuilding: dict[SpaceName, FollowedIndex] = {}
         self._opening, self._loading, self._surveying = (asyncio.Lock() for _ in range(3))
         self._listener = CallbackSubscription(self._published)
-        self._following = self._scrubbing = self._retrying = False
+        self._following = self._scrubbing = self._retrying = self._is_watching = False
         self._has_opened = self._has_model = self._closed = False
         self.steps = 0
         """Grows whenever work for any question or index begins or ends."""
@@ -248,6 +250,24 @@ class RecallIndexer:
             return await asyncio.shield(done)
         finally:
             self.steps += 1
+            self.watch_model()
+
+    def watch_model(self) -> None:
+        """If the model fails, log why, and try it again until it works; this clears its alarm."""
+        if self.health.failure and not (self._is_watching or self._closed):
+            self._is_watching = True
+            words = f"the embedding model fails: {self.health.failure}"
+            self.runtime.alarm(Alarm("recall", words, {}))
+            self.runtime.spawn(self._probe_model())
+
+    async def _probe_model(self) -> None:
+        pause_s = _FIRST_RETRY_S
+        while self.health.failure:
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _LONGEST_RETRY_S)
+            if self._has_model:
+                await self.on_thread(self.health.probe, await self.model())
+        self._is_watching = False
 
     async def in_turns(self, work: Generator[None, None, T]) -> T:
         """Run work on the event loop, a slice at a time, and return its result."""
@@ -718,7 +738,7 @@ class RecallIndexer:
 
     async def temporary(self) -> IndexKeeper:
         """Return an empty index in memory, for one question."""
-        return await self.on_thread(_new_keeper, await self.model())
+        return await self.on_thread(_new_keeper, await self.model(), self.health)
 
     async def _open_new(self, space: SpaceName) -> FollowedIndex:
         await self.model()
@@ -750,7 +770,8 @@ class RecallIndexer:
 
     async def _load_index(self, space: SpaceName, folder: Path | None) -> FollowedIndex:
         """Load the index in a folder, and mark all facts as stale unless its stamp is current."""
-        make = partial(_new_keeper, await self.model(), folder, is_large=self.is_large(space))
+        is_large = self.is_large(space)
+        make = partial(_new_keeper, await self.model(), self.health, folder, is_large=is_large)
         try:
             keeper = await self.on_thread(make)
         except StoreError:
@@ -1088,8 +1109,8 @@ def _abandon(keeper: IndexKeeper, is_damaged: bool) -> None:
 
 
 def _new_keeper(
-    embedder: Embedder, folder: Path | None = None, *, is_large: bool = False
+    embedder: Embedder, health: ModelHealth, folder: Path | None = None, *, is_large: bool = False
 ) -> IndexKeeper:
     from crdtmem.recall.index_worker import IndexKeeper
 
-    return IndexKeeper(embedder, folder, is_large=is_large)
+    return IndexKeeper(embedder, folder, is_large=is_large, health=health)

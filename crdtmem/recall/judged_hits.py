@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from crdtmem.api.facts.search_query import RecallHit, RecallQuery
+from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.verdicts import (
     CONFLICTS,
@@ -40,15 +41,20 @@ _INTERMEDIATE: Final = "intermediate"
 """The relation to a fact that replaced the hit and was replaced in turn."""
 
 
-def with_verdicts(
-    hits: Sequence[RecallHit], query: RecallQuery, rulings: Rulings
-) -> list[RecallHit]:
+class JudgedHits(NamedTuple):
+    """The hits of an answer, and the ids of the facts that they would bring but for the filter."""
+
+    hits: list[RecallHit]
+    filtered: tuple[str, ...] = ()
+
+
+def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Rulings) -> JudgedHits:
     """Return the best hits once verdicts count. The facts of ``hits`` are as they are stored.
 
-    ``hits`` may be more than the query asks for, since a verdict may raise one of the others.
+    ``hits`` may be more than the query asks for, since a verdict or trust may keep another.
     """
     if not any(JUDGED in hit.fact for hit in hits):
-        return list(hits[: query.count])
+        return JudgedHits(_best(hits, query.count))
     for hit in hits:
         rulings.note(hit.id, hit.fact)
     matches = FactQuery(query.scopes, query.where).compiled()
@@ -57,15 +63,15 @@ def with_verdicts(
     most_supported = max(hit.score for hit in hits) - 2
     scores = {hit.id: max(hit.score, 0) for hit in hits}
 
-    def shown(key: str) -> dict[str, object]:
-        return rulings.shown(key, rulings.fact(key) or {})
+    def is_admitted(key: str) -> bool:
+        return matches(look_up({**rulings.shown(key, rulings.fact(key) or {}), "id": key}))
 
     ranked = {hit.id: _without_overruled_guess(hit, rulings) for hit in hits}
     instead: dict[str, str] = {}
     for hit in [hit for hit in hits if has_effects(hit.fact)]:
         is_present = _asks_for_present(sought, hit)
         for key, relation in _brought(hit.id, rulings, is_present=is_present):
-            if key not in ranked and hit.score > 0 and matches(look_up({**shown(key), "id": key})):
+            if key not in ranked and hit.score > 0 and is_admitted(key):
                 fact = rulings.fact(key) or {}
                 ranked[key] = RecallHit(key, parse_dot(fact["dot"]) or 0, 0, {}, fact)
             if key not in ranked or key == hit.id:
@@ -85,12 +91,21 @@ def with_verdicts(
             if relation == REPLACED_BY:
                 instead.setdefault(key, hit.id)
     admitted = [hit for hit in ranked.values() if hit.score >= query.least]
-    best = {hit.id: hit for hit in sorted(admitted, key=lambda hit: -hit.score)[: query.count]}
+    best = {hit.id: hit for hit in _best(sorted(admitted, key=lambda h: -h.score), query.count)}
     for key, hit in best.items():
         named = instead.get(key), *rulings.others(key, REPLACES), hit.instead_of
         earlier = next((one for one in named if one and one in best), "")
         best[key] = replace(hit, fact=rulings.shown(key, hit.fact), instead_of=earlier)
-    return list(best.values())
+    opposed = [
+        one for key in best for one in (*rulings.others(key, REPLACED_BY), *rulings.rivals(key))
+    ]
+    filtered = [key for key in dict.fromkeys(opposed) if key not in best and not is_admitted(key)]
+    return JudgedHits([*best.values()], tuple(filtered))
+
+
+def _best(hits: Sequence[RecallHit], count: int) -> list[RecallHit]:
+    trusts = [hit.fact["trust"] for hit in hits]
+    return [hits[at] for at in kept_hits(trusts, [h.parts.get("lexical", 0) for h in hits], count)]
 
 
 def _asks_for_present(sought: Wanted, hit: RecallHit) -> bool:

@@ -49,6 +49,7 @@ from crdtmem.wall_clock import now_us
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
     from crdtmem.api.wire.queries import PlainPage
+    from crdtmem.recall.judged_hits import JudgedHits
     from crdtmem.recall.scoring import Weights
     from crdtmem.recall.space_index import Hit
 
@@ -324,14 +325,12 @@ class SearchService:
                     ),
                 )  # fmt: skip
                 # Recency changes with time alone, and a model that is away may come back.
-                keeper = index.keeper
-                is_settled = keeper.was_reachable and not (
-                    behind or weights.recency or keeper.is_away
-                )
-            hits = self._current_hits(space, query, found, validity)
-            if len(hits) >= query.count or len(found) < requested:
+                degraded = index.keeper.degraded
+                is_settled = not (degraded or behind or weights.recency)
+            judged = self._current_hits(space, query, found, validity)
+            if len(judged.hits) >= query.count or len(found) < requested:
                 break
-        data = _encoded(hits, context, behind, index.keeper.model)
+        data = _encoded(judged, context, behind, index.keeper.model, degraded)
         return _Computed(data, validity, is_settled and context is not None)
 
     async def _find_in_several(
@@ -345,21 +344,17 @@ class SearchService:
         matching = partial(self._matching, query=query, validity=validity)
         for requested in _requested_counts(query.count):
             spaces = PresentSpaces(indexer, query, matching)
-            best, was_reachable = await shortlisted(
-                indexer, home, spaces, query, requested, weights
-            )
+            best, degraded = await shortlisted(indexer, home, spaces, query, requested, weights)
             found = await indexer.on_thread(
                 partial(best.hits, least=query.least, now_us=self._now_us())
             )
             if self._own_space(home, query) is None:
                 await indexer.in_turns(self._runtime.engine.replica.facts.users.catch_up(home))
-            hits = self._current_hits(home, query, found, validity)
-            if len(hits) >= query.count or len(found) < requested:
+            judged = self._current_hits(home, query, found, validity)
+            if len(judged.hits) >= query.count or len(found) < requested:
                 break
-        is_settled = was_reachable and not (
-            spaces.behind or weights.recency or spaces.lacks_vectors
-        )
-        data = _encoded(hits, spaces.context, spaces.behind, model)
+        is_settled = not (degraded or spaces.behind or weights.recency)
+        data = _encoded(judged, spaces.context, spaces.behind, model, degraded)
         return _Computed(data, validity, is_settled and spaces.context is not None)
 
     async def _find_nothing(
@@ -369,7 +364,7 @@ class SearchService:
         if query.where:
             FactQuery(query.scopes, query.where).compiled()
         context, model = await self._indexer.nothing_found(space)
-        return _Computed(_encoded([], context, 0, model), validity, is_settled=False)
+        return _Computed(_encoded(([], ()), context, 0, model, ""), validity, is_settled=False)
 
     async def _matching(
         self, space: SpaceName, query: RecallQuery, validity: _Validity
@@ -385,7 +380,7 @@ class SearchService:
 
     def _current_hits(
         self, space: SpaceName, query: RecallQuery, found: Iterable[Hit], validity: _Validity
-    ) -> list[RecallHit]:
+    ) -> JudgedHits:
         """Return the first hits that memory still holds, each once, as it is now by verdicts."""
         from crdtmem.api.facts.search_query import RecallHit
         from crdtmem.recall.judged_hits import with_verdicts
@@ -396,7 +391,8 @@ class SearchService:
         hits: dict[str, RecallHit] = {}
         for hit in found:
             view = None if hit.key in hits else views.of(hit.key)
-            if view is None or (len(hits) >= query.count and not view.is_judged):
+            is_wanted = len(hits) < query.count or hit.is_trusted_answer
+            if view is None or not (is_wanted or view.is_judged):
                 continue
             if hit.dot in map(first_dot, view.claims):
                 hits[hit.key] = RecallHit(
@@ -414,11 +410,17 @@ def _requested_counts(count: int) -> Iterator[int]:
         yield count
 
 
-def _encoded(hits: list[RecallHit], context: Context | None, behind: int, model: str) -> bytes:
+def _encoded(
+    judged: tuple[list[RecallHit], tuple[str, ...]],
+    context: Context | None,
+    behind: int,
+    model: str,
+    degraded: str,
+) -> bytes:
     from crdtmem.api.facts.search_query import RecallPage
     from crdtmem.api.wire.queries import encode_page
 
-    return pack(encode_page(RecallPage(hits, context, behind, model)))
+    return pack(encode_page(RecallPage(judged[0], context, behind, model, degraded, judged[1])))
 
 
 def _decoded(data: bytes) -> PlainPage:

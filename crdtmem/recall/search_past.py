@@ -41,6 +41,7 @@ from crdtmem.replica.read_results import SpaceReader
 if TYPE_CHECKING:
     from crdtmem.recall.documents import SearchDocument
     from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.recall.judged_hits import JudgedHits
     from crdtmem.recall.shortlist import Shortlist
     from crdtmem.recall.space_index import Hit
 
@@ -65,7 +66,8 @@ async def recall_past(
     keeper = await recalling.temporary()
     new = [each for fact in past for each in _documents_of(recalling, space, fact)]
     found = await recalling.on_thread(_search_once, keeper, new, query)
-    return RecallPage(await facts.hits_at(found, query), query.as_of, 0, keeper.model)
+    hits, filtered = await facts.hits_at(found, query)
+    return RecallPage(hits, query.as_of, 0, keeper.model, keeper.degraded, filtered)
 
 
 def _documents_of(recalling: RecallIndexer, space: SpaceName, fact: Fact) -> list[SearchDocument]:
@@ -115,14 +117,15 @@ async def _recall_past_of_users(
         subscriptions.append(listener)
         try:
             await past.read_changed()
-            best, _ = await shortlisted(recalling, home, past, query, count, weights)
+            best, degraded = await shortlisted(recalling, home, past, query, count, weights)
         finally:
             if listener in subscriptions:
                 subscriptions.remove(listener)
         if past.missed_no_change:
             break
     found = await recalling.on_thread(partial(best.hits, least=query.least, now_us=past.latest_us))
-    return RecallPage(await past.facts.hits_at(found, query), moment, 0, model)
+    hits, filtered = await past.facts.hits_at(found, query)
+    return RecallPage(hits, moment, 0, model, degraded, filtered)
 
 
 class _PastReader(FactsRead):
@@ -132,14 +135,15 @@ class _PastReader(FactsRead):
         """Return the ids of the facts that were written after a moment."""
         return await self._changed_since(moment)
 
-    async def hits_at(self, found: Iterable[Hit], query: RecallQuery) -> list[RecallHit]:
+    async def hits_at(self, found: Iterable[Hit], query: RecallQuery) -> JudgedHits:
         """Return the best hits with their facts and verdicts as they were at ``query.as_of``."""
         from crdtmem.recall.judged_hits import with_verdicts
 
         stored, hits = self._stored(as_of=query.as_of), list[RecallHit]()
         for hit in _best_of_each_fact(found):
             fact = await stored.ruled(methodcaller("fact", hit.key))
-            if fact is not None and (len(hits) < query.count or has_effects(fact)):
+            is_wanted = len(hits) < query.count or hit.is_trusted_answer
+            if fact is not None and (is_wanted or has_effects(fact)):
                 hits.append(RecallHit(hit.key, hit.dot, hit.score, hit.parts, fact, hit.instead_of))
         return await stored.ruled(partial(with_verdicts, hits, query))
 
@@ -267,5 +271,6 @@ def _offer_once(keeper: IndexKeeper, new: list[SearchDocument], shortlist: Short
     try:
         keeper.apply((), new)
         shortlist.offer(keeper.index, None)
+        shortlist.lacks_vectors |= keeper.is_away
     finally:
         keeper.close()

@@ -45,22 +45,24 @@ async def shortlisted(
     query: RecallQuery,
     count: int,
     weights: Weights,
-) -> tuple[Shortlist, bool]:
-    """Return the documents that may be among ``count`` hits, and whether the model answered."""
+) -> tuple[Shortlist, str]:
+    """Return the documents that may be among ``count`` hits, and ``Recalled.degraded``."""
     embedder = await indexer.model()
-    from crdtmem.recall.index_worker import question_vector
+    from crdtmem.recall.index_worker import degradation, question_vector
     from crdtmem.recall.shortlist import Shortlist
 
     shortlist = Shortlist(query.question, count, weights, embedder.dimensions)
     for space in _in_order(indexer, home, query.scopes):
         await spaces.count(space, shortlist)
     if not shortlist.statistics.texts:
-        return shortlist, True
+        return shortlist, ""
     asked = focused(query.question, shortlist.names)
-    shortlist.vector, was_reachable = await indexer.on_thread(question_vector, embedder, asked)
+    shortlist.vector, has_failed = await indexer.on_thread(
+        question_vector, embedder, asked, indexer.health
+    )
     for space in _in_order(indexer, home, query.scopes):
         await spaces.offer(space, shortlist)
-    return shortlist, was_reachable
+    return shortlist, degradation(has_failed, shortlist.lacks_vectors)
 
 
 def _in_order(
@@ -89,8 +91,6 @@ class PresentSpaces:
         """The context at the beginning, unless an index did not cover it."""
         self.behind = 0
         """The number of facts that the indexes lacked."""
-        self.lacks_vectors = False
-        """Whether texts were waiting for a model that is away."""
 
     async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
         """See ``Spaces``."""
@@ -121,12 +121,12 @@ class PresentSpaces:
             await indexer.ready(space, whole=query.at_least is not None)
             async with indexer.locked_index(space) as index:
                 self._note(index)
+                shortlist.lacks_vectors |= index.keeper.is_away
                 where = filter_of(query.scopes, None if keys is None else index.dots_of(keys))
                 await indexer.work_on(index, shortlist.offer, index.keeper.index, where)
 
     def _note(self, index: FollowedIndex) -> None:
         self.behind += len(index.stale)
-        self.lacks_vectors |= index.keeper.is_away
         begun, held = self.context, index.context
         if begun is None or held is None or not held.vector.dominates(begun.vector):
             self.context = None

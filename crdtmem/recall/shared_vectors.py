@@ -165,6 +165,7 @@ class SharedVectors:
                 texts = [*self._asked][:_BATCH]
                 self._asked_at_us = elapsed_us()
                 name, attempt = await self._attempt(texts)
+                self._indexer.watch_model()
                 if attempt.is_away:
                     self._suspend_model(attempt.failure)
                 for text, made in zip(texts, attempt.vectors, strict=True):
@@ -192,10 +193,13 @@ class SharedVectors:
             thread.start()
             self._threads.append(thread)
             async with asyncio.timeout(_LOST_AFTER_S):
-                return name, await made
+                attempt = await made
+            self._indexer.health.note(model, attempt)
+            return name, attempt
         except Exception as error:  # noqa: BLE001
             # A model is foreign code, and may raise anything without failing a write.
-            return "", Attempt([None] * len(texts), repr(error)[:500], is_away=True)
+            failure = self._indexer.health.failure = repr(error)[:500]
+            return "", Attempt([None] * len(texts), failure, is_away=True)
 
     async def close(self) -> None:
         """Let the waiting writes continue without a vector; a closed memory refuses them."""

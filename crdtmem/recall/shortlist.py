@@ -7,7 +7,7 @@ the end ranks them in an index of its own.
 
 Invariants: hits and scores equal those of one index with all documents, provided that no thread
 spans two indexes and that this index would compare all vectors exactly. They do not depend on the
-order of the indexes. The shortlist holds at most ``2 * max(100, 2 * count) + 26`` seeds, each with
+order of the indexes. The shortlist holds at most ``2 * max(100, 2 * count) + 36`` seeds, each with
 twelve neighbours.
 
 Every method blocks, and only one thread at a time may call any.
@@ -69,6 +69,8 @@ class Shortlist:
         """The words of the question that name a speaker."""
         self.vector: Rows | None = None
         """The vector of the question."""
+        self.lacks_vectors = False
+        """Whether texts of an offered index were waiting for a model that is away."""
 
     def count_index(self, index: SpaceIndex) -> None:
         """Add the texts of an index to the statistics."""

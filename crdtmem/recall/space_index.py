@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.api.facts.trusted_answers import LEAST_SHARE, kept_hits, trusted_answers
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import OWN, REPLY, STATEMENT, Wanted, marks_of_document
@@ -41,6 +42,9 @@ MOST_HITS: Final = 1000
 _CHANGE_CANDIDATES: Final = 20
 """The number of latest texts that become candidates because they report a relevant change."""
 
+_TRUSTED_CANDIDATES: Final = 10
+_ABOVE_SHARES: Final = 1 << 24
+
 _COMPARED_HITS: Final = 50
 """The number of best hits that are compared, to find those that replace another."""
 
@@ -60,13 +64,15 @@ reused."""
 class Hit:
     """A document that was found. Its ``values``, one for each of ``PARTS``, are in millionths.
 
-    ``instead_of`` is the key of an earlier document among the hits that this one replaces.
+    ``instead_of`` is the key of an earlier document among the hits that this one seems to replace.
+    A hit that ``is_trusted_answer`` must outlast a cut to fewer hits: see ``trusted_answers``.
     """
 
     key: str
     dot: int
     values: list[int]
     instead_of: str = ""
+    is_trusted_answer: bool = False
 
     @property
     def score(self) -> int:
@@ -234,9 +240,19 @@ class SpaceIndex:
             shares = inherited_scores(catalogue, self.texts, self.vectors, asked, sought, found)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
-        best = ranked(candidates, scores, catalogue.dots, count)
+        best = self._best(candidates, scores, rows[0], count)
         best = best[scores[best] >= least]
         return self._hits(candidates[best], rows.take(best, 1))
+
+    def _best(
+        self, candidates: Slots, scores: NDArray[np.int64], lexical: NDArray[np.int64], count: int
+    ) -> Slots:
+        """Return the indexes of the ``count`` candidates that become hits, the best first."""
+        trusts = self.catalogue.trust[candidates]
+        if not len(trusts) or trusts.min() == trusts.max():
+            return ranked(candidates, scores, self.catalogue.dots, count)
+        order = ranked(candidates, scores, self.catalogue.dots, len(candidates))
+        return order[kept_hits(trusts[order].tolist(), lexical[order].tolist(), count)]
 
     def _about_asker(
         self, candidates: Slots, matches: NDArray[np.int64]
@@ -294,6 +310,7 @@ class SpaceIndex:
         holding, shares = scored
         best = ranked(holding, shares, catalogue.dots, most) if len(holding) > most else slice(None)
         seeds = [Seeds("words", most, holding[best], lambda: shares[best])]
+        seeds.append(self._trusted(holding, shares))
         if vector is not None:
             seeds.append(self._nearest("meaning", vector, most, live))
             if sought.wishes:
@@ -307,6 +324,14 @@ class SpaceIndex:
         newest = Seeds("changes", _CHANGE_CANDIDATES, changed, lambda: catalogue.since_us[changed])
         return [*seeds, newest]
 
+    def _trusted(self, holding: Slots, shares: NDArray[np.int64]) -> Seeds:
+        """Return the answers of the highest trust, however many texts match better."""
+        (answers,) = (shares >= LEAST_SHARE).nonzero()
+        slots = holding[answers]
+        values = self.catalogue.trust[slots].astype(np.int64) * _ABOVE_SHARES + shares[answers]
+        best = ranked(slots, values, self.catalogue.dots, _TRUSTED_CANDIDATES)
+        return Seeds("trusted", _TRUSTED_CANDIDATES, slots[best], lambda: values[best])
+
     def _nearest(self, kind: str, vector: Rows, most: int, allowed: NDArray[np.bool_]) -> Seeds:
         slots = self.vectors.nearest(vector, most, allowed, in_order=False)
         return Seeds(kind, most, slots, lambda: self.vectors.cosines(slots, vector))
@@ -316,8 +341,9 @@ class SpaceIndex:
         names = [self.catalogue.name(slot) for slot in slots.tolist()]
         instead = replaced(self.catalogue, self.texts, self.vectors, slots[:_COMPARED_HITS])
         earlier = {later: names[at][0] for later, at in instead.items()}
+        answers = trusted_answers(self.catalogue.trust[slots].tolist(), rows[0].tolist())
         return [
-            Hit(key, dot, values, earlier.get(at, ""))
+            Hit(key, dot, values, earlier.get(at, ""), at in answers)
             for at, ((key, dot), values) in enumerate(zip(names, rows.T.tolist(), strict=True))
         ]
 

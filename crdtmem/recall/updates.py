@@ -13,9 +13,9 @@ it restates that or reports its change.
 Then the newest update of the best text goes first: its newest restatement, or else the newest of
 the next four hits that has the same speaker, a word of change and two thirds of its score.
 
-A text *replaces* an earlier one only if it reports a change, both have the same subject, and they
-share a word that most other hits lack: "parcel 18 moved" says nothing about parcel 17. Prompts
-leave out replaced texts, so both have to be short: a long text says more than one thing.
+A text *seems to replace* an earlier one if it reports a change and no addition, both are short and
+have the same subject, and they share a word that most other hits lack: "parcel 18 moved" says
+nothing about parcel 17. That is a hint on a hit, and keeps no fact out of a prompt.
 
 "Later" refers to the time from which a text holds, not to the time of writing. A text can *follow*
 only a text of the same speaker, unless both are in the third person, so that a reply does not count
@@ -40,6 +40,7 @@ from crdtmem.recall.cues import (
     STATEMENT_WORDS,
     Wanted,
     changes_of,
+    is_addition,
     is_past_tense,
     marks_of,
 )
@@ -291,9 +292,9 @@ def _may_update_matrix(
 ) -> NDArray[np.bool_]:
     """Return a matrix that is true at ``[i, j]`` if text ``j`` may update text ``earlier[i]``.
 
-    Both are indexes into ``slots``. Text ``j`` must be newer and belong to the same user and agent.
-    It must also have the same speaker, unless neither text is about its own author, and must not
-    be the assistant's reply to the other.
+    Both are indexes into ``slots``. Text ``j`` must be newer, have at least the same trust, and
+    belong to the same user and agent. It must also have the same speaker, unless neither text is
+    about its own author, and must not be the assistant's reply to the other.
     """
     follows: NDArray[np.bool_] = ages > ages[earlier][:, None]
     if np.count_nonzero(own):
@@ -302,6 +303,8 @@ def _may_update_matrix(
         is_reply = catalogue.marks[slots] & REPLY != 0
         answered = np.where(is_reply, catalogue.before[slots], NONE)
         follows &= (answered != slots[earlier][:, None]) | is_reply[earlier][:, None]
+    trusts = catalogue.trust[slots]
+    follows &= trusts >= trusts[earlier][:, None]
     for column in catalogue.owners.columns("user", "agent"):
         owners = column[slots]
         follows &= owners == owners[earlier][:, None]
@@ -346,6 +349,7 @@ def replaced(
     for at, later in np.argwhere(pairs).tolist():
         if (
             stems_of[at] & stems_of[later] & rare_stems
+            and not is_addition(written[later])
             and has_subject_of(at, later)
             and (not is_change[at] or has_subject_of(later, at))
             and matter_of(later).is_that_of(matter_of(at))

@@ -20,11 +20,13 @@ from crdtmem.api.facts.decision import DecisionPolicy
 from crdtmem.api.facts.extraction import Extract
 from crdtmem.api.facts.fact import Fact, Verdict
 from crdtmem.api.facts.facts import DeletedFacts, Facts, Remembered
+from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.instructions import Instruction, Instructions
 from crdtmem.api.facts.judging import Judged, PairJudge, Screen
-from crdtmem.api.facts.prompt import Assembled, Recalled, about_tokens
+from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled
 from crdtmem.api.facts.reader import FactsRead, Found
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
+from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.files.files import FileHistory, Files
 from crdtmem.api.files.records import FileInfo
 from crdtmem.api.handles import (
@@ -757,21 +759,21 @@ class SyncFactsRead(Shell):
         *,
         budget_tokens: int,
         count_tokens: Callable[[str], int] = about_tokens,
-        count: int = 50,
+        count: int = HITS_FOR_PROMPTS,
         events: Sequence[Event] = (),
         **more: Any,
     ) -> Assembled:
         """Build a text for a prompt from the best answers that fit into ``budget_tokens``.
 
-        - ``count_tokens`` returns the number of tokens of a text as your model counts them. By
-          default four characters are a token.
+        - ``count_tokens`` returns the number of tokens of a text as your model counts them. The
+          default is an estimate: four letters of English are a token, other scripts cost more.
         - ``count`` is the most answers to consider.
         - ``events`` of a stream follow the facts: as many of the latest as fit into half of the
           budget.
         - ``more`` are further arguments of ``recall``.
 
-        The text never exceeds the budget. A fact that a newer one replaces is left out, unless the
-        question asks for it. Raises ``InvalidValue`` for a budget below 1.
+        The text never exceeds the budget. Only the budget or a stored verdict keeps a hit out of
+        it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.
         """
 
     def history(self, fact_id: str, *, after: str | None = None, limit: int = 100) -> KeyHistory:

@@ -229,6 +229,14 @@ groups:
           summary: "{{ $labels.instance }} gets no verdicts from its judge, so new facts wait for them"
           runbook_url: deploy/runbook.md#alerts
 
+      - alert: CrdtmemEmbeddingFails
+        expr: crdtmem_alarm{name="embedding"} == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} gets no vectors from its embedding model, so recall misses answers"
+          runbook_url: deploy/runbook.md#alerts
+
       - alert: CrdtmemQuotaNearlyUsed
         expr: max by (job, quota) (crdtmem_quota_used_ratio) > 0.9
         for: 15m

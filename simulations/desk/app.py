@@ -159,7 +159,7 @@ class Desk:
         text = news.format(task.value["number"])
         await track("fact", facts.add(text, ttl_ms=REMEMBERED_S * 1_000), user=user, text=text)
         recalled = await track("recall", facts.recall(question), user=user)
-        prompt = await self.prompt(user, question)
+        prompt = await self.prompt(user, question, text)
         try:
             await track("spend", self.budget.consume(COST, timeout_ms=1_000), units=COST)
         except InsufficientRights:
@@ -191,12 +191,15 @@ class Desk:
         counts = await self.track("report", self.tasks.counts())
         await self.track("report", self.space.put("backlog", counts.as_value()))
 
-    async def prompt(self, user: str, question: str) -> Assembled:
-        """Return what a model should know: a customer's facts, and the latest events."""
+    async def prompt(self, user: str, question: str, news: str = "") -> Assembled:
+        """Return what a model should know: a customer's facts, and the latest events.
+
+        ``news`` is a fact that answers the question and was just added, for the check ``prompts``.
+        """
         page = await self.track("read", self.calls.read(key=user, last=4), user=user)
         facts = self.space.facts.of(user=user)
         assembled = facts.assemble(question, budget_tokens=400, events=page.events)
-        return await self.track("prompt", assembled, user=user)
+        return await self.track("prompt", assembled, user=user, news=news)
 
     async def audit(self, open_calls: dict[str, float]) -> None:
         """Read the next events as the group of auditors, and close calls that were abandoned.

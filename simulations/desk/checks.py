@@ -53,6 +53,19 @@ def recall(ledger: Ledger) -> Findings:
     yield from finding_for(empty, "recalls without a hit, directly after a fact was added")
 
 
+def prompts(ledger: Ledger) -> Findings:
+    """Check that a prompt says the fact that was just added, or lists it as left out."""
+    erased = {one.user for one in ledger.erased}
+    lacking = [
+        step.details["news"]
+        for step in ledger.acknowledged("prompt")
+        for _, context, texts in [step.result]
+        if context is not None and step.details["user"] not in erased
+        if step.details["news"] not in {"", *texts}
+    ]
+    yield from finding_for(lacking, "prompts that do not account for a new fact")
+
+
 def erased_at_once(ledger: Ledger) -> Findings:
     """Check that a node's answers no longer show a customer as soon as the erasure has returned."""
     for erased in ledger.erased:
@@ -69,7 +82,7 @@ def undone_at_once(ledger: Ledger) -> Findings:
         late = [
             step.details["user"]
             for step in ledger.acknowledged("prompt")
-            for authors, context in [step.result]
+            for authors, context, _ in [step.result]
             if planted.author in authors and context is not None and context >= planted.undone
         ]
         yield from finding_for(late, f"prompts with facts of {planted.author} after the undo")
@@ -88,7 +101,7 @@ def _undone_data_in_prompts(author: str, prompts: Sequence[Assembled]) -> Findin
 
 
 RUN_CHECKS: Final[Sequence[Callable[[Ledger], Findings]]] = (
-    errors, claims, due, cancelled, recall, audit, order, billed_once, erased_at_once,
+    errors, claims, due, cancelled, recall, prompts, audit, order, billed_once, erased_at_once,
     undone_at_once, judged_once,
 )  # fmt: skip
 

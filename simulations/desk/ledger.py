@@ -20,7 +20,11 @@ T = TypeVar("T")
 
 _KEPT: Final[Mapping[str, Callable[[Any], Any]]] = {
     "recall": lambda found: [(hit.fact.user, hit.instead_of) for hit in found.hits],
-    "prompt": lambda prompt: ({fact.author for fact in prompt.facts}, prompt.context),
+    "prompt": lambda prompt: (
+        {fact.author for fact in prompt.facts},
+        prompt.context,
+        {*map(str, prompt.facts + prompt.quoted), *[one.text for one in prompt.left_out]},
+    ),
     "audit": lambda events: events,
     "poll": lambda events: events,
     "finished": lambda tasks: tasks,

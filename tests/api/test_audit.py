@@ -94,3 +94,26 @@ def test_audit_reads_only_the_streams_with_its_key(monkeypatch: pytest.MonkeyPat
         assert await memory.space("a").audit("run 7") == told
 
     with_memory(fresh_url(), scene)
+
+
+def test_audit_lists_every_fact_and_event_that_the_prompt_had_with_its_marks() -> None:
+    async def scene(memory: Memory) -> None:
+        space = memory.session(author="ada").space("desk")
+        facts, stream = space.facts.of(user="ann"), space.stream("calls")
+        texts = "Ann lived in Bern.", "Ann lives in Rome.", "Ann lives in Oslo."
+        bern, rome, oslo = [(await facts.add(text)).id for text in texts]
+        await facts.relate(rome, "replaces", bern)
+        await facts.relate(oslo, "conflicts", rome)
+        await stream.publish("Ann called.", key="run-1")
+        other = await stream.publish("Bob called.", key="run-2")
+        events = (await stream.read()).events
+        basis = await facts.assemble("Was Bern first?", budget_tokens=200, events=events)
+        await stream.publish("Sent.", key="run-1", basis=basis)
+        await facts.delete(oslo)
+        *known, called, elsewhere = (await space.audit("run-1"))[-1]["known"]
+        assert sorted([(one[:18], one.rpartition(" ")[2]) for one in known]) == [
+            (texts[0], "outdated"), (texts[2], "contested"), (texts[1], "contested"),
+        ]  # fmt: skip
+        assert (called, elsewhere) == ("event by ada@local: Ann called.", f"the event {other.dot}")
+
+    with_memory(fresh_url(), scene)

@@ -50,6 +50,19 @@ def test_recall_prints_hits_and_explains_their_scores(
     assert "recency" not in explained
 
 
+def test_recall_with_a_budget_prints_the_prompt_and_explains_what_it_lacks(
+    run: Run, ask: Run, node: NodeProcess
+) -> None:
+    _remember(run, node.url, "prompted")
+    asked = ("recall", "prompted", *_ASKED, "--budget", "16")
+    printed, prompt = ask(*asked), ask(*asked, "--json").json["prompt"]
+    assert printed.out == f"{prompt['text']}\n"
+    assert "2 left out" in printed.err
+    assert [one["reason"] for one in prompt["left_out"]] == ["budget"] * 2
+    explained = ask(*asked, "--explain").out
+    assert (explained.count("has a line"), explained.count("left out: it does")) == (1, 2)
+
+
 def test_weak_answers_are_announced_and_left_out_on_demand(
     run: Run, ask: Run, node: NodeProcess
 ) -> None:

@@ -186,6 +186,20 @@ def test_prompt_is_that_of_assemble_now_and_then(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_page_for_questions_says_why_the_prompt_lacks_a_hit(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("team").facts.of(user="eve")
+        rome, oslo = await facts.add("Eve lives in Rome."), await facts.add("Eve lives in Oslo.")
+        await facts.add("Eve keeps bees. " * 9)
+        await facts.relate(oslo.id, "replaces", rome.id)
+        page = await look(served, "/recall/team?words=Where+does+Eve+live%3F&user=eve&budget=20")
+        left_out = " ".join(page.text.partition("Left out of the prompt")[2].split())
+        assert "Eve lives in Rome. a verdict says that another fact replaces it" in left_out
+        assert "Eve keeps bees. it does not fit into the budget" in left_out
+
+    run(tmp_path, scene)
+
+
 def test_charts_show_rates_and_the_longest_lag_of_each_step_for_an_hour() -> None:
     history = LoadHistory()
     for second in range(4_001):

@@ -24,7 +24,16 @@ _SHORT = (
     Change("The deadline is 3 March.", "The deadline is now 10 April.", "When is the deadline?"),
     Change("Our office is in Ghent.", "Our office moved to Bruges.", "Where is our office?"),
 )
-"""Recall lets only short statements replace each other, and most turns of dialogues are longer."""
+"""Only short statements get the hint ``instead_of``, and most turns of dialogues are longer."""
+
+
+ADDITIONS = (
+    Change("I am allergic to peanuts.", "I have been allergic to wasps since May.", "Allergies?"),
+    Change("I take insulin at night.", "I started taking iron at night.", "What do I take?"),
+    Change("My team uses Redis.", "My team now uses Kafka too.", "What does my team use?"),
+    Change("I joined a chess club.", "I joined a new running club.", "Which clubs am I in?"),
+)
+"""Statements that read like changes, although the earlier one still holds."""
 
 
 @cache

@@ -7,8 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.prompt import Recalled, Recollection, assembled
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
@@ -104,7 +102,7 @@ def test_present_state_comes_first_whatever_the_order_of_writing() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_hit_names_fact_that_it_replaces_and_prompt_leaves_that_out() -> None:
+def test_hit_names_fact_that_it_seems_to_replace_and_prompt_has_both() -> None:
     async def body(memory: Memory) -> None:
         facts = memory.session(author="ada").space("team").facts.of(user="alice")
         for text in ("My budget is 3,000 euros.", "I like tea.", "My budget is now 4,200 euros."):
@@ -117,8 +115,7 @@ def test_hit_names_fact_that_it_replaces_and_prompt_leaves_that_out() -> None:
             second.fact.id,
         )
         made = await facts.assemble("What is my budget?", budget_tokens=500)
-        assert "4,200" in made.text
-        assert "3,000" not in made.text
+        assert made.facts[:2] == [first.fact, second.fact]
         assert "I like tea." in made.text
         assert "I like hills." in made.text
 
@@ -156,30 +153,6 @@ def test_fact_of_one_user_does_not_replace_that_of_another() -> None:
         assert not any(hit.instead_of or "update" in hit.parts for hit in hits[:2])
 
     with_memory(fresh_url(), body)
-
-
-def hit(name: str, instead_of: str = "") -> Recollection:
-    fact = Fact.of({"id": name, "text": name, "author": "ada", "recorded_at_us": 0})
-    return Recollection(fact, 1.0, {"lexical": 1.0}, "", instead_of)
-
-
-@pytest.mark.parametrize(
-    ("hits", "lines"),
-    [
-        ([hit("new", "old"), hit("tea"), hit("old")], ["new", "tea"]),
-        ([hit("old"), hit("tea"), hit("new", "old")], ["new before: old", "tea"]),
-        ([hit("new", "old"), hit("old", "first"), hit("first")], ["new"]),
-        # Facts with several claims each may replace each other: both stay.
-        ([hit("one", "two"), hit("two", "one")], ["one", "two before: one"]),
-        ([hit("new", "gone")], ["new"]),
-    ],
-)
-def test_prompt_shows_each_matter_once(hits: list[Recollection], lines: list[str]) -> None:
-    text = assembled(Recalled(hits, None, 0, ""), 1_000, len).text
-    shown = text.splitlines()
-    assert len(shown) == len(lines)
-    for line, words in zip(shown, lines, strict=True):
-        assert all(word in line for word in words.split(" ", 1)), line
 
 
 def test_old_facts_fade_by_policy_unless_they_are_pinned() -> None:

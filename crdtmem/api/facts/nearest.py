@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.prompt import Recollection
+from crdtmem.api.facts.hits import Recollection
 from crdtmem.errors import InvalidValue
 
 MOST_NEAREST: Final = 20

@@ -1,14 +1,17 @@
-"""Results of recall, and the text for a prompt that is built from them.
+"""Builds the text for a prompt from the hits of recall, and accounts for every hit.
 
-Facts are added in the order of their scores until the budget of tokens is used up, one line each
-with author and date. If the best answer is larger than the budget, it is cut. Any other answer that
-does not fit is skipped and counted, and shorter ones may follow. The text never exceeds the budget,
-as the caller counts tokens. It names the context that it was made from.
+Each hit gets a line with its authors and date, is quoted in the line of another hit, or is listed
+as left out, with the reason. Only the budget and stored verdicts leave a hit out; what recall has
+guessed from words orders the lines and does no more.
 
-A fact that a better answer replaces is left out. If it is itself the better answer, the question
-asks for the past: then it stands in brackets behind the fact that holds now. Of facts that a
-verdict calls the same, the most trusted stands for all. Facts that conflict by a verdict share a
-line; if that does not fit, the first one is marked as contested.
+- A fact that a verdict replaces is left out if its replacement is a hit too. If it is the better
+  answer, the question asks for the past: then it is quoted behind its replacement.
+- Of facts that a verdict calls the same, the most trusted stands for all.
+- Facts that conflict by a verdict share a line, the most trusted first.
+
+Hits are offered the budget one at a time, the best first, but trusted answers before hits of lower
+trust (see ``trusted_answers``). A hit that does not fit is skipped, and shorter ones may follow;
+only the first one is cut. The text never exceeds the budget, as the caller counts tokens.
 
 Events of a stream may follow the facts, the oldest first. They get at most half of the budget, and
 the older ones are left out, as are those that an undo event among them takes back.
@@ -17,12 +20,15 @@ the older ones are left out, as are those that an undo event among them takes ba
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
-from typing import Any, Final, cast, overload
+from typing import Any, Final, NamedTuple, cast
 
-from crdtmem.api.facts.fact import Claim, Fact, listing, one_line, until
+from crdtmem.api.facts.fact import Claim, Fact, one_line, until
+from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.streams.event import Event
@@ -31,9 +37,22 @@ from crdtmem.crdt.verdicts import CONFLICTS, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 
-_LETTERS_PER_TOKEN: Final = 4
-_RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
-"""The parts of a score that relate a text to the question."""
+HITS_FOR_PROMPTS: Final = 50
+"""The number of hits that a prompt considers by default."""
+
+BUDGET: Final = "budget"
+REPLACED: Final = "replaced"
+FILTER: Final = "filter"
+
+REASONS: Final = {
+    BUDGET: "it does not fit into the budget",
+    REPLACED: "a verdict says that another fact replaces it",
+    SAME: "a verdict says that another fact is the same",
+    FILTER: "it replaces or contradicts a hit, but the filter excludes it",
+}
+"""The reasons for which a prompt lacks a fact, with their descriptions for users."""
+
+_MILLION: Final = 1_000_000
 _QUOTED_LETTERS: Final = 300
 _MOST_QUOTED: Final = 3
 """The most rivals, and the most replaced facts, in the line of a fact."""
@@ -41,102 +60,37 @@ _ONE_STATEMENT_LETTERS: Final = 300
 """A longer text says more than the thing that was replaced, so it stays, marked as outdated."""
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class Recollection:
-    """One hit of ``Facts.recall``: a fact that answers the question, with its score."""
+@dataclass(frozen=True, slots=True)
+class LeftOut:
+    """A fact that recall has found and that a prompt lacks, with the reason."""
 
-    fact: Fact
-    """The fact."""
-    score: float
-    """How well it answers; higher is better."""
-    parts: dict[str, float]
-    """The shares that add up to the score, by name, such as ``lexical`` and ``semantic``."""
-    dot: str
-    """Names the claim that matched; in a contested fact it may differ from the shown one."""
-    instead_of: str = ""
-    """The id of an earlier fact among the hits that this one replaces, or empty."""
-
-    @property
-    def weak(self) -> bool:
-        """Whether neither words, meaning, neighbours nor a verdict relate it to the question."""
-        # Rounded, because the sum of decimal fractions may miss 0.
-        return round(sum(self.parts.get(name, 0) for name in _RELEVANCE), 6) <= 0
-
-    def __repr__(self) -> str:
-        return f"<Recollection {self.describe()}>"
-
-    def describe(self) -> str:
-        """Return one line of text: the score and the fact."""
-        line = f"{self.score:.3f} {self.fact.describe()}"
-        return f"{line}, weak" if self.weak else line
+    id: str
+    """The id of the fact."""
+    text: str
+    """What the fact says; empty if the filter excludes it."""
+    reason: str
+    """``"budget"``; by a verdict ``"replaced"`` or ``"same"``; or ``"filter"``."""
+    other_id: str = ""
+    """The hit that replaces or repeats it; for ``filter`` the hit that it replaces or disputes."""
 
     def as_value(self) -> dict[str, Any]:
-        """Return the hit as a plain dict."""
-        return {
-            "score": self.score,
-            "weak": self.weak,
-            "parts": self.parts,
-            "dot": self.dot,
-            "fact": self.fact.as_value(),
-            "instead_of": self.instead_of,
-        }
-
-
-@dataclass(frozen=True, slots=True, repr=False)
-class Recalled:
-    """The result of ``Facts.recall``; it can be iterated over and indexed like a list of hits."""
-
-    hits: list[Recollection]
-    """The answers, the best first."""
-    context: Context | None
-    """What the index covered; ``None`` while it is behind.
-
-    Equal contexts, questions and models give equal answers at every node.
-    """
-    behind: int
-    """The number of facts that the index still lacks, and so could not find."""
-    model: str
-    """The name of the embedding model."""
-
-    def __iter__(self) -> Iterator[Recollection]:
-        """Iterate over the hits."""
-        return iter(self.hits)
-
-    def __len__(self) -> int:
-        return len(self.hits)
-
-    @overload
-    def __getitem__(self, at: int) -> Recollection: ...
-
-    @overload
-    def __getitem__(self, at: slice) -> list[Recollection]: ...
-
-    def __getitem__(self, at: int | slice) -> Recollection | list[Recollection]:
-        return self.hits[at]
-
-    def __repr__(self) -> str:
-        return listing("Recalled", [hit.describe() for hit in self.hits])
-
-    def as_value(self) -> dict[str, Any]:
-        """Return the answers as a plain dict."""
-        return {
-            "hits": [hit.as_value() for hit in self.hits],
-            "context": None if self.context is None else str(self.context),
-            "behind": self.behind,
-            "model": self.model,
-        }
+        """Return the fields as a plain dict."""
+        return {"id": self.id, "text": self.text, "reason": self.reason, "other_id": self.other_id}
 
 
 @dataclass(frozen=True, slots=True)
 class Assembled:
-    """The result of ``Facts.assemble``: a text for a prompt. ``str()`` of it is that text."""
+    """The result of ``Facts.assemble``: a text for a prompt. ``str()`` of it is that text.
+
+    Every hit of the question is in exactly one of ``facts``, ``quoted`` and ``left_out``.
+    """
 
     text: str
     """One line per fact and event, each with its authors and date."""
     tokens: int
     """The size of the text, as ``count_tokens`` counts it."""
     facts: list[Fact]
-    """The facts in the text, in their order."""
+    """The facts that have a line in the text, in their order."""
     context: Context | None
     """The context that the facts were recalled from: see ``Recalled.context``."""
     skipped: int = 0
@@ -145,6 +99,12 @@ class Assembled:
     """Whether the best answer was shortened to fit."""
     events: list[Event] = field(default_factory=list)
     """The events in the text, the oldest first."""
+    quoted: list[Fact] = field(default_factory=list)
+    """The facts that stand in the line of another: as its rivals, or as what held before."""
+    left_out: list[LeftOut] = field(default_factory=list)
+    """The hits that the text lacks, and the facts that the filter kept from answering a hit."""
+    degraded: str = ""
+    """Why the text may lack answers: see ``Recalled.degraded``."""
 
     def __str__(self) -> str:
         return self.text
@@ -160,18 +120,16 @@ class Assembled:
             "skipped": self.skipped,
             "cut": self.cut,
             **events,
+            "quoted": [fact.as_value() for fact in self.quoted],
+            "left_out": [one.as_value() for one in self.left_out],
+            "degraded": self.degraded,
         }
-
-
-def about_tokens(text: str) -> int:
-    """Return the approximate number of tokens in a text: one for every four letters."""
-    return -(-len(text) // _LETTERS_PER_TOKEN)
 
 
 def assembled(
     recalled: Recalled,
     budget_tokens: int,
-    count: Callable[[str], int],
+    count: Callable[[str], int] = about_tokens,
     events: Sequence[Event] = (),
 ) -> Assembled:
     """Return the best answers that fit the budget, and the last events that fit half of it.
@@ -182,116 +140,218 @@ def assembled(
     if type(budget_tokens) is not int or budget_tokens <= 0:
         raise InvalidValue(f"a budget of {budget_tokens!r:.20} tokens", hint="pass a number")
     count = _checked(count)
-    lines: list[str] = []
-    facts: list[Fact] = []
     events = without_undone(events)
     recent = _recent_event_lines(events, budget_tokens // 2, count)
-    tokens, cut = count("\n".join(recent)) if recent else 0, False
+    hits = {hit.fact.id: hit.fact for hit in recalled.hits}
+    holders = _holders(hits)
+    order = _in_order_of_lines(hits, holders)
+    draft = _Draft(order, recent, budget_tokens, count)
+    for name in _in_order_of_offers(order, holders, recalled.hits):
+        if holders[name] == name:
+            draft.offer(hits[name])
+        else:
+            draft.offer_as_former(hits[name], holders[name])
+    lines = draft.lines()
+    quoted = [hits[name] for name in order if name in draft.quoted]
+    left_out = [
+        draft.left_out.get(name) or LeftOut(name, str(fact), REPLACED, holders[name])
+        for name, fact in hits.items()
+        if not draft.has(name)
+    ]
+    return Assembled(
+        "\n".join([*[line.text for line in lines], *recent]), draft.tokens,
+        [line.fact for line in lines], recalled.context,
+        len([one for one in left_out if one.reason == BUDGET]), draft.is_cut,
+        list(events[len(events) - len(recent) :]), quoted, [*left_out, *_filtered(recalled)],
+        recalled.degraded,
+    )  # fmt: skip
 
-    def size_with(*above: str) -> int:
+
+def places_in(prompt: Assembled) -> dict[str, str]:
+    """Return for the id of each hit some words on how a prompt has it, or on why it does not."""
+    return {
+        **{one.id: f"left out: {REASONS[one.reason]}" for one in prompt.left_out},
+        **{fact.id: "quoted in another line" for fact in prompt.quoted},
+        **{fact.id: "has a line" for fact in prompt.facts},
+    }
+
+
+def _filtered(recalled: Recalled) -> Iterator[LeftOut]:
+    """Yield the facts that the filter has kept from replacing or contradicting a hit."""
+    for name in recalled.filtered:
+        judged = (hit.fact for hit in recalled.hits)
+        related = [fact.id for fact in judged if any(v.fact_id == name for v in fact.verdicts)]
+        yield LeftOut(name, "", FILTER, related[0] if related else "")
+
+
+def _related(fact: Fact, hits: Mapping[str, Fact], *relations: str) -> list[Fact]:
+    """Return the hits to which a fact has one of some relations, the most trusted first."""
+    found = [one.fact_id for one in fact.verdicts if one.relation in relations]
+    return sorted([hits[name] for name in found if name in hits], key=lambda one: -one.trust)
+
+
+def _holders(hits: Mapping[str, Fact]) -> dict[str, str]:
+    """Return for each hit the last hit of its chain of replacements: itself if none replaces it.
+
+    A fact is also replaced together with an equal one of at least its trust. Facts that replace
+    each other in a circle all stay.
+    """
+    successors: dict[str, str] = {}
+    for name, fact in hits.items():
+        equals = [one for one in _related(fact, hits, SAME) if one.trust >= fact.trust]
+        newer = [one for each in (fact, *equals) for one in each.replaced_by if one in hits]
+        newer = [one for one in newer if one != name]
+        if newer and len(str(fact)) <= _ONE_STATEMENT_LETTERS:
+            successors[name] = newer[0]
+    holders = {}
+    for name in hits:
+        last, passed = name, set[str]()
+        while last in successors and last not in passed:
+            passed.add(last)
+            last = successors[last]
+        holders[name] = last
+    return holders
+
+
+def _in_order_of_lines(hits: Mapping[str, Fact], holders: Mapping[str, str]) -> list[str]:
+    """Return the ids of the hits that the text should have, in its order.
+
+    A hit gives its rank to its replacement, and follows that. It also lets its equals and rivals
+    of higher trust go first.
+    """
+    order: dict[str, None] = {}
+
+    def place(fact: Fact) -> None:
+        for other in _related(fact, hits, SAME, CONFLICTS):
+            if other.trust > fact.trust and holders[other.id] == other.id and other.id not in order:
+                place(other)
+        order.setdefault(fact.id)
+
+    ranks = {name: at for at, name in enumerate(hits)}
+    for name in hits:
+        place(hits[holders[name]])
+        if ranks[name] < ranks[holders[name]]:
+            order[name] = None
+    return [*order]
+
+
+def _in_order_of_offers(
+    order: Sequence[str], holders: Mapping[str, str], hits: Sequence[Recollection]
+) -> list[str]:
+    """Return ``order`` with each trusted answer before the first hit of lower trust."""
+    trusts = {hit.fact.id: hit.fact.trust for hit in hits}
+    shares = [round(hit.parts.get("lexical", 0) * _MILLION) for hit in hits]
+    offers = [*order]
+    for at in trusted_answers([*trusts.values()], shares):
+        answer = hits[at].fact
+        name = holders[answer.id]
+        lower = [one for one in offers[: offers.index(name)] if trusts[one] < answer.trust]
+        if lower:
+            offers.remove(name)
+            offers.insert(offers.index(lower[0]), name)
+    return offers
+
+
+class _Line(NamedTuple):
+    """The line of a fact, with the facts that it quotes."""
+
+    fact: Fact
+    rivals: tuple[Fact, ...]
+    before: tuple[Fact, ...]
+    text: str
+
+
+def _line(fact: Fact, rivals: tuple[Fact, ...] = (), before: tuple[Fact, ...] = ()) -> _Line:
+    return _Line(fact, rivals, before, f"- {one_line(str(fact))} ({_notes(fact, rivals, before)})")
+
+
+class _Draft:
+    """The lines that fit so far. ``order`` has their ids; ``recent`` are the lines of events."""
+
+    def __init__(
+        self, order: Sequence[str], recent: Sequence[str], budget: int, count: Callable[[str], int]
+    ) -> None:
+        self._order = order
+        self._recent = recent
+        self._budget = budget
+        self._count = count
+        self._lines: dict[str, _Line] = {}
+        # The trust of each fact that the text says, also by an equal one.
+        self._said: dict[str, int] = {}
+        self.tokens = count("\n".join(recent)) if recent else 0
+        self.is_cut = False
+        self.quoted: set[str] = set()
+        self.left_out: dict[str, LeftOut] = {}
+
+    def lines(self) -> list[_Line]:
+        """Return the lines in their order."""
+        return [self._lines[name] for name in self._order if name in self._lines]
+
+    def has(self, name: str) -> bool:
+        """Return whether a fact has a line, or is quoted whole."""
+        return name in self._lines or name in self.quoted
+
+    def offer(self, fact: Fact) -> None:
+        """Add a fact that holds, or note why it is left out."""
+        equals = [one.fact_id for one in fact.verdicts if one.relation == SAME]
+        if said := [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]:
+            self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
+        elif not (self._quote_as_rival(fact) or self._take(_line(fact)) or self._take_cut(fact)):
+            self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
+            return
+        self._said[fact.id] = fact.trust
+
+    def offer_as_former(self, fact: Fact, holder: str) -> None:
+        """Quote a replaced fact in the line of the fact that holds, if there is room."""
+        line = self._lines.get(holder)
+        if line is not None and len(line.before) < _MOST_QUOTED and not self.is_cut:
+            if self._take(_line(line.fact, line.rivals, (*line.before, fact))):
+                self.quoted.add(fact.id)
+
+    def _quote_as_rival(self, fact: Fact) -> bool:
+        """Quote a fact in the line of a rival; return whether all of it stands there."""
+        for name in [name for name in fact.rivals if name in self._lines and not self.is_cut]:
+            line = self._lines[name]
+            if len(line.rivals) < _MOST_QUOTED and line.fact.trust >= fact.trust:
+                is_quoted = self._take(_line(line.fact, (*line.rivals, fact), line.before))
+                if is_quoted and len(str(fact)) <= _QUOTED_LETTERS:
+                    self.quoted.add(fact.id)
+                break
+        return fact.id in self.quoted
+
+    def _take_cut(self, fact: Fact) -> bool:
+        """Add the beginning of a fact, if it is the first that is offered."""
+        if self._lines or self.left_out:
+            return False
+        origin = f" ({_notes(fact, (), ())})"
+        text = _cut(one_line(str(fact)), origin, self._budget, self._size_with)
+        self.is_cut = bool(text) and self._take(_Line(fact, (), (), text))
+        return self.is_cut
+
+    def _take(self, line: _Line) -> bool:
+        """Add or replace a line, if the text then fits."""
+        lines = {**self._lines, line.fact.id: line}
+        size = self._size_with(*[lines[name].text for name in self._order if name in lines])
+        if size <= self._budget:
+            self._lines, self.tokens = lines, size
+        return size <= self._budget
+
+    def _size_with(self, *lines: str) -> int:
         # The whole text is counted, since a tokenizer may join the ends of two lines.
-        return count("\n".join((*above, *recent)))
-
-    hits, former = _resolve_superseded_hits(recalled.hits)
-    admitted, quoted = {hit.fact.id for hit in recalled.hits}, set[str]()
-    for hit in hits:
-        fact = hit.fact
-        if fact.id in quoted:
-            continue
-        # A rival that the question's filter excludes is no hit, and must not be quoted either.
-        rivals = dict([one for one in fact.rivals.items() if one[0] in admitted][:_MOST_QUOTED])
-        said, before = one_line(str(fact)), former.get(fact.id, ())
-        line = f"- {said} ({_notes(fact, rivals.values(), before)})"
-        if (size := size_with(*lines, line)) > budget_tokens and rivals:
-            rivals, line = {}, f"- {said} ({_notes(fact, (), before)})"
-            size = size_with(*lines, line)
-        if size > budget_tokens and hit is hits[0]:
-            line = _cut(said, f" ({_notes(fact, (), before)})", budget_tokens, size_with)
-            size, cut = size_with(line), bool(line)
-        if line and size <= budget_tokens:
-            lines.append(line)
-            facts.append(fact)
-            tokens = size
-            quoted.update(
-                [name for name, one in rivals.items() if len(str(one)) <= _QUOTED_LETTERS]
-            )
-    skipped = len({hit.fact.id for hit in hits} - quoted - {fact.id for fact in facts})
-    text = "\n".join((*lines, *recent))
-    shown = list(events[len(events) - len(recent) :])
-    return Assembled(text, tokens, facts, recalled.context, skipped, cut, shown)
+        return self._count("\n".join((*lines, *self._recent)))
 
 
-def _resolve_superseded_hits(
-    hits: Sequence[Recollection],
-) -> tuple[list[Recollection], dict[str, list[Fact]]]:
-    """Replace each hit by the hit that supersedes it, if that is among the hits too.
-
-    Returns the remaining hits, and the superseded facts by the id of the hit that remains of them.
-    These are only facts that ranked above that hit, which then takes over their rank.
-    """
-    places = {hit.fact.id: at for at, hit in enumerate(hits)}
-    replacing = _replacements({hit.fact.id: hit for hit in hits})
-    former: dict[str, list[Fact]] = {}
-    kept: dict[str, Recollection] = {}
-    for at, first in enumerate(hits):
-        hit, passed = first, {first.fact.id}
-        while (newer := replacing.get(hit.fact.id)) is not None and newer.fact.id not in passed:
-            hit = newer
-            passed.add(hit.fact.id)
-        later = hit.fact.id
-        if newer is not None:
-            # Facts that replace each other in a circle all stay.
-            hit, later = first, replacing[first.fact.id].fact.id
-        if places[later] > at and len(former.setdefault(later, [])) < _MOST_QUOTED:
-            former[later].append(first.fact)
-        kept.setdefault(hit.fact.id, hit)
-    return _most_trusted_first(kept), former
-
-
-def _replacements(hits: dict[str, Recollection]) -> dict[str, Recollection]:
-    """Return the hit that supersedes each hit: by a verdict, or else by the guess of recall."""
-    replacing = {hit.instead_of: hit for hit in reversed(hits.values()) if hit.instead_of in hits}
-    for name, hit in hits.items():
-        equals = [one.fact_id for one in hit.fact.verdicts if one.relation == SAME]
-        facts = [hits[one].fact for one in (name, *equals) if one in hits]
-        newer = [one for fact in facts if fact.trust >= hit.fact.trust for one in fact.replaced_by]
-        if hit.fact.verdicts and len(str(hit.fact)) > _ONE_STATEMENT_LETTERS:
-            replacing.pop(name, None)
-        elif found := [hits[one] for one in newer if one in hits and one != name]:
-            replacing.setdefault(name, found[0])
-    return replacing
-
-
-def _most_trusted_first(hits: dict[str, Recollection]) -> list[Recollection]:
-    """Give the rank of each hit to the most trusted among it, its equals and its rivals.
-
-    Of hits that are the same, only the first stays.
-    """
-    kept: dict[str, Recollection] = {}
-    repeated: set[str] = set()
-    for hit in hits.values():
-        if hit.fact.id in repeated:
-            continue
-        related = [one.fact_id for one in hit.fact.verdicts if one.relation in (SAME, CONFLICTS)]
-        group = [hit, *[hits[name] for name in related if name in hits and name not in repeated]]
-        for one in (max(group, key=lambda one: one.fact.trust), hit):
-            if one.fact.id not in repeated:
-                kept.setdefault(one.fact.id, one)
-                repeated.update([v.fact_id for v in one.fact.verdicts if v.relation == SAME])
-    return list(kept.values())
-
-
-def _notes(fact: Fact, rivals: Collection[Claim], before: Sequence[Fact]) -> str:
+def _notes(fact: Fact, rivals: Sequence[Fact], before: Sequence[Fact]) -> str:
     """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
     notes = [_provenance_text(fact)]
     if len(rivals) < len(fact.rivals) and not fact.contested:
         notes[0] += ", contested"
     if fact.replaced_by:
         notes[0] += ", outdated"
-    for claim in rivals:
-        said = str(claim)
+    for rival in rivals:
+        said = str(rival)
         said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
-        notes.append(f"contradicted by: {said}, {_origin_text(claim, (claim.author,))}")
+        notes.append(f"contradicted by: {said}, {_origin_text(rival, (rival.author,))}")
     notes += [f"before: {one}, {_provenance_text(one)}" for one in before]
     return one_line("; ".join(notes))
 

@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, overload, runtime_checka
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Fact, Verdict, listing
+from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
-from crdtmem.api.facts.prompt import Assembled, Recalled, Recollection, about_tokens, assembled
+from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
+from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
@@ -358,7 +360,9 @@ class FactsRead:
             )
             for hit in page.hits
         ]
-        return Recalled(hits, page.context, page.behind, page.model)
+        behind = page.behind and f"{page.behind} changed facts are not in the index yet: ask again"
+        degraded = page.degraded or behind or ""
+        return Recalled(hits, page.context, page.behind, page.model, degraded, page.filtered)
 
     async def assemble(
         self,
@@ -366,21 +370,21 @@ class FactsRead:
         *,
         budget_tokens: int,
         count_tokens: Callable[[str], int] = about_tokens,
-        count: int = 50,
+        count: int = HITS_FOR_PROMPTS,
         events: Sequence[Event] = (),
         **more: Any,
     ) -> Assembled:
         """Build a text for a prompt from the best answers that fit into ``budget_tokens``.
 
-        - ``count_tokens`` returns the number of tokens of a text as your model counts them. By
-          default four characters are a token.
+        - ``count_tokens`` returns the number of tokens of a text as your model counts them. The
+          default is an estimate: four letters of English are a token, other scripts cost more.
         - ``count`` is the most answers to consider.
         - ``events`` of a stream follow the facts: as many of the latest as fit into half of the
           budget.
         - ``more`` are further arguments of ``recall``.
 
-        The text never exceeds the budget. A fact that a newer one replaces is left out, unless the
-        question asks for it. Raises ``InvalidValue`` for a budget below 1.
+        The text never exceeds the budget. Only the budget or a stored verdict keeps a hit out of
+        it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.
         """
         recalled = await self.recall(question, count=count, **more)
         return assembled(recalled, budget_tokens, count_tokens, events)

@@ -94,7 +94,8 @@ class RecallQuery:
 class RecallHit:
     """A matching fact, the dot of the claim that matched, and the ``parts`` of its score.
 
-    ``instead_of`` is the id of an earlier fact among the hits that this one replaces.
+    ``instead_of`` is the id of an earlier fact among the hits that this one replaces: by a
+    verdict, or as a guess from words.
     """
 
     id: str
@@ -111,13 +112,16 @@ class RecallPage:
 
     ``context`` is what the index covered: equal contexts, questions, moments and models have equal
     hits. It is ``None`` while the index lacks more facts than a question waits for; ``behind`` is
-    their number. ``model`` names the embedding model.
+    their number. ``model`` names the embedding model. ``degraded`` and ``filtered`` are those of
+    ``Recalled``.
     """
 
     hits: list[RecallHit]
     context: Context | None
     behind: int
     model: str
+    degraded: str = ""
+    filtered: tuple[str, ...] = ()
 
 
 @hashable_dataclass(slots=True)

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any, Protocol, runtime_checkable
 
 from crdtmem.api.backend import Backend
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.listing import keys_of
-from crdtmem.api.places import code_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.streams.event import Event
@@ -50,10 +50,13 @@ async def audit(
         said = f"{event.kind or 'event'} by {event.author or 'nobody'}@{event.region}: {text:.400}"
         # Any client may have written the header.
         basis: Any = event.headers.get("basis")
-        facts = basis.get("facts") if type(basis) is dict else ()
         known = [
-            await _fact(backend, space, str(fact), str(basis.get("context")))
-            for fact in (facts if type(facts) is list else ())
+            await _fact(backend, space, fact, str(basis.get("context")))
+            for fact in _listed(basis, "facts")
+        ]
+        known += [
+            told[dot]["said"] if dot in told else f"the event {dot}"
+            for dot in _listed(basis, "events")
         ]
         links: dict[str, Any] = {"known": known, "answered_by": [], "undone_by": []}
         told[event.dot] = {"stream": stream, "said": said, **links, **event.as_value()}
@@ -62,6 +65,12 @@ async def audit(
         for dot in by.keys() & told.keys():
             told[dot][by[dot]].append(said)
     return list(told.values())
+
+
+def _listed(basis: Any, name: str) -> list[str]:
+    """Return a list of the header ``basis``; it is empty if the header has another form."""
+    found = basis.get(name) if type(basis) is dict else None
+    return [str(one) for one in found] if type(found) is list else []
 
 
 async def _streams_to_read(backend: Backend, space: SpaceName, key: str) -> list[str]:
@@ -74,13 +83,13 @@ async def _streams_to_read(backend: Backend, space: SpaceName, key: str) -> list
 
 
 async def _fact(backend: Backend, space: SpaceName, fact: str, context: str) -> str:
-    """Return a fact as it was at a context, from the space or one above it."""
+    """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
     try:
-        read = await backend.read(space, code_of("fact"), fact, as_of=context)
+        found = await FactsRead(backend, space, Instructions(None), {}).get(fact, as_of=context)
     except HistoryGap as gap:
         return f"{fact}: {gap}"
     except CrdtmemError as error:
         return f"{fact}: {error.message}"
-    if read.exists:
-        return Fact.of({**read.value, "id": fact}).describe()
+    if found is not None:
+        return found.describe()
     return await _fact(backend, space[:-1], fact, context) if space[1:] else f"{fact}: not here"

@@ -342,8 +342,11 @@ class Stream(Generic[R]):
 def _basis_of(basis: Any) -> dict[str, Any]:
     """Return the context and the fact ids of the read on which an event is based.
 
-    ``basis`` is a context, or a result that has a context and facts or hits.
+    ``basis`` is a context, or a result that has a context and facts or hits. Of a prompt, the
+    quoted facts count too, and the dots of its events follow.
     """
     facts = getattr(basis, "facts", None) or [hit.fact for hit in getattr(basis, "hits", ())]
     context = str(Context.of(getattr(basis, "context", basis)))
-    return {"context": context, "facts": [fact.id for fact in facts]}
+    names = [fact.id for fact in (*facts, *getattr(basis, "quoted", ()))]
+    events = [event.dot for event in getattr(basis, "events", ())]
+    return {"context": context, "facts": names, **({"events": events} if events else {})}

@@ -23,6 +23,7 @@ from crdtmem.api.wire.values import (
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
+from crdtmem.crdt.verdicts import REPLACES, VERDICTS
 from crdtmem.replica.facts.index import FactQuery, Position
 from crdtmem.replica.subjects.mentions import Mention
 
@@ -154,10 +155,18 @@ PlainPage = tuple[Sequence[Any], tuple[Any, ...]]
 
 
 def encode_page(page: RecallPage) -> PlainPage:
-    """Return a page as plain values."""
-    hits = [encode_hit(hit) for hit in page.hits]
-    instead = {hit.id: hit.instead_of for hit in page.hits if hit.instead_of}
-    return hits, (encode_context(page.context), page.behind, page.model, instead)
+    """Return a page as plain values.
+
+    Clients of 0.4.0 leave the facts of the first map out of their prompts. So that has only the
+    replacements by verdicts, and the guesses from words follow in the second.
+    """
+    judged, guessed = dict[str, str](), dict[str, str]()
+    for hit in [hit for hit in page.hits if hit.instead_of]:
+        relations = {one["fact_id"]: one["relation"] for one in hit.fact.get(VERDICTS, ())}
+        (judged if relations.get(hit.instead_of) == REPLACES else guessed)[hit.id] = hit.instead_of
+    notes = {"guessed": guessed, "degraded": page.degraded, "filtered": page.filtered}
+    end = encode_context(page.context), page.behind, page.model, judged, notes
+    return [encode_hit(hit) for hit in page.hits], end
 
 
 def decode_page(hits: Sequence[Any], end: Any) -> RecallPage:
@@ -166,6 +175,10 @@ def decode_page(hits: Sequence[Any], end: Any) -> RecallPage:
     context, behind, model = items_of(end[:3], "the end of a page of hits", object, int, str)
     # The replaced facts are the first map: nodes of 0.3.0 send it before the context of the
     # answer, later ones behind it, and earlier ones not at all.
-    instead: dict[str, str] = next((part for part in end[3:] if type(part) is dict), {})
+    maps: list[dict[str, Any]] = [part for part in end[3:] if type(part) is dict]
+    instead, notes = [*maps, {}, {}][:2]
+    noted = notes.get("guessed", {}), notes.get("degraded", ""), notes.get("filtered", ())
+    guessed, degraded, filtered = items_of(noted, "the end of a page of hits", dict, str, tuple)
+    instead = {**guessed, **instead}
     found = [decode_hit(hit, instead) for hit in hits]
-    return RecallPage(found, decode_context(context), behind, model)
+    return RecallPage(found, decode_context(context), behind, model, degraded, filtered)

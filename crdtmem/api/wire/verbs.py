@@ -385,7 +385,8 @@ _DECLARED: Final = (
     Verb("recall", Access.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT, whole=True,
          context_at=3,
          answer="events [hit, …], then [context of the index, facts behind, model, context, "
-         "a map from hits to the facts that they replace]"),
+         "a map from hits to the facts that they replace by a verdict, a map with `guessed`, "
+         "`degraded` and `filtered`]"),
     Verb("index", Access.INDEX, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
          "`rebuild`"),

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
 from crdtmem.api.facts.graph_keys import OBSERVATION
+from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
@@ -339,7 +340,12 @@ async def _recall(caller: ToolContext, given: Any) -> Any:
     marks: list[dict[str, Any]] = [{"weak": True} if hit.weak else {} for hit in found.hits]
     shown = [_shown(hit.fact) for hit in found.hits]
     marked = [{**one, **mark} for one, mark in zip(shown, marks, strict=True)]
-    return {"memories": _truncate_texts(marked)}
+    return {"memories": _truncate_texts(marked), **_degradation(found)}
+
+
+def _degradation(found: Recalled) -> dict[str, str]:
+    """Return a note if a search may have missed memories, so that the agent concludes nothing."""
+    return {"degraded": found.degraded} if found.degraded else {}
 
 
 async def _history(caller: ToolContext, given: Any) -> Any:
@@ -374,11 +380,13 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
     moment = asked
     if not isinstance(moment, Context):
         moment = await caller.memory.moment(**asked._asdict())  # type: ignore[union-attr]
-    if given.question is None:
-        facts = await caller.facts.as_of(moment, everybody=caller.everybody)
-    else:
+    if given.question is not None:
         found = await caller.facts.recall(given.question, as_of=moment, everybody=caller.everybody)
-        facts = [hit.fact for hit in found.hits]
+        return {
+            **_listed("memories", [hit.fact for hit in found], more=False),
+            **_degradation(found),
+        }
+    facts = await caller.facts.as_of(moment, everybody=caller.everybody)
     return _listed("memories", facts[:_MOST_LISTED], more=len(facts) > _MOST_LISTED)
 
 

@@ -6,6 +6,7 @@ when its cause ends. ``FINDINGS`` lists all names, for the docs and for alert ru
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
@@ -63,6 +64,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "shard": "the file of shards is wrong, or the shard's record cannot be written",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
+    "embedding": "the model of recall.model gives no vectors, so recall goes by words alone",
     "disk": "the disk of the store is nearly full",
     "shelf": "the disk for packed tables is full or fails, so they stay in memory",
     "memory": "the node is near its memory limit, or refuses writes because of it",
@@ -84,8 +86,21 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from erasure_findings(node.runtime)
     yield from shard_findings(node.shards, node.memory.engine.epoch)
     yield from node.judges.findings()
+    yield from _embedding_findings(node)
     yield from _clock_findings(node)
     yield from _machine_findings(node)
+
+
+def _embedding_findings(node: NodeParts) -> Iterator[Finding]:
+    """Yield a finding if the model fails. ``/readyz`` is public, so it quotes no service."""
+    if failure := node.memory.recall_indexer.health.failure:
+        status = re.search(r" ([45]\d\d)[ ,]", failure)
+        cause = f" (its service answers {status[1]})" if status else ""
+        yield Finding(
+            "embedding", WARNING, f"the embedding model fails{cause}: recall goes by words alone",
+            "see the cause in the node's log, and the settings recall.*; "
+            "the facts are embedded once the model works",
+        )  # fmt: skip
 
 
 def not_ready(node: NodeParts) -> list[str]:

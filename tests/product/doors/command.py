@@ -197,6 +197,13 @@ def _about_a_fact(door, parts, *words, **options):
     return in_json(door.facts(parts, parts.method, *words, **options))
 
 
+@COMMANDS.of("facts.assemble")
+def _assemble(door, parts, question, budget_tokens, **options):
+    if "events" in options:
+        raise NotOffered
+    return in_json(door.facts(parts, "recall", question, budget=budget_tokens, **options)["prompt"])
+
+
 @COMMANDS.of("facts.set")
 def _set_fact(door, parts, subject, predicate, value, **said):
     stated = {"subject": subject, "predicate": predicate, "object": _typed(value)}

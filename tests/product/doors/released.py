@@ -95,6 +95,8 @@ class Released(Door):
             return Answer(answer, lambda found: _known(answer, _positive(found)))
         if self.name < "0.4":
             return Answer(answer, lambda found: _without_replaced(_known(answer, found)))
+        if method == "recall":
+            return Answer(answer, lambda found: _known(answer, _without_guesses(found)))
         return Answer(answer, partial(_known, answer))
 
 
@@ -111,6 +113,17 @@ def _not_cancelled(found: Any) -> Any:
 
 def _positive(found: Any) -> Any:
     return replace(found, hits=[hit for hit in found.hits if hit.score > 0])
+
+
+def _without_guesses(found: Any) -> Any:
+    """Return hits as a client of 0.4.0 is sent them, since it hides what ``instead_of`` names."""
+    hits = [
+        hit
+        if hit.instead_of in [v.fact_id for v in hit.fact.verdicts]
+        else replace(hit, instead_of="")
+        for hit in found.hits
+    ]
+    return replace(found, hits=hits)
 
 
 def _without_replaced(found: Any) -> Any:

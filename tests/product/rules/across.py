@@ -14,7 +14,13 @@ from tests.product.doors.mcp import STREAM
 from tests.product.model import TAG, Event, Space, tag_prefix
 from tests.product.product import Moment
 from tests.product.rules.archive import check_archived
-from tests.product.rules.facts import check_facts, check_prompt, compare_facts, compare_verdicts
+from tests.product.rules.facts import (
+    check_facts,
+    check_prompt,
+    check_whole_prompt,
+    compare_facts,
+    compare_verdicts,
+)
 from tests.product.rules.files import adopt_files, check_files
 from tests.product.rules.following import check_followed
 from tests.product.rules.groups import check_groups
@@ -108,6 +114,7 @@ def undo(step: Step) -> None:
         events = step.read(step.space.stream(STREAM).view(LastEvents(100)))
         facts = step.space.facts.of(user=user)
         check_prompt(step, facts.assemble("What?", budget_tokens=50_000, events=events), 50_000)
+        check_whole_prompt(step, "What?", user)
 
 
 def _note_undo(step: Step, since_us: int, space: Space | None) -> None:

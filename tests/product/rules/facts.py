@@ -11,7 +11,7 @@ from tests.product.calls import IT, MEMORY, items, plain, within
 from tests.product.doors.mcp import STREAM
 from tests.product.model import REMOVED, Model, Space
 from tests.product.step import Step, rule
-from tests.product.stories import changes_of
+from tests.product.stories import ADDITIONS, changes_of
 
 
 def facts_of(step: Step, trust: int = 0) -> Any:
@@ -73,6 +73,16 @@ def tell_a_change(step: Step) -> None:
     add_fact(step, change.before)
     add_fact(step, change.after)
     _ask(step, change.question)
+
+
+@rule
+def tell_an_addition(step: Step) -> None:
+    """Add a statement and a later one that adds to it; neither may count as replaced."""
+    told = step.one_of(*ADDITIONS)
+    pair = add_fact(step, told.before), add_fact(step, told.after)
+    hits = step.read(facts_of(step).recall(told.question)).hits
+    assert pair not in [(hit.instead_of, hit.fact.id) for hit in hits]
+    _ask(step, told.question)
 
 
 @rule
@@ -204,6 +214,36 @@ def _ask(step: Step, question: str) -> None:
     budget = step.one_of(20, 400, 4_000)
     with_events = step.one_of({}, {"events": events}, {"events": events})
     check_prompt(step, facts.assemble(question, budget_tokens=budget, **with_events), budget)
+    check_whole_prompt(step, question, step.user)
+    _check_account(step, question, budget)
+
+
+def check_whole_prompt(step: Step, question: str, user: str) -> None:
+    """With room for all, a prompt says each fact of a user unless a verdict replaces or repeats it.
+
+    Whatever their wording, no other fact is called outdated.
+    """
+    facts = step.space.facts.of(user=user)
+    prompt = step.read(facts.assemble(question, budget_tokens=1_000_000, count=500))
+    _, verdicts = step.model.verdicts(step.labels, user)
+    judged = {name for (name, _), relation in verdicts.items() if relation != "replaces"}
+    for name, claims in step.model.facts(step.labels, user).items():
+        lines = [line for line in prompt.text.splitlines() if line[2:].startswith(tuple(claims))]
+        if name not in judged:
+            assert lines, f"{claims} has no line in {prompt.text}"
+            assert not all(line.endswith("outdated)") for line in lines), lines
+    for one in prompt.left_out:
+        assert (one.reason, one.id in judged) in (("replaced", True), ("same", True)), one
+    step.expect(prompt.degraded, "")
+
+
+def _check_account(step: Step, question: str, budget: int) -> None:
+    """Each hit is said by a prompt, or is listed once with a reason."""
+    hits = step.read(facts_of(step).recall(question, count=7)).hits
+    prompt = step.read(facts_of(step).assemble(question, budget_tokens=budget, count=7))
+    listed = [one.id for one in (*prompt.facts, *prompt.quoted, *prompt.left_out)]
+    step.expect(sorted(listed), sorted([hit.fact.id for hit in hits]))
+    assert prompt.cut or all(str(fact) in prompt.text for fact in (*prompt.facts, *prompt.quoted))
 
 
 def check_prompt(step: Step, assemble: Any, budget: int) -> None:

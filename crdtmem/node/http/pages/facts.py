@@ -9,6 +9,7 @@ from pydantic import Field
 
 from crdtmem.api.export import from_text
 from crdtmem.api.facts import Claim, Facts, Remembered, Verdict, missing
+from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.crdt.datatypes.fact import SCOPES, content_of
@@ -98,11 +99,12 @@ async def _recall(visit: Visit) -> web.StreamResponse:
     if query.words.strip():
         facts, as_of = _in_scope(visit, query), await visit.moment(query.as_of)
         asked: dict[str, Any] = {"where": query.where(), "as_of": as_of, "everybody": True}
-        found = await facts.recall(query.words, count=_HITS, **asked)
-        prompt = await facts.assemble(query.words, budget_tokens=query.budget, **asked)
-    hits = [] if found is None else found.hits
+        found = await facts.recall(query.words, count=HITS_FOR_PROMPTS, **asked)
+        prompt = assembled(found, query.budget)
+    hits = [] if found is None else found.hits[:_HITS]
     return await visit.reply(
-        "recall", tab="recall", query=query, found=found, prompt=prompt, parts=PARTS_EXPLAINED,
+        "recall", tab="recall", query=query, found=found, hits=hits, prompt=prompt,
+        parts=PARTS_EXPLAINED, reasons=REASONS, places=prompt and places_in(prompt),
         longest=max([sum(max(one, 0) for one in hit.parts.values()) for hit in hits], default=0),
         used={name for hit in hits for name in hit.parts},
         again=found is not None and found.context and visit.path_with(as_of=str(found.context)),

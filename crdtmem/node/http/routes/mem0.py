@@ -207,7 +207,8 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
         **wanted,
     )
     rows = [{**_memory_of(hit.fact), "score": hit.score} for hit in recalled.hits]
-    return exchange.reply({"results": rows})
+    degraded = {"degraded": recalled.degraded} if recalled.degraded else {}
+    return exchange.reply({"results": rows, **degraded})
 
 
 async def _history(exchange: HttpExchange) -> web.StreamResponse:

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.facts import AsOf, Everybody, FactAnswer, Text
@@ -17,7 +18,6 @@ from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
 
 _USUAL_HITS: Final = 10
-_USUAL_FOR_PROMPTS: Final = 50
 
 ScorePart: TypeAlias = Literal[
     "lexical", "semantic", "speaker", "recency", "trust", "confidence", "manner", "update"
@@ -73,10 +73,10 @@ class AssembleFacts(RecallFacts):
     budget_tokens: int = Field(
         ge=1,
         le=10_000_000,
-        description="The most tokens of the text; four letters count as one token.",
+        description="The most tokens of the text; four letters of English count as one.",
         examples=[500],
     )
-    count: Count = _USUAL_FOR_PROMPTS
+    count: Count = HITS_FOR_PROMPTS
 
 
 class VerifyIndex(Body):
@@ -98,7 +98,9 @@ class HitAnswer(AnswerModel):
     parts: dict[str, float]
     dot: DotText = Field(description="The dot of the matching claim.")
     fact: FactAnswer
-    instead_of: str = Field("", description="The id of an earlier fact that this one replaces.")
+    instead_of: str = Field(
+        "", description="The id of an earlier fact that this one seems to replace: a hint."
+    )
 
 
 class RecalledAnswer(AnswerModel):
@@ -110,6 +112,19 @@ class RecalledAnswer(AnswerModel):
     )
     behind: int = Field(description="The number of changed facts that the index lacks.")
     model: str = Field(description="The embedding model.")
+    degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
+    filtered: list[str] = Field(
+        [], description="The ids of facts that replace or contradict a hit, but fail the filter."
+    )
+
+
+class LeftOutAnswer(AnswerModel):
+    """A fact that a prompt lacks, with the reason."""
+
+    id: str
+    text: str = Field(description="What the fact says; empty if the filter excludes it.")
+    reason: Literal["budget", "replaced", "same", "filter"]
+    other_id: str = Field(description="The hit that a verdict relates it to, or empty.")
 
 
 class AssembledAnswer(AnswerModel):
@@ -121,6 +136,9 @@ class AssembledAnswer(AnswerModel):
     context: ContextToken | None
     skipped: int = Field(0, description="The number of answers beyond the budget.")
     cut: bool = Field(False, description="Whether the best answer was cut to fit.")
+    quoted: list[FactAnswer] = Field([], description="The facts in the line of another fact.")
+    left_out: list[LeftOutAnswer] = Field([], description="The hits that the text lacks.")
+    degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
 
 
 class AnswersUsage(AnswerModel):

@@ -1,0 +1,108 @@
+"""Defines the results of ``Facts.recall``: hits, each a fact with its score."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final, overload
+
+from crdtmem.api.facts.fact import Fact, listing
+from crdtmem.crdt.version_vector import Context
+
+_RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
+"""The parts of a score that relate a text to the question."""
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Recollection:
+    """One hit of ``Facts.recall``: a fact that answers the question, with its score."""
+
+    fact: Fact
+    """The fact."""
+    score: float
+    """How well it answers; higher is better."""
+    parts: dict[str, float]
+    """The shares that add up to the score, by name, such as ``lexical`` and ``semantic``."""
+    dot: str
+    """Names the claim that matched; in a contested fact it may differ from the shown one."""
+    instead_of: str = ""
+    """The id of an earlier fact among the hits that this one seems to replace, or empty.
+
+    Without a verdict it is a guess from words: a hint, which keeps no fact out of a prompt.
+    """
+
+    @property
+    def weak(self) -> bool:
+        """Whether neither words, meaning, neighbours nor a verdict relate it to the question."""
+        # Rounded, because the sum of decimal fractions may miss 0.
+        return round(sum(self.parts.get(name, 0) for name in _RELEVANCE), 6) <= 0
+
+    def __repr__(self) -> str:
+        return f"<Recollection {self.describe()}>"
+
+    def describe(self) -> str:
+        """Return one line of text: the score and the fact."""
+        line = f"{self.score:.3f} {self.fact.describe()}"
+        return f"{line}, weak" if self.weak else line
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the hit as a plain dict."""
+        return {
+            "score": self.score,
+            "weak": self.weak,
+            "parts": self.parts,
+            "dot": self.dot,
+            "fact": self.fact.as_value(),
+            "instead_of": self.instead_of,
+        }
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Recalled:
+    """The result of ``Facts.recall``; it can be iterated over and indexed like a list of hits."""
+
+    hits: list[Recollection]
+    """The answers, the best first."""
+    context: Context | None
+    """What the index covered; ``None`` while it is behind.
+
+    Equal contexts, questions and models give equal answers at every node.
+    """
+    behind: int
+    """The number of facts that the index still lacks, and so could not find."""
+    model: str
+    """The name of the embedding model."""
+    degraded: str = ""
+    """Why answers may be missing: a model that fails, or an index that is behind; else empty."""
+    filtered: tuple[str, ...] = ()
+    """The ids of the facts that replace or contradict a hit, and that the filter excludes."""
+
+    def __iter__(self) -> Iterator[Recollection]:
+        """Iterate over the hits."""
+        return iter(self.hits)
+
+    def __len__(self) -> int:
+        return len(self.hits)
+
+    @overload
+    def __getitem__(self, at: int) -> Recollection: ...
+
+    @overload
+    def __getitem__(self, at: slice) -> list[Recollection]: ...
+
+    def __getitem__(self, at: int | slice) -> Recollection | list[Recollection]:
+        return self.hits[at]
+
+    def __repr__(self) -> str:
+        return listing("Recalled", [hit.describe() for hit in self.hits])
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the answers as a plain dict."""
+        return {
+            "hits": [hit.as_value() for hit in self.hits],
+            "context": None if self.context is None else str(self.context),
+            "behind": self.behind,
+            "model": self.model,
+            "degraded": self.degraded,
+            "filtered": list(self.filtered),
+        }
