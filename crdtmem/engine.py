@@ -24,7 +24,7 @@ from crdtmem.coordination.task_index import TaskIndex
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.datatypes import NESTED
-from crdtmem.crdt.features import FEATURES, TASK_SCHEDULING
+from crdtmem.crdt.features import FEATURES, TASK_SCHEDULING, WORKER_NAMES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.snapshot import LATEST_ORDER, SnapshotHeader
@@ -92,7 +92,7 @@ class Engine:
         self.collector = Collector()
         self.retries = Retries(identity.replica)
         self.rights = RightsRequests(self.epoch, self.replica.erased)
-        tasks = TaskHome(self.epoch, self.replica.erased)
+        tasks = TaskHome(self.epoch, self.replica.erased, self.replica.policy)
         self.deciders: dict[str, Decider] = {one.label: one for one in (tasks, self.rights)}
         self.task_index = TaskIndex(self.replica.erased)
         # Whether a member may lack features of tasks, so that each write of tasks is checked.
@@ -365,7 +365,7 @@ class Engine:
             effects += self.sync.note_gaps(flight.event_gaps, now_us)
         effects += self.membership.published(system_changed, now_us)
         if system_changed:
-            self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING,)))
+            self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES)))
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
         for transaction in self.retries.due(self.replica.state):
@@ -401,7 +401,7 @@ class Engine:
             decider.recover(self.state)
         self.task_index.forget()
         self._has_earlier_members = not self.epoch.members or bool(
-            self.epoch.lacking((TASK_SCHEDULING,))
+            self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES))
         )
         self.reclaimer.recover(self.state)
         self.eraser.recover()

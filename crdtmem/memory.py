@@ -48,6 +48,7 @@ from crdtmem.crdt.policy import (
     ERASURES_SPACE,
     HIDDEN_SPACES,
     POLICIES_BELOW,
+    SWITCH_FEATURES,
     SYSTEM_SPACE,
     Policy,
     policy_key,
@@ -55,9 +56,9 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
-from crdtmem.crdt.streams.rules import FORMATS, RULE, RULE_FORMATS, uses_format_keyword
+from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.timestamps import Moment
-from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
+from crdtmem.crdt.user_spaces import home_of, is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
@@ -1240,17 +1241,14 @@ def _require_free(operation_id: bytes) -> None:
 def _rule_write(step: Operation, epoch: Epoch) -> Operation:
     """Return ``step``, changed so that all members check a stream's rule in the same way.
 
-    A rule whose schema uses ``format`` gets ``formats: false`` while a member lacks that feature.
-    Raises ``ConditionFailed`` for a rule that asks for ``formats``, which some members ignore.
+    Raises ``ConditionFailed`` for a rule that asks for terms which some members would misread.
     """
     name, rule = step.arguments if len(step.arguments) == 2 else ("", {})
-    if type(name) is not str or not name.startswith(RULE) or not uses_format_keyword(rule):
+    if type(name) is not str or not name.startswith(RULE):
         return step
-    if rule.get(FORMATS):
-        require_features(epoch, [RULE_FORMATS])
-    elif epoch.lacking([RULE_FORMATS]):
-        return replace(step, arguments=(name, {FORMATS: False, **rule}))
-    return step
+    rule, needed = with_readable_terms(rule, lambda feature: not epoch.lacking([feature]))
+    require_features(epoch, needed)
+    return replace(step, arguments=(name, rule))
 
 
 def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
@@ -1268,7 +1266,10 @@ def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
             policy = Policy.from_value(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}
-            require_features(epoch, needed | {FACTS_PER_USER} if policy.facts_per_user else needed)
+            needed |= {
+                feature for name, feature in SWITCH_FEATURES.items() if getattr(policy, name)
+            }
+            require_features(epoch, needed)
             if not epoch.lacking([BY_TRUST]):
                 policy = policy.reading_by_trust()
             if epoch.lacking([POLICIES_BELOW]):

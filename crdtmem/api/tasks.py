@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Generic
@@ -25,7 +26,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.bounded import parse_replica
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.features import NEEDS
+from crdtmem.crdt.features import FOR_PERSON, NEEDS
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.timestamps import Moment, microseconds
@@ -47,9 +48,11 @@ from crdtmem.replica.tasks import (
     STATES,
     TASK_PREFIX,
     Record,
+    holder_of,
     latest_task,
     new_request,
     new_task,
+    person_hash,
 )
 from crdtmem.replica.transaction import Operation, Options
 
@@ -108,6 +111,12 @@ class Task:
     """The longest of these pauses; 0 means an hour, or ``retry_ms`` if that is longer."""
     key: str = ""
     """The key by which adding the task again has no effect; may be empty."""
+    holder: str = ""
+    """The author whose API keys may change the claim.
+
+    That is the author of the key that claimed the task, whatever name its worker gave. After a
+    claim without a key, or with an admin's, it is ``worker``.
+    """
 
     def __str__(self) -> str:
         return f"{self.id}:{self.number}"
@@ -321,15 +330,16 @@ class Tasks(Generic[R]):
         A call that is cancelled takes no task. Raises ``ConditionFailed`` if the lease was so short
         that it ended before the answer came, and ``InvalidValue`` in a transaction.
         """
+        return await self._claim(timeout_ms, worker=worker, for_ms=for_ms, kinds=kinds)
+
+    async def _claim(self, timeout_ms: int, *, kinds: Iterable[str], **asked: Any) -> Task | None:
         kinds = _checked_kinds(kinds)
         self._check_can_request(timeout_ms)
         clock = asyncio.get_running_loop().time
         ends_s = clock() + timeout_ms / 1_000
         await self._reads.require_tasks(self._space)
         while True:
-            request = await self._request(
-                "claim", worker=worker, for_ms=for_ms, kinds=kinds, tied=True
-            )
+            request = await self._request("claim", kinds=kinds, tied=True, **asked)
             try:
                 answer, held = await request.send(timeout_ms)
             except (asyncio.CancelledError, CrdtmemError) as error:
@@ -410,14 +420,17 @@ class Tasks(Generic[R]):
     ) -> None:
         """Give a task back to the queue, behind the other tasks of its priority.
 
-        With an ``error``, even an empty text, the claim counts as a failure: after ``max_claims``
-        of them the task has failed. Of the text or exception 1,000 characters are kept. Without an
-        error, the id of a failed task lets it be tried again, like ``retry``.
+        With an ``error``, the claim counts as a failure: after ``max_claims`` of them the task has
+        failed. Of the text or exception 1,000 characters are kept. An empty text is no error,
+        unless the caller is handling an exception without text, as in ``release(task, str(error))``
+        for a ``TimeoutError``. Without an error, the id of a failed task lets it be tried again,
+        like ``retry``.
 
         Raises ``ConditionFailed`` if another worker has the task, or it is done or cancelled.
         """
         is_held = isinstance(task, Task) and task.state == "claimed"
-        await self._change("release", task, timeout_ms, error=_error_text(error), held=is_held)
+        text = _error_text(meant_error(error))
+        await self._change("release", task, timeout_ms, error=text, held=is_held)
 
     async def cancel(self, task: Task | str, *, timeout_ms: int = 10_000) -> None:
         """Cancel a task: no worker gets it any more, and it can be read for a week.
@@ -589,6 +602,28 @@ class Tasks(Generic[R]):
         _check_number(timeout_ms, LONGEST_MS, "timeout_ms")
 
 
+async def claim_for_person(
+    tasks: Tasks[Any], person: str, *, kinds: Iterable[str], for_ms: int, timeout_ms: int
+) -> Task | None:
+    """Claim like ``Tasks.claim``, but only a task that is about ``person`` or about nobody.
+
+    Raises ``ConditionFailed``, with ``members`` in its details, until all members run 0.5.0.
+    """
+    restricted = {FOR_PERSON: person_hash(person)}
+    return await tasks._claim(timeout_ms, kinds=kinds, for_ms=for_ms, **restricted)
+
+
+def meant_error(error: Any) -> Any:
+    """Return the exception whose empty text a caller passes as an error, or else ``error`` itself.
+
+    ``str(TimeoutError())`` is empty. A worker that reports it so has failed, and its task would
+    otherwise be handed out for ever. Call this on the caller's thread, which has the exception.
+    """
+    handled = sys.exception()
+    is_its_text = type(error) is str and not error and isinstance(handled, Exception)
+    return handled if is_its_text and not str(handled) else error
+
+
 def _task_of(name: str, held: Record, *, copy: bool = False) -> Task:
     """Return the task of a record; with ``copy`` it shares no value with the record."""
     given = {field: held[field] for field in _FIELDS}
@@ -596,7 +631,7 @@ def _task_of(name: str, held: Record, *, copy: bool = False) -> Task:
         given |= {field: held[field] for field in _SCHEDULE_FIELDS if field in held}
     if copy:
         given["value"], given["result"] = thaw(held["value"]), thaw(held["result"])
-    return Task(name, **given)
+    return Task(name, **given, holder=holder_of(held))
 
 
 def _granted(grant: Record, held: Record | None) -> Task | None:
@@ -612,7 +647,7 @@ def _no_task(name: str) -> ConditionFailed:
 
 def _error_text(error: object) -> str:
     """Return what is stored of an error; it is empty only if there was no error."""
-    if error is None or error is NO_ERROR:
+    if error is None:
         return ""
     if isinstance(error, BaseException):
         error = ": ".join(filter(None, (type(error).__name__, str(error))))
@@ -620,7 +655,7 @@ def _error_text(error: object) -> str:
         raise InvalidValue(f"an error is {error!r:.40}", hint="pass a text or an exception")
     # The message of an exception may hold a file name that is no valid text.
     text = error[:_TEXT_LENGTH].encode(errors="backslashreplace").decode()
-    return text[:_TEXT_LENGTH] or "no error text was given"
+    return text[:_TEXT_LENGTH]
 
 
 def _checked_schedule(

@@ -82,6 +82,19 @@ _PASSWORD: Final = re.compile(r"://[^/?#]*:[^@]+@|[?&]\w*password=.")
     "that an erasure removes it; 'key' means the item's key.",
 )
 @click.option(
+    "--plain-keys",
+    is_flag=True,
+    envvar="CRDTMEM_PLAIN_KEYS",
+    help="With --take: do not put the table's name before its keys if the space has another table. "
+    "Rows with equal keys then replace each other. Also set by CRDTMEM_PLAIN_KEYS=1.",
+)
+@click.option(
+    "--source-times/--no-source-times",
+    default=True,
+    help="With --take: whether an event has the time of its source, or that at which it is taken. "
+    "On by default.",
+)
+@click.option(
     "--name",
     default="memory",
     show_default=True,
@@ -137,7 +150,6 @@ def bridge_command(
     into: str,
     vectors: str,
     take: str | None,
-    become: str,
     about: str,
     name: str,
     once: bool,
@@ -175,6 +187,7 @@ def bridge_command(
     if remove and verify:
         raise click.UsageError("--remove leaves nothing to --verify: give one of them")
     _check_types(types)
+    stored_as = {one: where.pop(one) for one in ("become", "plain_keys", "source_times")}
     printer, every_s = _Printer(as_json=as_json), verify_every_ms / 1_000
 
     def bridge_of(client: Client) -> Follower | Taker:
@@ -182,7 +195,7 @@ def bridge_command(
             target = open_target(url, into=into, name=name, vectors=vectors)
             selection = Selection(tuple(names), frozenset(types))
             return Follower(client, target, selection, printer.note, verify_every_s=every_s)
-        sink = Sink(names[0], become, stream=take, about=about)
+        sink = Sink(names[0], stream=take, about=about, **stored_as)
         source, session = open_source(url, take, name=name), client.session(durability=durability)
         return Taker(session, source, sink, f"{name} {take}", printer.note, verify_every_s=every_s)
 

@@ -40,7 +40,7 @@ _HOST_NAME: Final = re.compile(r"[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
 def memory_options(command: F) -> F:
-    """Add ``--space``, ``--author``, ``--user``, ``--agent``, ``--session`` and ``--run``."""
+    """Add ``--space``, ``--author``, ``--tasks``, and the scopes, such as ``--user``."""
     options = [
         click.option("--space", help="The space that holds the memories. Default: memory."),
         click.option(
@@ -55,6 +55,13 @@ def memory_options(command: F) -> F:
                 help=f"Serve only the memories of this {name}; new memories belong to it.",
             )
             for name in SCOPES
+        ),
+        click.option(
+            "--tasks",
+            type=click.Choice(["own", "common", "all"]),
+            help="With --user: the agent gets only the tasks of that user's agents (own), also "
+            "those of the space that are about no other person (common), or shares one queue with "
+            "all programs and users (all). Default: common.",
         ),
     ]
     decorated: Any = command
@@ -157,6 +164,7 @@ def _listening(host: str, port: int) -> socket.socket:
 def mcp_command(
     space: str | None,
     author: str | None,
+    tasks: str | None,
     listen: str | None,
     hosts: tuple[str, ...],
     node_url: str | None,
@@ -185,7 +193,12 @@ def mcp_command(
     from crdtmem.integrations.mcp.server import ServedSpace, serve_http, serve_stdio
 
     named = {name: scope for name in SCOPES if (scope := given.get(name)) is not None}
-    served = ServedSpace(space=parse_space(space or _SPACE), scopes=named, author=author or "")
+    served = ServedSpace(
+        space=parse_space(space or _SPACE),
+        scopes=named,
+        author=author or "",
+        tasks=tasks or "common",
+    )
 
     def open_memory() -> Awaitable[MemoryProtocol]:
         return _open(url, key, tls_files, timeout_ms)

@@ -84,6 +84,12 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
     help="Whether new facts are stored in a space for each user, so that a node can pack those of "
     "idle users. `crdtmem facts move` also moves the existing ones. Off by default.",
 )
+@click.option(
+    "--task-handover/--no-task-handover",
+    default=None,
+    help="Whether an API key may extend, finish or release a task that another key has claimed. "
+    "Off by default.",
+)
 @_limits
 @node_options
 def policy_command(

@@ -302,7 +302,7 @@ def _changes(program: str, file: str | None, options: list[str] | None) -> list[
 def _server_options(given: Mapping[str, Any]) -> list[str]:
     """Return the options of ``crdtmem mcp``, with paths that hold in every folder."""
     options: list[str] = []
-    for name in ("node", "key_file", "space", "author", *SCOPES):
+    for name in ("node", "key_file", "space", "author", *SCOPES, "tasks"):
         value = given.get(name)
         if value is not None:
             change = {"key_file": _key_file, "node": _node_for_all_folders, "space": _space}.get(

@@ -36,8 +36,10 @@ from crdtmem.client.connection import NodeConnection
 from crdtmem.client.failover import Calls, Nodes
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
+from crdtmem.crdt.features import CLAIMS_FOR_PERSONS
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
+from crdtmem.crdt.policy import TASK_HANDOVER
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.verdicts import VERDICTS
@@ -351,12 +353,21 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
                 self.nodes.saw_elsewhere(context, events.connection.replica_id)
 
 
+_CHECKED_BY_CLIENTS: Final = {
+    FACTS_PER_USER: ("0.4.0", "facts_per_user"),
+    VERDICTS: ("0.4.0", "verdicts"),
+    TASK_HANDOVER: ("0.5.0", "task_handover"),
+    CLAIMS_FOR_PERSONS: ("0.5.0", "claims for one person"),
+}
+"""The features whose writes an earlier node would take and misread, with their release and name."""
+
+
 def _require_features(connection: NodeConnection, features: frozenset[str]) -> None:
     """Raise ``ConditionFailed`` for a node that is too old to check a write's features itself."""
-    for feature, name in ((FACTS_PER_USER, "facts_per_user"), (VERDICTS, "verdicts")):
+    for feature, (since, name) in _CHECKED_BY_CLIENTS.items():
         if feature in features and feature not in connection.greeting.get("features", ()):
             raise ConditionFailed(
-                f"the node at {connection.shown} is of a version before 0.4.0: no {name}",
+                f"the node at {connection.shown} is of a version before {since}: no {name}",
                 hint="upgrade all nodes, and write again",
                 members=[],
             )

@@ -11,7 +11,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from crdtmem.crdt.codec import Frozen
-from crdtmem.crdt.features import RIGHTS_ON_REQUEST, TASK_SCHEDULING, needs_scheduling
+from crdtmem.crdt.features import (
+    KEY_AUTHOR,
+    RIGHTS_ON_REQUEST,
+    TASK_SCHEDULING,
+    WORKER_NAMES,
+    needs_scheduling,
+)
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.members import REGISTER, Epoch, replica_text, require_features
 from crdtmem.replica.tasks import SPACE_LABEL, TASK_PREFIX, latest_task
@@ -37,6 +43,8 @@ def check_task_features(transaction: Transaction, epoch: Epoch) -> None:
             if needs_scheduling(value):
                 require_features(epoch, (TASK_SCHEDULING,))
             task = latest_task([value]) if key.startswith(TASK_PREFIX) else None
+            if task is not None and KEY_AUTHOR in task:
+                require_features(epoch, (WORKER_NAMES,))
             if task is not None and task["state"] == "waiting":
                 _require_deciding_home(task["home"], epoch)
 

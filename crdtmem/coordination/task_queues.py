@@ -1,13 +1,13 @@
 """Orders the due tasks that wait, and the times at which a home must look at a task again.
 
-Both structures hold each task at most once, and drop it as soon as it changes, so their size is
-that of the work that is open, not of the work that was done.
+Both structures drop a task as soon as it changes, so their size is that of the work that is open,
+not of the work that was done.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -24,44 +24,66 @@ class Waiting(NamedTuple):
     key: str
     home: str
     kind: str
+    persons: tuple[str, ...] = ()
+    """The hashes of the persons whom the task is about."""
+
+
+_NOBODY: Final = "nobody"
+_SOMEBODY: Final = "somebody"
 
 
 class TaskQueues:
-    """The due tasks that wait, by space, home and kind."""
+    """The due tasks that wait, by space, audience, home and kind.
+
+    The audience of a task is ``_NOBODY`` if it is about no person. Any other task is queued for
+    ``_SOMEBODY``, and also for each of its persons.
+    """
 
     def __init__(self) -> None:
-        self._queues: dict[SpaceName, dict[str, dict[str, Any]]] = {}
+        self._queues: dict[tuple[SpaceName, str], dict[str, dict[str, Any]]] = {}
         self._queued: dict[SpaceKey, Waiting] = {}
 
     def add(self, space: SpaceName, task: Waiting) -> None:
         """Queue a task that is in no queue."""
         self._queued[space, task.key] = task
-        kinds = self._queues.setdefault(space, {}).setdefault(task.home, {})
-        if task.kind not in kinds:
-            kinds[task.kind] = SortedList()
-        kinds[task.kind].add(task)
+        for audience in _audiences(task):
+            kinds = self._queues.setdefault((space, audience), {}).setdefault(task.home, {})
+            if task.kind not in kinds:
+                kinds[task.kind] = SortedList()
+            kinds[task.kind].add(task)
 
     def discard(self, place: SpaceKey) -> None:
-        """Take a task out of its queue, if it is in one."""
+        """Take a task out of its queues, if it is in any."""
         task = self._queued.pop(place, None)
         if task is None:
             return
-        homes = self._queues[place[0]]
-        kinds = homes[task.home]
-        kinds[task.kind].remove(task)
-        if not kinds[task.kind]:
-            del kinds[task.kind]
-            if not kinds:
-                del homes[task.home]
-                if not homes:
-                    del self._queues[place[0]]
+        for audience in _audiences(task):
+            homes = self._queues[place[0], audience]
+            kinds = homes[task.home]
+            kinds[task.kind].remove(task)
+            if not kinds[task.kind]:
+                del kinds[task.kind]
+                if not kinds:
+                    del homes[task.home]
+                    if not homes:
+                        del self._queues[place[0], audience]
 
-    def firsts(self, space: SpaceName, kinds: Iterable[str]) -> Iterator[Waiting]:
-        """Yield the first task of each queue of some kinds, or of all if ``kinds`` is empty."""
-        for queues in self._queues.get(space, {}).values():
-            for kind in kinds or queues:
-                if kind in queues:
-                    yield queues[kind][0]
+    def firsts(
+        self, space: SpaceName, kinds: Iterable[str], person: str | None = None
+    ) -> Iterator[Waiting]:
+        """Yield the first task of each queue of some kinds, or of all if ``kinds`` is empty.
+
+        With the hash of a ``person``, tasks that are only about other persons are left out.
+        """
+        for audience in (_NOBODY, _SOMEBODY if person is None else person):
+            for queues in self._queues.get((space, audience), {}).values():
+                for kind in kinds or queues:
+                    if kind in queues:
+                        yield queues[kind][0]
+
+
+def _audiences(task: Waiting) -> tuple[str, ...]:
+    return (_SOMEBODY, *task.persons) if task.persons else (_NOBODY,)
 
 
 class Deadlines:

@@ -30,7 +30,7 @@ ever longer pauses, so no value makes two replicas pass a claim back and forth w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import (
@@ -46,12 +46,16 @@ from crdtmem.coordination.task_queues import Deadlines, TaskQueues, Waiting
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import Frozen
 from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.features import WORKER_NAMES
+from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import State
 from crdtmem.membership.members import Epoch, replica_text
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.tasks import (
+    BY_KEY,
     CANCELLED,
+    GIVEN_NAME,
     REQUEST_PREFIX,
     SPACE_LABEL,
     TASK_PREFIX,
@@ -66,6 +70,8 @@ from crdtmem.replica.tasks import (
     latest_request,
     latest_task,
     merged,
+    person_hash,
+    person_of_claim,
     scheduled,
     taken_over,
     task_after_release,
@@ -90,8 +96,11 @@ class TaskHome(Decider):
 
     label = SPACE_LABEL
 
-    def __init__(self, epoch: Epoch, erased: ErasedSubjects) -> None:
+    def __init__(
+        self, epoch: Epoch, erased: ErasedSubjects, policy_of: Callable[[SpaceName], Policy]
+    ) -> None:
         super().__init__(epoch, erased)
+        self._policy_of = policy_of
         self.has_ended: Callable[[str, bool], bool] = lambda _key, _is_origin: False
         """Returns whether an API key was revoked or has expired; a node's gate sets it.
 
@@ -269,7 +278,8 @@ class TaskHome(Decider):
             self._deadlines.set(place, task["due_us"])
             return
         order = -scheduled(task, "priority"), waiting_since_us(task, entries)
-        self._waiting.add(place[0], Waiting(*order, place[1], task["home"], task["kind"]))
+        persons = tuple(sorted({person_hash(person) for person in persons_of(entries)}))
+        self._waiting.add(place[0], Waiting(*order, place[1], task["home"], task["kind"], persons))
         if place[0] in self._claims_without_task:
             self._offered.setdefault(place[0], {})[task["kind"]] = None
 
@@ -375,7 +385,9 @@ class TaskHome(Decider):
             return
         entries = self._live(state, target) if is_task else []
         held = self._own_task(target[1], entries)
-        task = changed(held, request, self._now_us)
+        # The policy is that of the user's space, above the space of the registers.
+        may_hand_over = BY_KEY in request and self._policy_of(place[0][:-1]).task_handover
+        task = changed(held, request, self._now_us, may_hand_over=may_hand_over)
         if isinstance(task, Refusal):
             yield self._answer(state, place, request, {"code": task.code, "refused": task.text})
             return
@@ -400,7 +412,7 @@ class TaskHome(Decider):
         """
         if request["from"] != self._own or self._is_abandoned(place, request):
             return None
-        first = self._first_waiting(state, place[0], request["kinds"], everywhere=True)
+        first = self._first_waiting(state, place[0], request, everywhere=True)
         if first is None:
             return None
         target, _, entries = first
@@ -414,8 +426,12 @@ class TaskHome(Decider):
         self, place: SpaceKey, request: Record, target: SpaceKey, held: Record
     ) -> tuple[dict[str, Any], Record]:
         """Return the answer that grants a waiting task to a request, and the claimed task."""
-        task = claimed(held, request, f"{place[1]} {request['round']}", self._now_us)
-        answer = {name: task[name] for name in ("home", "number", "until_us")}
+        # A member of 0.4.0 would take the given name for the author that may change the claim.
+        name = request.get(GIVEN_NAME) if BY_KEY in request else ""
+        if type(name) is not str or (name and self._epoch.lacking([WORKER_NAMES])):
+            name = ""
+        task = claimed(held, request, f"{place[1]} {request['round']}", self._now_us, name)
+        answer = {field: task[field] for field in ("home", "number", "until_us")}
         return {**answer, "task": target[1]}, task
 
     def _claim(
@@ -423,7 +439,7 @@ class TaskHome(Decider):
     ) -> Iterator[PreparedDecision]:
         """Grant a waiting task, or send the request to a home that has one, or back."""
         is_origin = self._home(request["from"]) == self._own
-        first = self._first_waiting(state, place[0], request["kinds"], everywhere=is_origin)
+        first = self._first_waiting(state, place[0], request, everywhere=is_origin)
         target, home, entries = first or (None, "", [])
         if target is not None:
             self._waiting.discard(target)
@@ -448,7 +464,7 @@ class TaskHome(Decider):
             self._claims_without_task.setdefault(place[0], {})[place] = None
 
     def _first_waiting(
-        self, state: State, space: SpaceName, kinds: Iterable[str], *, everywhere: bool
+        self, state: State, space: SpaceName, request: Record, *, everywhere: bool
     ) -> tuple[SpaceKey, str, list[Entry]] | None:
         """Return the place, the home and the entries of the next task for a claim.
 
@@ -456,7 +472,7 @@ class TaskHome(Decider):
         """
         while True:
             found: list[tuple[bool, int, bool, Waiting, str]] = []
-            for one in self._waiting.firsts(space, kinds):
+            for one in self._waiting.firsts(space, request["kinds"], person_of_claim(request)):
                 home = self._home(one.home)
                 if everywhere or home == self._own:
                     is_silent = self._silent_homes.get(home, 0) > self._now_us

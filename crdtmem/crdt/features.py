@@ -24,6 +24,7 @@ from crdtmem.crdt.policy import (
     POLICIES_BELOW,
     SETTING_FEATURES,
     SYSTEM_SPACE,
+    TASK_HANDOVER,
     Policy,
     policy_space,
 )
@@ -31,7 +32,7 @@ from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
 from crdtmem.crdt.resolvers import BY_TRUST, RESOLVERS
 from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.streams.fields import ATTRIBUTE
-from crdtmem.crdt.streams.rules import FORMATS, RULE, RULE_FORMATS
+from crdtmem.crdt.streams.rules import FORMATS, LENIENT, LENIENT_RULES, LIMITS, RULE, RULE_FORMATS
 from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
@@ -57,6 +58,21 @@ TASK_SCHEDULING: Final = "task-scheduling"
 
 NEEDS: Final = "needs"
 """The field in which a task, or a request about one, names ``TASK_SCHEDULING``."""
+
+WORKER_NAMES: Final = "worker-names"
+"""Announced by members that tell the name of a task's worker from the author of its API key."""
+
+KEY_AUTHOR: Final = "key_author"
+"""The field of a task with that author, if ``worker`` is another name."""
+
+CLAIMS_FOR_PERSONS: Final = "claims-for-persons"
+"""Announced by members that give a claim with ``FOR_PERSON`` no task of another person.
+
+Such a claim is open for seconds and ends with a restart of its node, so no stored data needs it.
+"""
+
+FOR_PERSON: Final = "for_person_hash"
+"""The field in which a claim names that person."""
 
 
 class Feature(NamedTuple):
@@ -107,8 +123,17 @@ def _is_rule(field: Field | None) -> bool:
     return type(field) is str and field.startswith(ATTRIBUTE + RULE)
 
 
-def _checks_formats(_: str, rule: Any) -> bool:
-    return type(rule) is tuple and any(type(part) is dict and FORMATS in part for part in rule)
+def _rules(in_terms: Callable[[dict[str, Any]], bool]) -> list[Trace]:
+    """Return the trace of the rules of streams whose terms pass a test."""
+
+    def in_value(_: str, rule: Any) -> bool:
+        return type(rule) is tuple and any(type(part) is dict and in_terms(part) for part in rule)
+
+    return [Trace(DATATYPES["stream"].code, at_field=_is_rule, in_value=in_value)]
+
+
+def _names_key_author(key: str, value: Any) -> bool:
+    return key.startswith("task/") and type(value) is dict and KEY_AUTHOR in value
 
 
 _NO_DATA: Final[Sequence[Trace]] = ()
@@ -139,7 +164,7 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     RULE_FORMATS: Feature(
         "0.4.0",
         "checks `format` in the rules of streams",
-        [Trace(DATATYPES["stream"].code, at_field=_is_rule, in_value=_checks_formats)],
+        _rules(lambda terms: FORMATS in terms),
     ),
     SPACE_BUCKETS: Feature("0.4.0", "compares only the spaces whose digests differ", _NO_DATA),
     TASK_SCHEDULING: Feature(
@@ -164,6 +189,24 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.4.0",
         "reads the verdicts on pairs of facts",
         [Trace(FACT, at_field=lambda field: bool(other_of(field)))],
+    ),
+    LENIENT_RULES: Feature(
+        "0.5.0",
+        "checks formats leniently, and lifts the limits of a rule on request",
+        _rules(lambda terms: terms.get(FORMATS) == LENIENT or LIMITS in terms),
+    ),
+    TASK_HANDOVER: Feature(
+        "0.5.0",
+        "lets other API keys change a claim where the policy allows it",
+        _policies(TASK_HANDOVER),
+    ),
+    WORKER_NAMES: Feature(
+        "0.5.0",
+        "tells the name of a task's worker from the author of its API key",
+        [Trace(REGISTER, TASKS_LABEL, in_value=_names_key_author)],
+    ),
+    CLAIMS_FOR_PERSONS: Feature(
+        "0.5.0", "gives a claim for one person no task about another", _NO_DATA
     ),
 }
 """The features that this program reads, by name."""

@@ -7,7 +7,8 @@ all siblings and reports that. Each node shortens the history by its own clock.
 
 A policy with ``below`` counts for the spaces below its own, too. Nodes of 0.1.0 do not read this
 setting, so it is stored only once every member has announced ``POLICIES_BELOW``. Likewise
-``facts_per_user`` needs ``FACTS_PER_USER``: see ``crdt.user_spaces``.
+``facts_per_user`` needs ``FACTS_PER_USER`` (see ``crdt.user_spaces``), and ``task_handover`` needs
+``TASK_HANDOVER``.
 """
 
 from __future__ import annotations
@@ -41,7 +42,13 @@ HIDDEN_SPACES: Final = frozenset({SYSTEM_SPACE, IMPORTS_SPACE, AUDIT_SPACE, ERAS
 POLICIES_BELOW: Final = "policies-below"
 """The feature of policies that count for the spaces below their own."""
 
-SETTING_FEATURES: Final = {"below": POLICIES_BELOW, "facts_per_user": FACTS_PER_USER}
+TASK_HANDOVER: Final = "task-handover"
+"""The feature of policies that let a worker hand its claim to one with another API key."""
+
+SWITCH_FEATURES: Final = {"facts_per_user": FACTS_PER_USER, "task_handover": TASK_HANDOVER}
+"""The settings that are off by default, and are refused until all members have their feature."""
+
+SETTING_FEATURES: Final = {"below": POLICIES_BELOW, **SWITCH_FEATURES}
 """The settings that are stored as the name of their feature while they are on."""
 
 _KEY_PREFIX: Final = "policy:"
@@ -66,6 +73,7 @@ MEANINGS: Final = {
     "events_keep": "events that stay in spite of these limits: the latest of each key",
     "below": "whether it counts for the spaces below that have no policy of their own",
     "facts_per_user": "whether each user's new facts are stored in a space of their own",
+    "task_handover": "whether an API key may extend, finish or release a task that another claimed",
 }
 
 
@@ -94,7 +102,8 @@ class Policy:
     a fact that was not written again for ``half_life_days`` loses a quarter of its score, and never
     more than half, unless it has the tag ``pinned``. With ``facts_per_user``, the new facts of each
     user are stored in a space of their own below this one, which takes little memory while the user
-    is away. Calls, answers and quotas stay the same.
+    is away. Calls, answers and quotas stay the same. With ``task_handover``, every API key that may
+    write to the space may extend, finish or release a task that another key has claimed.
     """
 
     resolver: str
@@ -111,6 +120,7 @@ class Policy:
     half_life_days: int | None
     events_keep: str | None
     facts_per_user: bool
+    task_handover: bool
 
     def __init__(
         self,
@@ -128,6 +138,7 @@ class Policy:
         half_life_days: int | None = None,
         events_keep: str | None = None,
         facts_per_user: bool = False,
+        task_handover: bool = False,
     ) -> None:
         given = {**locals(), "predicates": _rows(predicates)}
         for name in self.__slots__:
@@ -139,10 +150,9 @@ class Policy:
                 raise InvalidValue(f"{name} is {limit!r:.80}", hint=hint)
         if self.events_keep not in (None, "latest"):
             raise InvalidValue(f"events_keep is {events_keep!r:.80}", hint='pass "latest" or None')
-        if type(self.facts_per_user) is not bool:
-            raise InvalidValue(
-                f"facts_per_user is {facts_per_user!r:.80}", hint="pass True or False"
-            )
+        for name in SWITCH_FEATURES:
+            if type(getattr(self, name)) is not bool:
+                raise InvalidValue(f"{name} is {given[name]!r:.80}", hint="pass True or False")
 
     @property
     def has_quota(self) -> bool:
@@ -201,14 +211,12 @@ class Policy:
     def from_stored(cls, value: Any) -> Policy:
         """Return the policy of a replicated value; raises ``InvalidValue``.
 
-        A node of 0.1.0 stores ``below`` and ``facts_per_user`` as a client sent them. That does not
+        A node of 0.1.0 stores settings such as ``below`` as a client sent them. That does not
         count, since such a node does not read them.
         """
         policy = cls.from_value(value)
         return replace(
-            policy,
-            below=value.get("below") == POLICIES_BELOW,
-            facts_per_user=value.get("facts_per_user") == FACTS_PER_USER,
+            policy, **{name: value.get(name) == on for name, on in SETTING_FEATURES.items()}
         )
 
     @classmethod
@@ -231,8 +239,10 @@ class Policy:
             )
         keys, entries, days, *events = (value.get(name) for name in OPTIONAL)
         rows, below = _predicates(value), value.get("below") in (True, POLICIES_BELOW)
-        per_user = value.get("facts_per_user", False)
-        later: list[Any] = [*events, per_user == FACTS_PER_USER or per_user]
+        switches = [
+            value.get(name) == on or value.get(name, False) for name, on in SWITCH_FEATURES.items()
+        ]
+        later: list[Any] = [*events, *switches]
         return cls(resolver, version, trust_ordered, keys, entries, rows, days, below, *later)
 
 

@@ -35,7 +35,14 @@ ENVIRONMENT_PREFIX: Final = "CRDTMEM_"
 # Variables with the prefix that are not settings: the path of the settings file, the node, the API
 # key and the URL of a bridge, which the command line reads, and the mark of the project's own CI.
 RESERVED_VARIABLES: Final = frozenset(
-    {"CRDTMEM_BRIDGE", "CRDTMEM_CONFIG", "CRDTMEM_CI", "CRDTMEM_KEY", "CRDTMEM_NODE"}
+    {
+        "CRDTMEM_BRIDGE",
+        "CRDTMEM_CONFIG",
+        "CRDTMEM_CI",
+        "CRDTMEM_KEY",
+        "CRDTMEM_NODE",
+        "CRDTMEM_PLAIN_KEYS",
+    }
 )
 
 _SERVICE_HOST: Final = "_SERVICE_HOST"

@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import Stamp
-from crdtmem.crdt.features import NEEDS, TASK_SCHEDULING
+from crdtmem.crdt.features import FOR_PERSON, KEY_AUTHOR, NEEDS, TASK_SCHEDULING
+from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table_index import TASKS_LABEL
 
 SPACE_LABEL: Final = TASKS_LABEL
@@ -29,6 +30,9 @@ REQUEST_PREFIX: Final = "request/"
 
 BY_KEY: Final = "by_key"
 """Metadata of a request by an API key that is no admin's: its worker is the key's author."""
+
+GIVEN_NAME: Final = "given_name"
+"""The field of such a request that keeps the name which the worker gave itself."""
 
 CANCELLED: Final = 1 << 30
 """The ``round`` of a claim that was withdrawn; it exceeds every other round."""
@@ -65,7 +69,7 @@ TaskPage = tuple[Sequence[tuple[str, Record]], str | None]
 
 
 class _NoError(str):
-    """An empty text that differs by identity from the empty text of an exception."""
+    """An empty text that differs by its type from the empty text of an exception."""
 
     __slots__ = ()
 
@@ -101,6 +105,7 @@ def new_request(do: str, origin: int, **given: Any) -> dict[str, Any]:
 
     - A claim with ``tied`` is withdrawn when its client's connection ends; a client that is still
       running then claims again.
+    - A claim with ``FOR_PERSON``, a ``person_hash``, gets only a task about that person or nobody.
     - A ``done`` with ``next`` also claims a task, if one waits at that home now.
     - A request with ``added`` is for that add of a key, and not for a later task with the key.
     - A ``release`` with ``held`` comes from the task's worker, so it never revives a failed task.
@@ -182,16 +187,32 @@ def with_verified_worker(value: Any, stamp: Stamp) -> Any:
     """Return a register's value, with ``worker`` set to the author if an API key wrote it.
 
     This applies only to requests marked ``BY_KEY``, so that such a client cannot pose as another
-    worker.
+    worker. The name that it gave is kept as ``GIVEN_NAME``.
     """
     if BY_KEY in stamp.metadata and _is_request(value):
-        return {**value, "worker": stamp.author, BY_KEY: True}
+        return {**value, "worker": stamp.author, GIVEN_NAME: value["worker"], BY_KEY: True}
     return value
+
+
+def holder_of(task: Record) -> str:
+    """Return the author whose API keys may change a task's claim."""
+    author = task.get(KEY_AUTHOR)
+    return author if type(author) is str else str(task["worker"])
+
+
+def person_hash(person: str) -> str:
+    """Return what stands for a person where a name would outlast the person's erasure."""
+    return hashlib.blake2b(composed(person).encode(), digest_size=8).hexdigest()
+
+
+def person_of_claim(request: Record) -> str | None:
+    """Return the ``person_hash`` to which a claim is restricted, or ``None`` for any task."""
+    return str(request[FOR_PERSON]) if FOR_PERSON in request else None
 
 
 def is_by_other_worker(task: Record, request: Record) -> bool:
     """Return whether a request came by the API key of a worker that does not hold the task."""
-    return BY_KEY in request and request["worker"] != task["worker"]
+    return BY_KEY in request and request["worker"] != holder_of(task)
 
 
 def scheduled(task: Record, name: str) -> int:
@@ -285,14 +306,25 @@ def taken_over(task: Record, home: str) -> dict[str, Any]:
     return {**task, "home": home, "terms": terms}
 
 
-def claimed(task: Record, request: Record, claim: str, now_us: int) -> dict[str, Any]:
-    """Return a copy of a waiting task in the state ``claimed``, with worker, number and lease."""
+def _with_worker(task: Record, author: str, name: str = "") -> dict[str, Any]:
+    """Return a task whose worker is an author, under a name of its own if it has given one."""
+    kept = {field: one for field, one in task.items() if field != KEY_AUTHOR}
+    named = {"worker": name, KEY_AUTHOR: author} if name not in ("", author) else {"worker": author}
+    return kept | named
+
+
+def claimed(
+    task: Record, request: Record, claim: str, now_us: int, name: str = ""
+) -> dict[str, Any]:
+    """Return a copy of a waiting task in the state ``claimed``, with worker, number and lease.
+
+    ``name`` is shown as the worker in place of the request's, which is the author of an API key.
+    """
     # A key may be added again after its task is gone, and must not repeat that task's numbers.
     least = now_us if task["number"] == 0 and NEEDS in task and "key" in task else 0
     return {
-        **task,
+        **_with_worker(task, request["worker"], name),
         "state": "claimed",
-        "worker": request["worker"],
         "claim": claim,
         "number": max(task["number"] + 1, task["terms"] << _TERM_BITS, least),
         "claims": task["claims"] + 1,
@@ -330,7 +362,9 @@ Outcome = Record | Refusal | None
 
 _DONE: Final = Refusal("the task is done")
 _HELD_BY_OTHER_WORKER: Final = Refusal(
-    "the task is claimed by another worker than the author of this API key", "forbidden"
+    "the task is claimed by another worker than the author of this API key; to let workers hand "
+    "claims over, set the space's policy task_handover: crdtmem policy SPACE --task-handover",
+    "forbidden",
 )
 _ADDED_BY_OTHER_AUTHOR: Final = Refusal(
     "the task was added by another author than that of this API key, which is no admin's",
@@ -338,18 +372,23 @@ _ADDED_BY_OTHER_AUTHOR: Final = Refusal(
 )
 
 
-def changed(task: Record | None, request: Record, now_us: int) -> Outcome:
+def changed(
+    task: Record | None, request: Record, now_us: int, *, may_hand_over: bool = False
+) -> Outcome:
     """Return what a request makes of a task; the same object if the request changes nothing.
 
     After its lease has ended, a worker may still finish the task until another one claims it: what
-    was done need not be done again.
+    was done need not be done again. With ``may_hand_over``, every API key counts as the worker's.
     """
     if task is None:
         return Refusal("there is no such task")
     if "added" in request and request["added"] not in _adds_of(task):
         return Refusal("the task is gone, and its key was added again since")
-    refusal = None if request["do"] in OPERATOR_REQUESTS else _refusal_of_worker(task, request)
-    return refusal or _RULES[request["do"]](task, request, now_us)
+    if request["do"] in OPERATOR_REQUESTS:
+        return _RULES[request["do"]](task, request, now_us)
+    if may_hand_over and task["number"]:
+        request = {**request, "worker": holder_of(task)}
+    return _refusal_of_worker(task, request) or _RULES[request["do"]](task, request, now_us)
 
 
 def _refusal_of_worker(task: Record, request: Record) -> Refusal | None:
@@ -377,9 +416,9 @@ def _extend(task: Record, request: Record, now_us: int) -> Outcome:
 def _done(task: Record, request: Record, now_us: int) -> Outcome:
     if task["state"] == "done":
         return task
-    worker = (request if is_by_other_worker(task, request) else task)["worker"]
-    done = {"state": "done", "result": request["result"], "until_us": now_us, "worker": worker}
-    return {**task, **done}
+    if is_by_other_worker(task, request):
+        task = _with_worker(task, request["worker"])
+    return {**task, "state": "done", "result": request["result"], "until_us": now_us}
 
 
 def _release(task: Record, request: Record, now_us: int) -> Outcome:
@@ -394,7 +433,7 @@ def _release(task: Record, request: Record, now_us: int) -> Outcome:
 
 
 def _cancel(task: Record, request: Record, _now_us: int) -> Outcome:
-    is_holder = task["state"] in ("claimed", "cancelled") and task["worker"] == request["worker"]
+    is_holder = task["state"] in ("claimed", "cancelled") and holder_of(task) == request["worker"]
     if _is_by_other_author(task, request) and not is_holder:
         return _ADDED_BY_OTHER_AUTHOR
     if task["state"] == "done":

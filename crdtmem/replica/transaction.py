@@ -33,11 +33,12 @@ from crdtmem.crdt.codec import (
 )
 from crdtmem.crdt.columns import pack_keys
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import FACT, REGISTERS
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER, REGISTERS
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
+from crdtmem.crdt.features import CLAIMS_FOR_PERSONS, FOR_PERSON
 from crdtmem.crdt.limits import Limits
-from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.policy import SWITCH_FEATURES, SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.summary import is_unmarked_summary
@@ -48,6 +49,7 @@ from crdtmem.crdt.subjects import (
     subjects_of,
     with_persons,
 )
+from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
 from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import Context
@@ -390,7 +392,11 @@ def _features_of(operation: Operation) -> frozenset[str]:
             feature = feature or DATATYPES[member].feature
     if name == "prolong":
         feature = PROLONGING
-    elif _needs_user_spaces(operation):
+    elif operation.datatype == REGISTER and (
+        operation.space == SYSTEM_SPACE or operation.space[-1] == TASKS_LABEL
+    ):
+        return _features_of_register(operation)
+    elif operation.datatype == FACT and is_user_space(operation.space):
         feature = FACTS_PER_USER
     elif operation.datatype == FACT and arguments and type(arguments[0]) is dict:
         feature = VERDICTS if VERDICTS in arguments[0] else feature
@@ -401,12 +407,16 @@ def _features_of(operation: Operation) -> frozenset[str]:
     return frozenset((feature, SUBJECT_ERASURE) if named else (feature,))
 
 
-def _needs_user_spaces(operation: Operation) -> bool:
-    """Return whether an operation names a user's space, or sets ``facts_per_user``."""
-    if operation.space != SYSTEM_SPACE:
-        return operation.datatype == FACT and is_user_space(operation.space)
-    policy = operation.arguments[0] if operation.arguments else None
-    return type(policy) is dict and bool(policy.get("facts_per_user"))
+def _features_of_register(operation: Operation) -> frozenset[str]:
+    """Return the features of a policy's settings, or of a claim that is restricted to a person."""
+    value = operation.arguments[0] if operation.arguments else None
+    if type(value) is Frozen:
+        value = value.value
+    if type(value) is not dict:
+        return _NO_FEATURES
+    if operation.space == SYSTEM_SPACE:
+        return frozenset(feature for name, feature in SWITCH_FEATURES.items() if value.get(name))
+    return frozenset({CLAIMS_FOR_PERSONS}) if FOR_PERSON in value else _NO_FEATURES
 
 
 class Transaction:

@@ -1336,8 +1336,11 @@ class SyncStream(Shell, Generic[R]):
         """Set the rule for the events of a kind; the kind ``"*"`` stands for all without a rule.
 
         - ``version`` is required. The highest version counts in every region.
-        - ``schema`` is a JSON Schema that the value must satisfy. ``formats=False`` ignores its
-          ``format`` keywords.
+        - ``schema`` is a JSON Schema that the value must satisfy.
+        - ``formats`` says how its ``format`` keywords are checked: ``True`` as the RFCs demand,
+          ``False`` not at all. By default Python's spellings pass too, such as a time without a
+          zone.
+        - ``limits=False`` accepts patterns and events whose check may hold up the node.
         - ``authors`` lists the authors who may publish.
         - ``masked`` lists fields, such as ``"card.number"``, that are stored as ``***``.
 
@@ -1645,9 +1648,11 @@ class SyncTasks(Shell, Generic[R]):
     ) -> None:
         """Give a task back to the queue, behind the other tasks of its priority.
 
-        With an ``error``, even an empty text, the claim counts as a failure: after ``max_claims``
-        of them the task has failed. Of the text or exception 1,000 characters are kept. Without an
-        error, the id of a failed task lets it be tried again, like ``retry``.
+        With an ``error``, the claim counts as a failure: after ``max_claims`` of them the task has
+        failed. Of the text or exception 1,000 characters are kept. An empty text is no error,
+        unless the caller is handling an exception without text, as in ``release(task, str(error))``
+        for a ``TimeoutError``. Without an error, the id of a failed task lets it be tried again,
+        like ``retry``.
 
         Raises ``ConditionFailed`` if another worker has the task, or it is done or cancelled.
         """

@@ -22,6 +22,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
 from crdtmem.api.task_worker import stop_flag
+from crdtmem.api.tasks import Tasks, meant_error
 from crdtmem.errors import Closed, LocalError
 from crdtmem.ownership import Owner
 
@@ -240,6 +241,12 @@ class Shell:
                 self._loop.run(cancel)
                 raise
 
+    def _release(self, *args: Any, **kwargs: Any) -> None:
+        """Carry out ``Tasks.release``, which needs the exception that the caller is handling."""
+        if "error" in kwargs:
+            kwargs["error"] = meant_error(kwargs["error"])
+        self._call("release", *args[:1], *map(meant_error, args[1:]), **kwargs)
+
     def _shell(self, result: Any) -> Any:
         """Return a shell around a result with asynchronous methods, any other result unchanged."""
         is_feed = hasattr(result, "__anext__")
@@ -293,7 +300,7 @@ def shell_of(kind: type) -> Callable[[type[S]], type[S]]:
             if isinstance(member, property):
                 setattr(shell, name, property(_reading(name, member.fget)))
             elif not name.startswith("_"):
-                setattr(shell, name, _forwarding_method(name, member))
+                setattr(shell, name, _forwarding_method(kind, name, member))
         SHELLS[kind] = shell
         return shell
 
@@ -308,10 +315,18 @@ def _reading(name: str, declared: Any) -> Callable[[Shell], Any]:
     return read
 
 
-def _forwarding_method(name: str, declared: Any) -> Callable[..., Any]:
+_ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., None]]] = {
+    (Tasks, "work"): Shell._work,
+    (Tasks, "release"): Shell._release,
+}
+
+
+def _forwarding_method(kind: type, name: str, declared: Any) -> Callable[..., Any]:
+    own = _ON_CALLERS_THREAD.get((kind, name))
+
     @functools.wraps(declared)
     def call(self: Shell, /, *args: Any, **kwargs: Any) -> Any:
-        return self._work(*args, **kwargs) if name == "work" else self._call(name, *args, **kwargs)
+        return own(self, *args, **kwargs) if own else self._call(name, *args, **kwargs)
 
     return call
 

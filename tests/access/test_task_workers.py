@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem import Policy
 from crdtmem.client.client import connect
 from crdtmem.errors import Forbidden
 from crdtmem.replica.tasks import CANCELLED, new_request, new_task
@@ -34,7 +35,7 @@ def test_claim_is_changed_by_its_worker_or_an_administrator_only(tmp_path: Path)
         async with await connect(served.base, key=ada["key"]) as client:
             task = await client.space("team").tasks.claim(worker="eve")
         assert task is not None
-        assert task.worker == "ada"
+        assert (task.worker, task.holder) == ("eve", "ada")
 
         async def status(key: Any, claim: object, **body: Any) -> int:
             return (await served.ask("POST", f"{_PATH}/{claim}", body, bearer(key))).status
@@ -49,7 +50,72 @@ def test_claim_is_changed_by_its_worker_or_an_administrator_only(tmp_path: Path)
         assert await status(eve, task.id, do="release") == 200
         assert await status(eve, task.id, do="done", result="by eve") == 200
         assert await status(ada, task, do="done", result="by ada") == 409
-        assert [(one.worker, one.result) for one in await tasks.list()] == [("eve", "by eve")]
+        assert [(one.holder, one.result) for one in await tasks.list()] == [("eve", "by eve")]
+
+    run(tmp_path, scene)
+
+
+def test_workers_of_one_key_keep_their_names_and_their_rights(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        ada, eve, _ = await _keys(served)
+        owner = served.node.memory.space("team").tasks
+        for value in ("mow", "rake", "sow"):
+            await owner.add(value)
+        async with (
+            await connect(served.base, key=ada["key"]) as pool,
+            await connect(served.base, key=eve["key"]) as other,
+        ):
+            tasks = pool.space("team").tasks
+            first, second = [await tasks.claim(worker=name) for name in ("pod-1", "eve")]
+            third = await tasks.done_and_claim(first)
+            assert [(one.worker, one.holder) for one in await owner.list()] == [
+                ("pod-1", "ada"), ("eve", "ada"), ("pod-1", "ada"),
+            ]  # fmt: skip
+            # The name gives its bearer's key no right to the claim.
+            with pytest.raises(Forbidden):
+                await other.space("team").tasks.cancel(second)
+            with pytest.raises(Forbidden):
+                await other.space("team", "tasks").delete(f"task/{second.id}")
+            await tasks.cancel(second)
+            await tasks.release(third)
+            again = await other.space("team").tasks.claim()
+            assert (again.id, again.worker, again.holder) == (third.id, "eve", "eve")
+            with pytest.raises(Forbidden):
+                await tasks.done(again)
+
+    run(tmp_path, scene)
+
+
+def test_claim_is_handed_to_another_key_where_the_policy_allows_it(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        ada, eve, _ = await _keys(served)
+        team = served.node.memory.space("team")
+        async with (
+            await connect(served.base, key=ada["key"]) as dispatcher,
+            await connect(served.base, key=eve["key"]) as runner,
+        ):
+            here, below = (runner.space(*name).tasks for name in (["team"], ["team", "eu"]))
+            claims = []
+            for name in (["team"], ["team", "eu"]):
+                await dispatcher.space(*name).tasks.add("mow")
+                claims.append(str(await dispatcher.space(*name).tasks.claim()))
+            with pytest.raises(Forbidden, match="crdtmem policy SPACE --task-handover"):
+                await here.done(claims[0])
+            with pytest.raises(Forbidden):
+                await runner.space("team").set_policy(Policy(task_handover=True))
+            await team.set_policy(Policy(task_handover=True, below=False))
+            await here.extend(claims[0])
+            for refused in (lambda: below.done(claims[1]), lambda: here.cancel(claims[0])):
+                with pytest.raises(Forbidden):
+                    await refused()
+            # A repeated report changes nothing, as for the worker itself.
+            for result in ("mown", "again"):
+                await here.done(claims[0], result)
+            (task,) = await team.tasks.list()
+            assert (task.state, task.worker, task.result) == ("done", "ada", "mown")
+            await team.set_policy(Policy(task_handover=True))
+            await below.release(claims[1], "no mower")
+            assert [one.error for one in await below.list("waiting")] == ["no mower"]
 
     run(tmp_path, scene)
 

@@ -3,19 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
+from datetime import datetime, timedelta
+from datetime import time as time_of_day
+from ipaddress import IPv6Address
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import AnyUrl, TypeAdapter
 
 from crdtmem import ConditionFailed, Forbidden, InvalidValue, LimitExceeded, Memory
 from crdtmem.api.export import to_json
 from crdtmem.api.importing.events import ImportEvent
 from crdtmem.api.importing.writing import import_events
 from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.streams.rules import RULE_FORMATS, check_and_mask, exported_rule, stored_rule
+from crdtmem.crdt.streams.rules import (
+    LENIENT_RULES,
+    RULE_FORMATS,
+    check_and_mask,
+    exported_rule,
+    stored_rule,
+)
 from tests.memories import fresh_url, with_memory
 from tests.node.inside import cluster, run
 from tests.waiting import eventually_answered
@@ -179,6 +190,84 @@ def test_stored_rule_keeps_ignoring_formats_when_it_is_written_again() -> None:
     assert stored_rule(exported_rule(rule), None) == stored
     assert check_and_mask([stored], "call", "", {"at": "some day"})
     assert stored_rule({**rule, "version": 2}, [1, {"schema": _DATED}])[1]["formats"]
+
+
+_MODELLED = [
+    (datetime, datetime.fromisoformat("2026-01-02T03:04:05.000006")),
+    (time_of_day, time_of_day(3, 4)),
+    (timedelta, timedelta(seconds=1.5)),
+    (timedelta, timedelta(days=-400, seconds=3)),
+    (AnyUrl, AnyUrl("https://example.com/find?tags[]=a|b")),
+    (IPv6Address, IPv6Address("fe80::1%eth0")),
+]
+
+
+def test_rule_takes_the_json_of_its_model_unless_it_is_strict_and_never_other_texts() -> None:
+    cases = [(TypeAdapter(kind), value) for kind, value in _MODELLED]
+    written = [(one.json_schema(), one.dump_python(value, mode="json")) for one, value in cases]
+    written += [({"format": "email"}, "jörg@bücher.example")]
+
+    async def scene(memory: Memory) -> None:
+        calls = memory.space("a").stream("s")
+        for version, (schema, value) in enumerate(written, 1):
+            await calls.rule("usual", version=version, schema=schema)
+            await calls.rule("strict", version=version, schema=schema, formats=True)
+            await calls.rule("unchecked", version=version, schema=schema, formats=False)
+            await calls.publish(value, kind="usual")
+            await calls.publish("some day", kind="unchecked")
+            for kind, wrong in (("usual", "some day"), ("usual", ""), ("strict", value)):
+                with pytest.raises(InvalidValue, match="refuses this"):
+                    await calls.publish(wrong, kind=kind)
+        await calls.rule("search", version=1, schema=TypeAdapter(re.Pattern).json_schema())
+        await calls.publish(r"(?P<word>\w+)\Z" * 50, kind="search")
+
+    with_memory(fresh_url(), scene)
+
+
+def test_rule_that_was_strict_in_a_release_stays_strict() -> None:
+    naive, rule = {"at": "2026-01-02T03:04:05"}, {"version": 1, "schema": _DATED}
+    draft = {"$schema": "http://json-schema.org/draft-07/schema#", **_DATED}
+
+    async def scene(memory: Memory) -> None:
+        calls = memory.space("a").stream("s")
+        await calls.rule("draft", version=1, schema=draft)
+        # A store or an export of 0.4.0 meets the program that sets the rule at each start.
+        for kind, order in (("stored", (True, None)), ("imported", (None, True, None))):
+            for formats in order:
+                await calls.rule(kind, **rule, **({"formats": True} if formats else {}))
+        for kind in ("draft", "stored", "imported"):
+            with pytest.raises(InvalidValue, match="at: it is not a"):
+                await calls.publish(naive, kind=kind)
+
+    with_memory(fresh_url(), scene)
+
+
+def test_lenient_rule_is_exported_as_the_call_that_set_it() -> None:
+    async def scene(memory: Memory) -> None:
+        await memory.space("a").stream("s").rule("call", version=1, schema=_DATED, limits=False)
+        (record,) = [one async for one in memory.export("a")]
+        assert record["arguments"][1] == {"version": 1, "schema": _DATED, "limits": False}
+
+    with_memory(fresh_url(), scene)
+
+
+def test_rule_is_strict_and_limited_while_a_member_knows_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scene(memory: Memory) -> None:
+        epoch, calls = memory.engine.epoch, memory.space("a").stream("s")
+        older = [epoch.records[memory.replica_id]]
+        monkeypatch.setattr(
+            type(epoch), "lacking", lambda _, features: older if LENIENT_RULES in features else []
+        )
+        for terms in ({"limits": False}, {"formats": "lenient"}):
+            with pytest.raises(ConditionFailed, match="not every member"):
+                await calls.rule("call", version=1, schema=_DATED, **terms)
+        await calls.rule("call", version=1, schema=_DATED, limits=True)
+        held = await memory.space("a").handle("stream", "s").get()
+        assert held["attributes"]["rule call"] == {"version": 1, "schema": _DATED, "formats": True}
+
+    with_memory(fresh_url(), scene)
 
 
 def test_rule_has_its_former_meaning_while_a_member_ignores_formats(

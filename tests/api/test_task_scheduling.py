@@ -12,7 +12,17 @@ from unittest import mock
 
 import pytest
 
-from crdtmem import Closed, ConditionFailed, Forbidden, InvalidValue, Memory, Task, Tasks, connect
+from crdtmem import (
+    Closed,
+    ConditionFailed,
+    Forbidden,
+    InvalidValue,
+    Memory,
+    SyncMemory,
+    Task,
+    Tasks,
+    connect,
+)
 from crdtmem.api.export import to_json
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
@@ -149,19 +159,55 @@ def _embedded(scene: Callable[[Memory, Tasks[Any]], Awaitable[None]]) -> None:
     with_memory(fresh_url(), body)
 
 
-def test_release_counts_every_error_that_is_passed() -> None:
+def test_release_counts_every_error_but_an_empty_text() -> None:
     async def scene(_: Memory, tasks: Tasks[Any]) -> None:
         added, stored = await tasks.add("mow", max_claims=9), []
-        for error in (None, str(TimeoutError()), KeyError("k"), "\udc80"):
+        for error in (None, "", TimeoutError(), KeyError("k"), "\udc80"):
             await tasks.release(await _claimed(tasks), error, **_LONG)
             stored += [(task.claims, task.error) for task in await tasks.list()]
         assert stored == [
-            (0, ""), (1, "no error text was given"), (2, "KeyError: 'k'"), (3, "\\udc80"),
+            (0, ""), (0, ""), (1, "TimeoutError"), (2, "KeyError: 'k'"), (3, "\\udc80"),
         ]  # fmt: skip
         with pytest.raises(InvalidValue, match="an error is 7"):
             await tasks.release(added, 7)  # type: ignore[arg-type]
 
     _embedded(scene)
+
+
+_HANDLED = [
+    # The exception that the worker handles, the error that it passes, and the attempts used up.
+    (TimeoutError(), [""], 1),
+    (TimeoutError(), [], 0),
+    (TimeoutError(), [None], 0),
+    (KeyError("k"), [""], 0),
+    (KeyboardInterrupt(), [""], 0),
+]
+
+
+@pytest.mark.parametrize(("handled", "passed", "attempts"), _HANDLED)
+def test_empty_text_counts_only_as_that_of_the_handled_exception(
+    handled: BaseException, passed: list[Any], attempts: int
+) -> None:
+    async def scene(_: Memory, tasks: Tasks[Any]) -> None:
+        await tasks.add("mow")
+        task = await _claimed(tasks)
+        try:
+            raise handled
+        except type(handled):
+            await tasks.release(task, *passed, **_LONG)
+        assert [one.claims for one in await tasks.list()] == [attempts]
+
+    _embedded(scene)
+    with SyncMemory.open("memory:", tune_gc=False) as memory:
+        tasks = memory.space("team").tasks
+        for args, named in ((passed, {}), ((), dict(zip(["error"], passed, strict=False)))):
+            added = tasks.add("mow", priority=len(tasks.list()))
+            task = tasks.claim(**_LONG)
+            try:
+                raise handled
+            except type(handled):
+                tasks.release(task, *args, **named, **_LONG)
+            assert tasks.get(added.id).claims == attempts
 
 
 def test_first_call_on_a_new_store_adds_a_task_with_a_key() -> None:

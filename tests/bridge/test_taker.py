@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from prometheus_client import generate_latest
 
-from crdtmem import Memory, Policy, Unreachable
+from crdtmem import ConfigError, Memory, Policy, Unreachable
 from crdtmem.client.client import connect
 from crdtmem.integrations.bridge.metrics import registry_of
 from crdtmem.integrations.bridge.sink import AS, Sink
@@ -212,6 +212,51 @@ def test_second_table_of_a_space_replaces_no_row_of_the_first(become: str) -> No
         second.add(SourceItem("1", None))
         await take(memory, second, become, "notes")
         assert await taken(memory, become) == ["ticket"]
+
+    with_memory(fresh_url(), body)
+
+
+async def _take_into(memory: Memory, source: Any, sink: Sink) -> None:
+    await Taker(memory, source, sink, f"b {sink.stream}").run(once=True)
+
+
+def test_second_table_keeps_its_keys_on_request_also_without_the_option_later() -> None:
+    async def body(memory: Memory) -> None:
+        orders, plain = (
+            Log(SourceItem("o-1", "order")),
+            Sink(("shop",), "values", "orders", "", True),
+        )
+        await take(memory, Log(SourceItem("c-1", "customer")), what="customers")
+        await _take_into(memory, orders, plain)
+        orders.add(SourceItem("o-2", "order"))
+        await take(memory, orders, what="orders")
+        await take(memory, Log(SourceItem("c-1", "note")), what="notes")
+        assert await memory.space("shop").keys() == ["c-1", "notes:c-1", "o-1", "o-2"]
+
+    with_memory(fresh_url(), body)
+
+
+def test_take_with_a_prefix_gets_plain_keys_only_after_its_removal() -> None:
+    async def body(memory: Memory) -> None:
+        plain = Sink(("shop",), "values", "orders", plain_keys=True)
+        await take(memory, Rows(SourceItem("c-1", "customer")), what="customers")
+        await take(memory, Rows(SourceItem("o-1", "order")), what="orders")
+        with pytest.raises(ConfigError, match="begin with 'orders:'"):
+            await _take_into(memory, Rows(SourceItem("o-1", "order")), plain)
+        await Taker(memory, Rows(), plain, "b orders").remove()
+        await _take_into(memory, Rows(SourceItem("o-1", "order")), plain)
+        assert await memory.space("shop").keys() == ["c-1", "o-1", "orders:o-1"]
+
+    with_memory(fresh_url(), body)
+
+
+def test_event_has_the_time_of_its_take_on_request() -> None:
+    async def body(memory: Memory) -> None:
+        begun_us, sink = now_us(), Sink(("shop",), "events", "t", source_times=False)
+        await _take_into(memory, Log(SourceItem("1", "old", time_us=1_000_000)), sink)
+        (event,) = await events(memory, "shop", "t")
+        assert event.at_us >= begun_us
+        assert event.headers["crdtmem.time_us"] == 1_000_000
 
     with_memory(fresh_url(), body)
 

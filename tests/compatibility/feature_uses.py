@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from crdtmem import InvalidValue, Policy, StoreError, SyncMemory
 
 DAY_MS = 86_400_000
+_DATE = {"format": "date"}
 PLAIN = "plain"
 """The example that needs no feature."""
 
@@ -74,6 +75,12 @@ def _write_verdict(_: Any, space: Any) -> None:
     alice.relate(oslo.id, "conflicts", rome.id)
 
 
+def _write_named_worker(memory: Any, space: Any) -> None:
+    """Write a task as a home leaves it after the claim of a named worker with an API key."""
+    key, registers = f"task/{space.tasks.add('mow').id}", memory.space(*space.name, "tasks")
+    registers.put(key, {**registers.get(key), "worker": "pod-1", "key_author": "pool"})
+
+
 USES = {
     PLAIN: Use(_write_plain, _read_plain, ["Rome", 3, ["new"], 1]),
     "resolver-merge": Use(
@@ -101,7 +108,7 @@ USES = {
         ["rang"],
     ),
     "rule-formats": Use(
-        lambda _, space: space.stream("days").rule("*", version=1, schema={"format": "date"}),
+        lambda _, space: space.stream("days").rule("*", version=1, schema=_DATE, formats=True),
         _is_date_checked,
         True,
     ),
@@ -115,6 +122,19 @@ USES = {
     ),
     "verdicts": Use(
         _write_verdict, lambda _, space: len(space.facts.of(user="alice").conflicts()), 1
+    ),
+    "lenient-rules": Use(
+        lambda _, space: space.stream("days").rule("*", version=1, schema={"format": "time"}),
+        lambda _, space: bool(space.stream("days").publish("03:04:05")),
+        True,
+    ),
+    "task-handover": Use(
+        lambda _, space: space.set_policy(_policy(task_handover=True)),
+        lambda _, space: space.policy().task_handover,
+        True,
+    ),
+    "worker-names": Use(
+        _write_named_worker, lambda _, space: [task.holder for task in space.tasks.list()], ["pool"]
     ),
 }
 """The examples by feature. Each has the space of its name."""

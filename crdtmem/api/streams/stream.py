@@ -112,8 +112,11 @@ class Stream(Generic[R]):
         """Set the rule for the events of a kind; the kind ``"*"`` stands for all without a rule.
 
         - ``version`` is required. The highest version counts in every region.
-        - ``schema`` is a JSON Schema that the value must satisfy. ``formats=False`` ignores its
-          ``format`` keywords.
+        - ``schema`` is a JSON Schema that the value must satisfy.
+        - ``formats`` says how its ``format`` keywords are checked: ``True`` as the RFCs demand,
+          ``False`` not at all. By default Python's spellings pass too, such as a time without a
+          zone.
+        - ``limits=False`` accepts patterns and events whose check may hold up the node.
         - ``authors`` lists the authors who may publish.
         - ``masked`` lists fields, such as ``"card.number"``, that are stored as ``***``.
 

@@ -5,17 +5,18 @@ the check, and what is masked is stored nowhere. Other replicas join what it acc
 
 One event must not stop a node, whatever the rule. So nothing is fetched for a schema, its patterns
 match in linear time, all masks take one pass, and the work of a check is bounded by the size of the
-event: see ``schema_cost``.
+event, unless the rule lifts that limit: see ``schema_cost``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from crdtmem.crdt.codec import MAX_DEPTH, freeze, pack, thaw, unpack
 from crdtmem.crdt.schema_cost import SchemaCost, cost_of, dicts_in, estimate_steps
+from crdtmem.crdt.streams.formats import format_checks
 from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded
 
 if TYPE_CHECKING:
@@ -30,6 +31,15 @@ FORMATS: Final = "formats"
 RULE_FORMATS: Final = "rule-formats"
 """The feature of members that understand the flag ``FORMATS``."""
 
+LENIENT: Final = "lenient"
+"""The value of ``FORMATS`` for lenient checks: see ``streams.formats``. 0.4.0 reads it as true."""
+
+LIMITS: Final = "limits"
+"""The term that is false in a rule whose checks may take any time; it is stored only then."""
+
+LENIENT_RULES: Final = "lenient-rules"
+"""The feature of members that understand ``LENIENT`` and ``LIMITS``."""
+
 _Masks: TypeAlias = "dict[str, _Masks | None]"
 """A tree of masked paths: each name maps to the masks below it, or to ``None`` if it is masked."""
 
@@ -40,7 +50,7 @@ _RULE_SCHEMA: Final = {
     "type": "object", "required": ["version"], "additionalProperties": False,
     "properties": {"version": {"type": "integer", "minimum": 1, "maximum": 2**53},
                    "schema": _SCHEMA, "authors": _NAMES, "masked": _NAMES,
-                   FORMATS: {"type": "boolean"}},
+                   FORMATS: {"enum": [True, False, LENIENT]}, LIMITS: {"type": "boolean"}},
 }  # fmt: skip
 
 _FREE_STEPS: Final = 200_000
@@ -54,9 +64,6 @@ _EXPLAINED_ERRORS: Final = 2_000
 _EXPLAINED_BYTES: Final = 10_000_000
 """A refusal names the invalid field only if that makes at most so many errors and copied bytes."""
 
-_LATER_FORMATS: Final = "duration", "uuid"
-"""Formats that the drafts before 2019-09 do not name."""
-
 _CACHE_SIZE: Final = 256
 _COMPILED: Final[dict[tuple[int, ...], tuple[Sequence[Any], _CompiledRule]]] = {}
 """By the ids of stored rules, which never change: these rules, and the check of the greatest."""
@@ -66,7 +73,8 @@ def stored_rule(given: Any, held: Any) -> tuple[int, Any]:
     """Validate the rule ``given``, and return it in its stored form ``(version, terms)``.
 
     ``held`` is the rule that is stored now, or ``None``. Raises ``InvalidValue`` if the new rule is
-    malformed, or differs from ``held`` without having a higher version.
+    malformed, or differs from ``held`` without having a higher version. A rule that does not say
+    how to check formats is strict, unless ``with_readable_terms`` has made it ``LENIENT``.
     """
     terms = thaw(freeze(given))
     _validate(_validator(pack(_RULE_SCHEMA)), "this is no rule", terms)
@@ -74,15 +82,47 @@ def stored_rule(given: Any, held: Any) -> tuple[int, Any]:
     version = int(terms.pop("version"))
     # A rule that is written again, as programs do at each start, keeps its meaning.
     is_same_version = held is not None and version == held[0]
-    if terms.pop(FORMATS, FORMATS in held[1] if is_same_version else True) and uses_format_keyword(
-        terms
-    ):
-        terms[FORMATS] = True
+    formats = terms.pop(FORMATS, None)
+    if is_same_version and formats in (None, LENIENT):
+        formats = held[1].get(FORMATS, False)
+    elif formats is None or (formats == LENIENT and _has_strict_draft(terms)):
+        formats = True
+    if formats and uses_format_keyword(terms):
+        terms[FORMATS] = formats
+    if terms.get(LIMITS):
+        del terms[LIMITS]
+    if is_same_version and formats is True and held[1].get(FORMATS) == LENIENT:
+        # 0.4.0 stores and exports the same call as strict, so this is no other rule.
+        held = [version, {**held[1], FORMATS: True}]
     if held is not None and version <= held[0] and [version, terms] != held:
         last = held[0]
         raise InvalidValue(f"the rule has other terms in version {last}", hint=f"write {last + 1}")
     _CompiledRule(version, terms, is_new=not is_same_version)
     return version, freeze(terms)
+
+
+def with_readable_terms(rule: Any, all_read: Callable[[str], bool]) -> tuple[Any, set[str]]:
+    """Return a possibly malformed rule as all members check it alike, and the features it needs.
+
+    ``all_read`` returns whether every member has a feature. A rule that does not say how to check
+    its formats gets the way of the oldest member: not at all in 0.3.0, and strictly in 0.4.0.
+    """
+    if type(rule) is not dict:
+        return rule, set()
+    needed = {LENIENT_RULES} if rule.get(LIMITS) is False else set()
+    if not uses_format_keyword(rule):
+        return rule, needed
+    if rule.get(FORMATS):
+        return rule, needed | {LENIENT_RULES if rule[FORMATS] == LENIENT else RULE_FORMATS}
+    if not all_read(RULE_FORMATS):
+        return {FORMATS: False, **rule}, needed
+    return {FORMATS: LENIENT, **rule} if all_read(LENIENT_RULES) else rule, needed
+
+
+def _has_strict_draft(terms: dict[str, Any]) -> bool:
+    """Return whether the schema names draft 6 or 7, whose formats every release checks strictly."""
+    named = str(terms.get("schema", {}).get("$schema"))
+    return "draft-06" in named or "draft-07" in named
 
 
 def uses_format_keyword(terms: Any) -> bool:
@@ -93,24 +133,29 @@ def uses_format_keyword(terms: Any) -> bool:
 
 def exported_rule(rule: dict[str, Any]) -> dict[str, Any]:
     """Return a stored rule as an export holds it, so that an import checks no further formats."""
+    if rule.get(FORMATS) == LENIENT:
+        # That is the default, and a cluster with members of 0.4.0 can import the rule so.
+        return {name: term for name, term in rule.items() if name != FORMATS}
     return {FORMATS: False, **rule} if uses_format_keyword(rule) else rule
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _validator(schema: bytes, *, formats: bool = False) -> Validator:
+def _validator(schema: bytes, *, formats: bool | str = False) -> Validator:
     # Imported here, so that programs without rules start faster.
     from jsonschema_rs import RegexOptions, validator_for
 
     options: dict[str, Any] = {"offline": True, "pattern_options": RegexOptions(), "mask": "it"}
     if formats:
-        later = {
-            one: validator_for({"format": one}, validate_formats=True) for one in _LATER_FORMATS
-        }
-        options |= {"validate_formats": True, "formats": {k: v.is_valid for k, v in later.items()}}
+        checks = format_checks(is_lenient=formats == LENIENT)
+        options |= {"validate_formats": True, "formats": checks}
     try:
         return validator_for(thaw(unpack(schema)), **options)
     except ValueError as error:
         raise _explained("this JSON Schema cannot be used", error) from error
+
+
+def _matcher(pattern: str) -> Callable[[str], bool]:
+    return _validator(pack({"pattern": pattern})).is_valid
 
 
 def _validate(validator: Validator, problem: str, value: Any, *, explain: bool = True) -> None:
@@ -138,11 +183,18 @@ class _CompiledRule:
         """Prepare a rule; raises ``InvalidValue`` for a schema that is invalid or has no bound."""
         self._version = version
         self._authors = dict.fromkeys(terms["authors"]) if "authors" in terms else None
+        self._has_limits = LIMITS not in terms
         self._schema: tuple[SchemaCost, Validator] | None = None
         if "schema" in terms:
             # ``cost_of`` comes first, since it refuses a schema that would take long to compile.
-            cost, packed = cost_of(terms["schema"], is_new=is_new), pack(terms["schema"])
-            self._schema = cost, _validator(packed, formats=FORMATS in terms)
+            schema, formats = terms["schema"], terms.get(FORMATS, False)
+            cost = cost_of(
+                schema,
+                _matcher,
+                limits_patterns=is_new and self._has_limits,
+                checks_regex=formats is True or _has_strict_draft(terms),
+            )
+            self._schema = cost, _validator(pack(schema), formats=formats)
         self._masks: _Masks = {}
         for field in terms.get("masked", ()):
             # No value is nested more deeply.
@@ -164,14 +216,14 @@ class _CompiledRule:
             (cost, validator), size = self._schema, len(pack(frozen))
             most = min(_FREE_STEPS + _STEPS_PER_BYTE * size, _MOST_STEPS)
             steps, errors = estimate_steps(cost, value, most)
-            if steps > most:
+            if steps > most and self._has_limits:
                 raise LimitExceeded(
                     f"{named} would take too long to check this event",
                     hint="publish shorter lists and texts, or write a rule with fewer "
-                    "alternatives and shorter patterns for them",
+                    "alternatives and shorter patterns for them, or one with limits=False",
                 )
             explain = errors <= _EXPLAINED_ERRORS and errors * size <= _EXPLAINED_BYTES
-            _validate(validator, f"{named} refuses this", value, explain=explain)
+            _validate(validator, f"{named} refuses this", value, explain=explain and steps <= most)
         return _masked(value, self._masks) if self._masks else value
 
 

@@ -43,12 +43,18 @@ class Sink:
     ``become`` is ``values``, ``facts`` or ``events``, and ``stream`` names the stream for events.
     ``about`` names the field or header of an item that identifies the persons it concerns, so that
     their data can be erased later.
+
+    With ``plain_keys``, the keys of values and facts get no prefix even if the space has another
+    table, whose rows they may then replace. Without ``source_times``, an event has the time at
+    which it is taken, and a header has the time of its source.
     """
 
     space: SpaceName
     become: str = "values"
     stream: str = "events"
     about: str = ""
+    plain_keys: bool = False
+    source_times: bool = True
 
     def __post_init__(self) -> None:
         if self.become not in AS:
@@ -153,7 +159,7 @@ class ItemWriter:
         headers, options = dict(item.headers), None
         if item.origin:
             headers[_ORIGIN] = item.origin
-        if item.time_us > 0 and self.sets_times:
+        if item.time_us > 0 and self.sets_times and self._sink.source_times:
             options = Options(metadata={WRITTEN: item.time_us})
         elif item.time_us > 0:
             headers[_TIME] = item.time_us

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.bridge_records import BRIDGES, RECORD, is_record
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
-from crdtmem.errors import ConditionFailed, LeaseLost, NotCovered
+from crdtmem.errors import ConditionFailed, ConfigError, LeaseLost, NotCovered
 from crdtmem.integrations.bridge.comparing import checksum_of
 from crdtmem.integrations.bridge.sink import Sink, read_latest_write
 from crdtmem.integrations.bridge.source import SourceItem
@@ -103,7 +103,8 @@ class TakeRecord:
 
         The first table or topic imported into a space gets no prefix, nor does one whose import
         began under release 0.3.0. Each later one uses its name, as in ``notes:1``, so that the rows
-        of two tables never overwrite each other.
+        of two tables never overwrite each other, unless its sink asks for ``plain_keys``. Raises
+        ``ConfigError`` if it asks so after it has written keys with a prefix.
         """
         sink = self._sink
         if sink.become == "events":
@@ -116,12 +117,18 @@ class TakeRecord:
                 "and may replace each other's keys: take one of them into another space"
             )
         fixed, _ = await read_latest_write(self._register("prefixes"))
-        if fixed is not None:
+        if fixed is not None and not (fixed and sink.plain_keys):
             return str(fixed)
+        if fixed and (self.position is not None or self.done.number):
+            raise ConfigError(
+                f"this take has written keys that begin with {fixed!r:.80}, which --plain-keys "
+                "would leave behind",
+                hint="run it with --remove, delete those keys, and take it again",
+            )
         is_old = self.position is not None
         if not owner.exists:
             first = sink.stream if is_old or not await self._has_other_legacy_take() else ""
-        prefix = "" if is_old or first == sink.stream else f"{sink.stream}:"
+        prefix = "" if is_old or sink.plain_keys or first == sink.stream else f"{sink.stream}:"
         try:
             async with self._memory.transaction() as transaction:
                 named = transaction.space(*self._bridges_space, "owners").register(sink.become)
@@ -132,6 +139,12 @@ class TakeRecord:
             raise LeaseLost(
                 "another bridge begins at the same time", hint="it is tried again"
             ) from None
+        if prefix:
+            _logger.warning(
+                "this space has another table or topic, so these keys begin with %r; if the two "
+                "have no key in common, --plain-keys leaves that out",
+                prefix,
+            )
         return prefix
 
     async def _has_other_legacy_take(self) -> bool:

@@ -32,9 +32,9 @@ from pydantic import ValidationError
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.spelling import composed
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
+from crdtmem.integrations.mcp.tasks import AgentTasks
 from crdtmem.integrations.mcp.tools import (
     TOOLS,
     ToolContext,
@@ -81,6 +81,8 @@ class ServedSpace:
     space: SpaceName
     scopes: Mapping[str, str] = field(default_factory=dict)
     author: str = ""
+    tasks: str = "common"
+    """Which tasks the agent of a user gets: see ``AgentTasks``."""
 
 
 class MemoryServer:
@@ -166,7 +168,7 @@ class MemoryServer:
         # Names of streams outlast an erasure, so a user has a pseudonym there.
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
         stream = session.space(*served.space).stream("/".join(["events", *scopes]))
-        tasks = session.space(*_space_of_tasks(served)).tasks
+        tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), served.tasks)
         return await spec.run(ToolContext(memory, graph, own_facts, stream, tasks), given)
 
     # ------------------------------------------------------------------ resources
@@ -292,14 +294,6 @@ def _client_name(ctx: Any) -> str:
     """Return the name that the client gives itself, or an empty text."""
     named = ctx.session.client_params
     return "" if named is None else str(named.client_info.name)
-
-
-def _space_of_tasks(served: ServedSpace) -> SpaceName:
-    """Return the space that holds tasks: the served space, or a subspace for a scoped user."""
-    user = served.scopes.get("user")
-    # A space has at most eight labels. Raising here would make all tools fail, not only those for
-    # tasks, so a longer name is cut.
-    return served.space if user is None else (*served.space[:7], _pseudonym(composed(user)))
 
 
 def _pseudonym(user: str) -> str:

@@ -20,11 +20,11 @@ from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.streams.stream import Stream
-from crdtmem.api.tasks import Tasks
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import UnknownName
 from crdtmem.integrations.mcp.graph import KnowledgeGraph, observation_start
+from crdtmem.integrations.mcp.tasks import AgentTasks
 from crdtmem.wall_clock import now_us
 
 _MOST_LISTED: Final = 100
@@ -36,8 +36,6 @@ _LETTERS: Final = 40_000
 _NEAREST: Final = 3
 """The number of earlier memories that ``remember`` returns."""
 
-_TASK_WAIT_MS: Final = 3_000
-"""How long ``claim_task`` waits for a task; it is short because the agent is blocked."""
 
 _CUT_LETTERS: Final = 300
 """The letters that remain of a text that would exceed the limit of an answer."""
@@ -51,7 +49,7 @@ class ToolContext:
     graph: KnowledgeGraph
     facts: Facts
     events: Stream[Any]
-    tasks: Tasks[Any]
+    tasks: AgentTasks
 
     @property
     def everybody(self) -> bool:
@@ -420,18 +418,19 @@ async def _events(caller: ToolContext, given: Any) -> Any:
 
 async def _add_task(caller: ToolContext, given: Any) -> Any:
     options = {"kind": given.kind, "priority": given.priority, "key": given.key}
-    task = await caller.tasks.add(given.task, delay_ms=given.delay_minutes * 60_000, **options)
+    task = await caller.tasks.own.add(given.task, delay_ms=given.delay_minutes * 60_000, **options)
     return {"id": task.id}
 
 
 async def _task_status(caller: ToolContext, given: Any) -> Any:
     if not given.id:
-        return (await caller.tasks.counts()).as_value()
-    task = await caller.tasks.get(given.id)
+        return (await caller.tasks.own.counts()).as_value()
+    tasks = await caller.tasks.queue_of(given.id)
+    task = await tasks.get(given.id)
     if task is None:
         raise UnknownName(f"there is no task {given.id!r:.60}", hint="take an id from add_task")
     if given.wait_seconds:
-        task = await caller.tasks.wait(task, timeout_ms=given.wait_seconds * 1_000)
+        task = await tasks.wait(task, timeout_ms=given.wait_seconds * 1_000)
     named = {"worker": task.worker, "error": task.error}
     status = {"state": task.state, **{name: text for name, text in named.items() if text}}
     if task.state != "done":
@@ -443,20 +442,17 @@ async def _task_status(caller: ToolContext, given: Any) -> Any:
 
 
 async def _cancel_task(caller: ToolContext, given: Any) -> Any:
-    await caller.tasks.cancel(given.id)
+    await caller.tasks.own.cancel(given.id)
     return {"state": "cancelled"}
 
 
 async def _retry_task(caller: ToolContext, given: Any) -> Any:
-    await caller.tasks.retry(given.id)
+    await caller.tasks.own.retry(given.id)
     return {"state": "waiting"}
 
 
 async def _claim_task(caller: ToolContext, given: Any) -> Any:
-    claim = caller.tasks.claim(
-        kinds=given.kinds, for_ms=given.minutes * 60_000, timeout_ms=_TASK_WAIT_MS
-    )
-    task = await claim
+    task = await caller.tasks.claim(given.kinds, given.minutes * 60_000)
     if task is None:
         return {"task": None}
     failed = {"failed_before": task.error} if task.error else {}
@@ -464,10 +460,11 @@ async def _claim_task(caller: ToolContext, given: Any) -> Any:
 
 
 async def _finish_task(caller: ToolContext, given: Any) -> Any:
+    tasks = await caller.tasks.queue_of(given.claim)
     if given.error:
-        await caller.tasks.release(given.claim, given.error or None)
+        await tasks.release(given.claim, given.error)
     else:
-        await caller.tasks.done(given.claim, given.result)
+        await tasks.done(given.claim, given.result)
     return {"state": "released" if given.error else "done"}
 
 

@@ -2,7 +2,7 @@
 
 Clients write the registers of tasks themselves, so each commit is checked here. A request that
 comes with an API key without the role admin is marked ``BY_KEY``. The task's home, which alone
-knows the latest claim, then takes the entry's author as the worker, whatever name the request
+knows the latest claim, then takes the entry's author as the holder, whatever name the request
 gives. Such a key cannot bypass the home either: it may not write to a task or a waiting claim of
 another worker.
 
@@ -29,6 +29,7 @@ from crdtmem.replica.tasks import (
     SPACE_LABEL,
     TASK_PREFIX,
     asks_for_task,
+    holder_of,
     is_open,
     latest_request,
     latest_task,
@@ -96,7 +97,7 @@ def _check_request_owner(grant: Grant, held: tuple[Entry, ...]) -> None:
 def _check_task_owner(grant: Grant, held: list[Any], name: str, value: Any) -> None:
     """Raise ``Forbidden`` if another worker holds the task, or the write assigns it to one."""
     before = latest_task(held)
-    if before is not None and before["state"] == "claimed" and before["worker"] != grant.author:
+    if before is not None and before["state"] == "claimed" and holder_of(before) != grant.author:
         raise _other_worker_error(grant)
     written = [value]
     if name == "change" and type(value) is dict:
@@ -104,7 +105,7 @@ def _check_task_owner(grant: Grant, held: list[Any], name: str, value: Any) -> N
         written += [one | value for one in held if type(one) is dict]
         written += [] if before is None else [value | before]
     for task in filter(None, [latest_task([one]) for one in written]):
-        if task["state"] in ("claimed", "done") and task["worker"] != grant.author:
+        if task["state"] in ("claimed", "done") and holder_of(task) != grant.author:
             raise _other_worker_error(grant)
         if before is not None and (task["state"] == "cancelled") != (
             before["state"] == "cancelled"

@@ -168,7 +168,8 @@ def _claim_task(door, parts, *, kinds, for_ms, timeout_ms):
 
 @TOOLS.of("tasks.done", "tasks.release")
 def _finish_task(door, parts, claim, **outcome):
-    if not outcome:
+    # Without an error, the tool finishes the task.
+    if not any(outcome.values()):
         raise NotOffered
     door.call(parts, "finish_task", claim=claim, **outcome)
     return in_json(None)

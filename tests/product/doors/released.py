@@ -77,6 +77,9 @@ class Released(Door):
         # So it does the facts of a past moment, which it reads across an erasure since 0.3.0.
         if method == "as_of" and self.name < "0.3":
             raise NotOffered
+        # A client of 0.4.0 turns an empty error into a failure.
+        if options.get("error") == "" and self.name == "0.4.0":
+            raise NotOffered
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
             return Answer(answer)

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from crdtmem import Policy
 from crdtmem import Task as Claimed
 from tests.product.calls import CLASS, IT, MEMORY, within
 from tests.product.cluster import PATIENCE_MS
+from tests.product.doors.mcp import Mcp
 from tests.product.model import Space, Task
 from tests.product.product import Key
 from tests.product.rules.values import REGISTERS, check_key
 from tests.product.step import AUTHORS, SHOP, Step, rule
+from tests.product.stories import PERSONS
 
 HOUR_MS = _LEASE_MS = 3_600_000
 BUDGET = "tokens"
@@ -111,24 +114,96 @@ def claim_task(step: Step) -> None:
     check_tasks(step, step.labels)
 
 
-def _worker(step: Step, name: str) -> str:
-    return str(step.product.embedded(step.space.tasks.get(name)).worker)
+def _holder(step: Step, name: str) -> str:
+    return str(step.product.embedded(step.space.tasks.get(name)).holder)
 
 
-@rule
-def take_claim_of_another_worker(step: Step) -> None:
-    """Try to change a claim with the key of another author, through every door that takes keys."""
-    step.key, step.labels = None, SHOP
-    if not tasks_in(step, "claimed"):
-        claim_task(step)
-    name, keys = step.one_of(*tasks_in(step, "claimed")), step.product.keys
-    author = next(one for one in AUTHORS if one != _worker(step, name))
+def _use_key_of(step: Step, author: str) -> None:
+    """Go on with an author's key that may write, through the doors that take keys."""
+    step.key, keys = None, step.product.keys
     if not any((key.role, key.author) == ("write", author) for key in keys):
         wanted = {"name": "bot", "author": author, "role": "write", "trust": 5, "spaces": (SHOP,)}
         made = step.write(MEMORY.call("create_api_key", (wanted,)))
         keys.append(Key(made["id"], made["key"], "write", author, SHOP))
     step.key = next(key for key in keys if (key.role, key.author) == ("write", author))
     step.author, step.doors = author, [door for door in step.doors if door.takes_keys]
+
+
+def _allow_handover(step: Step, *, allowed: bool) -> None:
+    fields = {"below": True, **step.model.policy(SHOP)}
+    if fields.get("task_handover", False) != allowed:
+        step.key, fields["task_handover"] = None, allowed
+        step.write(step.space.set_policy(Policy(**fields)), role="admin")
+        step.model.policies[SHOP], step.product.has_new_policy = fields, True
+
+
+@rule
+def hand_claim_to_another_key(step: Step) -> None:
+    """A worker keeps its name, and only the policy lets another key finish its task."""
+    step.key, step.labels = None, SHOP
+    name, (first, second) = add(step), step.one_of(AUTHORS, AUTHORS[::-1])
+    task, worker = step.model.tasks[SHOP][name], step.one_of("pod-1", second)
+    step.region = step.one_of(*sorted(step.cluster.nodes))
+    _allow_handover(step, allowed=False)
+    _use_key_of(step, first)
+    asked = {"kinds": [task.kind], "for_ms": _LEASE_MS, "timeout_ms": PATIENCE_MS}
+    task.number = step.write(step.authored.tasks.claim(worker=worker, **asked))["number"]
+    held, found = f"{name}:{task.number}", step.read(step.space.tasks.get(name))
+    step.expect((found.worker, found.holder), (worker, first))
+    step.write(step.authored.tasks.extend(held, for_ms=_LEASE_MS))
+    _use_key_of(step, second)
+    step.refused(step.authored.tasks.done(held, result="taken"), "forbidden")
+    _allow_handover(step, allowed=True)
+    _use_key_of(step, second)
+    task.state, task.result = "done", step.text("result", task.person)
+    step.write(step.authored.tasks.extend(held, for_ms=_LEASE_MS))
+    step.write(step.authored.tasks.done(held, result=task.result))
+    check_tasks(step, SHOP)
+
+
+@rule
+def claim_as_agent_of_a_user(step: Step) -> None:
+    """The agent of a user gets a task about that user or about nobody, and none of another user."""
+    step.key, doors = None, step.doors
+    step.person = next(person for person in PERSONS if person != step.user)
+    foreign = add(step, priority=5)
+    step.person = step.one_of("", step.user)
+    name, held = add(step), step.model.tasks[step.labels]
+    step.region = step.one_of(*sorted(step.cluster.nodes))
+    step.person, step.doors, task = step.user, [Mcp], held[name]
+    kinds = [held[foreign].kind, task.kind]
+    claimed = step.write(
+        step.marked.tasks.claim(kinds=kinds, for_ms=_LEASE_MS, timeout_ms=PATIENCE_MS)
+    )
+    step.expect(claimed["id"], name)
+    task.state, task.number, task.person = "done", claimed["number"], step.user
+    task.result = step.text("result")
+    step.write(step.marked.tasks.done(f"{name}:{task.number}", result=task.result))
+    step.doors = doors
+    check_tasks(step, step.labels)
+
+
+@rule
+def give_task_back(step: Step) -> None:
+    """A release with an empty error uses up none of a task's attempts."""
+    name = add(step)
+    held = str(claim(step, name))
+    step.write(step.authored.tasks.release(held, error=""))
+    step.model.tasks[step.labels][name].state = "waiting"
+    found = step.read(step.space.tasks.get(name))
+    step.expect((found.state, found.claims, found.error), ("waiting", 0, ""))
+
+
+@rule
+def take_claim_of_another_worker(step: Step) -> None:
+    """Try to change a claim with the key of another author, through every door that takes keys."""
+    step.key, step.labels = None, SHOP
+    _allow_handover(step, allowed=False)
+    if not tasks_in(step, "claimed"):
+        claim_task(step)
+    name = step.one_of(*tasks_in(step, "claimed"))
+    author = next(one for one in AUTHORS if one != _holder(step, name))
+    _use_key_of(step, author)
     task, tasks = step.model.tasks[SHOP][name], step.authored.tasks
     step.refused(tasks.extend(f"{name}:{task.number}", for_ms=_LEASE_MS), "forbidden")
     step.refused(tasks.done(f"{name}:{task.number}", result="taken"), "forbidden")
@@ -146,7 +221,7 @@ def work_on_task(step: Step) -> None:
     name, tasks = step.one_of(*tasks_in(step, "claimed")), step.authored.tasks
     task = step.model.tasks[step.labels][name]
     held = f"{name}:{task.number}"
-    if step.key is not None and step.key.role == "write" and step.author != _worker(step, name):
+    if step.key is not None and step.key.role == "write" and step.author != _holder(step, name):
         step.key = None
     assert type(step.write(tasks.extend(held, for_ms=_LEASE_MS))) is int
     value, space = step.text("value"), IT.space(*step.labels)

@@ -40,7 +40,7 @@ class TasksPageQuery(QueryModel):
 
     def admits(self, task: Task) -> bool:
         """Return whether a task has the words."""
-        parts = task.id, task.kind, task.key, task.worker, task.error, task.value
+        parts = task.id, task.kind, task.key, task.worker, task.holder, task.error, task.value
         words = self.words.strip().casefold()
         return not words or any(words in value_text(part).casefold() for part in parts)
 

@@ -20,7 +20,15 @@ from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.policy import DEFAULT_POLICY, LIMITS, MEANINGS, SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy import (
+    DEFAULT_POLICY,
+    LIMITS,
+    MEANINGS,
+    SWITCH_FEATURES,
+    SYSTEM_SPACE,
+    Policy,
+    policy_key,
+)
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidToken, LimitExceeded
 from crdtmem.node.handlers.memory import conflict_position
@@ -114,7 +122,7 @@ _SETTINGS: Final[dict[str, Any]] = {
     **{name: (Annotated[int, Field(ge=least, lt=1 << 63)], None) for name, least in LIMITS.items()},
     "resolver": (str, "latest"), "resolver_version": (_VERSION, 1), "trust_ordered": (bool, False),
     "predicates": (dict[str, tuple[str, _VERSION]], {}), "below": (bool, True),
-    "events_keep": (Literal["latest"], None), "facts_per_user": (bool, False),
+    "events_keep": (Literal["latest"], None), **dict.fromkeys(SWITCH_FEATURES, (bool, False)),
 }  # fmt: skip
 _FIELDS: Final[dict[str, Any]] = {
     name: (kind if default is not None else kind | None, Field(default, description=words))

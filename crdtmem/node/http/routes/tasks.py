@@ -138,6 +138,7 @@ class TaskAnswer(AnswerModel):
     retry_ms: int
     longest_retry_ms: int
     key: str
+    holder: str = Field(description="The author whose API keys may change the claim.")
 
 
 class TaskCountsAnswer(AnswerModel):

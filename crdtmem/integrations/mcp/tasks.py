@@ -1,0 +1,91 @@
+"""Chooses the queue of tasks for the tools of one agent.
+
+A server with a user adds tasks to that user's own queue, in a space below the served one. Programs
+add theirs to the *common* queue of the served space, as all servers of 0.3.0 did. The agent gets a
+common task only if it is about its user or about nobody, so no user's task reaches another's agent.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Any, Final
+
+from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.tasks import Task, Tasks, claim_for_person
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.errors import ConditionFailed
+from crdtmem.replica.tasks import SPACE_LABEL, TASK_PREFIX, person_hash
+
+_WAIT_MS: Final = 3_000
+"""How long a claim waits at one queue; it is short because the agent is blocked."""
+
+_logger = logging.getLogger(__name__)
+
+
+class AgentTasks:
+    """The queues that a server's agent uses.
+
+    ``reach`` counts only with a ``user``. With ``own`` the agent uses that user's queue alone, with
+    ``common`` it also claims in the served space, and with ``all`` it uses that space's queue like
+    a server without a user.
+    """
+
+    def __init__(
+        self, memory: MemoryProtocol, author: str, space: SpaceName, user: str | None, reach: str
+    ) -> None:
+        marked = memory.session(author=author, about=() if user is None else user)
+        self._common: Tasks[Any] = marked.space(*space).tasks
+        self.own = self._common
+        """The queue to which the agent adds tasks."""
+        if user is not None and reach != "all":
+            # A space has at most eight labels. Raising here would make all tools fail, not only
+            # those for tasks, so a longer name is cut.
+            self.own = marked.space(*space[:7], person_hash(user)).tasks
+        self._user = user if reach == "common" else None
+        # A claim holds nothing about the user. If it were marked, a task whose lease has ended
+        # would be withheld from the agents of all other users.
+        self._unmarked = memory.session(author=author)
+        self._space = space
+
+    async def claim(self, kinds: Sequence[str], for_ms: int) -> Task | None:
+        """Claim one of the user's own tasks, or else a common one."""
+        if self._user is None or await _has_due_task(self.own) or not await self._has_common_task():
+            task = await self.own.claim(kinds=kinds, for_ms=for_ms, timeout_ms=_WAIT_MS)
+            if task is not None or not await self._has_common_task():
+                return task
+        assert self._user is not None
+        common = self._unmarked.space(*self._space).tasks
+        try:
+            return await claim_for_person(
+                common, self._user, kinds=kinds, for_ms=for_ms, timeout_ms=_WAIT_MS
+            )
+        except ConditionFailed as error:
+            if "members" not in error.details:
+                raise
+            _logger.warning("the agent gets only its user's own tasks: %s", error)
+            return None
+
+    async def _has_common_task(self) -> bool:
+        return self._user is not None and await _has_due_task(self._common)
+
+    async def queue_of(self, named: str) -> Tasks[Any]:
+        """Return the queue of a task's id or claim: the common one only if the task is shown."""
+        if self._user is None:
+            return self.own
+        name, _, number = named.partition(":")
+        # Tasks with one key have one id in both queues.
+        own = await self.own.get(name)
+        if own is not None and number in ("", str(own.number)):
+            return self.own
+        registers = self._unmarked.space(*self._space, SPACE_LABEL)
+        held = await registers.register(TASK_PREFIX + name).read()
+        persons = {person_hash(person) for person in persons_of(held.entries)}
+        is_shown = held.exists and (not persons or person_hash(self._user) in persons)
+        return self._common if is_shown else self.own
+
+
+async def _has_due_task(tasks: Tasks[Any]) -> bool:
+    counts = await tasks.counts()
+    return counts.waiting > counts.delayed
