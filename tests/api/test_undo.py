@@ -350,6 +350,16 @@ def test_policy_of_the_author_is_taken_back(memory: SyncMemory) -> None:
     assert space.policy() == Policy(resolver="union")
 
 
+def test_undo_leaves_the_offsets_of_a_kafka_group_and_restores_other_attributes() -> None:
+    with SyncMemory.open("memory:", tune_gc=False) as memory:
+        stream = memory.session(author="ada").space("shop").stream("orders")
+        stream.set("offsets billing", [[1, 0, 9, 9, ""]])
+        stream.set("owner", "ada")
+        memory.undo(author="ada", since=1)
+        held = memory.space("shop").handle("stream", "orders").get()
+        assert list(held["attributes"]) == ["offsets billing"]
+
+
 def test_undone_event_is_answered_by_one_that_names_it(memory: SyncMemory) -> None:
     stream = memory.session(author="agent").space("events").stream("runs")
     since = _moment()

@@ -22,7 +22,7 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.entries import Field
 from crdtmem.crdt.streams.event import UNDO, UNDONE
-from crdtmem.crdt.streams.fields import LEASES, PROGRESS
+from crdtmem.crdt.streams.fields import LEASES, OFFSETS, PROGRESS
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import with_added_subjects
@@ -69,7 +69,7 @@ def plan_attributes(
     """
     for field, held in fields.items():
         name = str(field)
-        if name.startswith((LEASES, PROGRESS)):
+        if name.startswith((LEASES, PROGRESS, _ATTRIBUTE + OFFSETS)):
             continue  # The field of its position stands for the whole group.
         written = held.written()
         if not written and not held.to_restore(by.now_us):
