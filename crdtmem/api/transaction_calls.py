@@ -12,13 +12,14 @@ writes are still added in the order of the calls.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextvars import ContextVar
 from functools import wraps
 from inspect import CORO_CLOSED, CORO_CREATED, getcoroutinestate
 from itertools import groupby
 from typing import Any, Final
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import LocalError
 
@@ -58,11 +59,13 @@ async def _run_concurrently(calls: list[Coroutine[Any, Any, Any]]) -> None:
 class TransactionCalls:
     """The coroutine calls of one transaction, in their order."""
 
-    __slots__ = ("_serial", "_calls", "ended")
+    __slots__ = ("_serial", "_calls", "claims", "ended")
 
     def __init__(self) -> None:
         self._calls: list[Coroutine[Any, Any, Any]] = []
         self._serial: set[Coroutine[Any, Any, Any]] = set()
+        self.claims: dict[tuple[SpaceName, str], Mapping[str, Any]] = {}
+        """The last claim that the transaction writes to each fact, by space and id."""
         # Set once the transaction was committed or discarded.
         self.ended = False
 

@@ -9,13 +9,14 @@ known from a snapshot, ``superseded`` is ``None``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, Segment
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.base import field_element
+from crdtmem.crdt.datatypes.fact import CLAIM, is_label
 from crdtmem.crdt.entries import Field, Stamp, is_moved, original_of, unpack_dot
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.prolonging import PROLONGS
@@ -25,6 +26,8 @@ from crdtmem.replica.read_results import EntryView, describe
 
 PAGE_BYTES: Final = 1 << 20
 """Approximate limit of the values in a page; a single value may be larger."""
+
+_OF_DELETION: Final = ("author", "trust", "physical_us", "metadata")
 
 
 class VersionRow(NamedTuple):
@@ -84,6 +87,30 @@ class KeyHistory:
             "cursor": self.cursor,
             "missing": [[f"{replica:016x}", first, last] for replica, first, last in self.missing],
         }
+
+
+def with_labels_removed_by_deleter(page: KeyHistory, before: Version | None = None) -> KeyHistory:
+    """Return a page of a fact's versions in which a deletion has also removed the fact's labels.
+
+    The labels of a deleted fact are removed later, by garbage collection or by the next add. Such a
+    removal gets the author, trust, time and metadata of the deletion that caused it. So the history
+    names the author who is responsible, and an undo of that author restores the labels.
+    ``before`` is the last version of the claims on earlier pages.
+    """
+    claims = [one for one in page.versions if one.field == CLAIM and not one.removed]
+    claiming = {(one.order, one.region) for one in claims}
+    deletion = before if before is not None and before.removed else None
+    shown = []
+    for version in page.versions:
+        is_late = not version.author or (version.order, version.region) in claiming
+        if version.field == CLAIM:
+            deletion = version if version.removed else None
+        if deletion is not None and is_late and version.removed and is_label(version.field):
+            cause = {name: getattr(deletion, name) for name in _OF_DELETION}
+            shown.append(replace(version, **cause))
+        else:
+            shown.append(version)
+    return replace(page, versions=shown)
 
 
 # ------------------------------------------------------------------ rows

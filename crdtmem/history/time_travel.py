@@ -19,8 +19,15 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
 
-from crdtmem.api.versions import KeyHistory, VersionPager, rows_of, rows_of_state
+from crdtmem.api.versions import (
+    KeyHistory,
+    VersionPager,
+    rows_of,
+    rows_of_state,
+    with_labels_removed_by_deleter,
+)
 from crdtmem.crdt.batch import SpaceKey, SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
@@ -280,11 +287,13 @@ class HistoryReader:
         # Raises ``InvalidToken`` before anything is read.
         VersionPager(after, limit)
         space = home_of(space)
+        page = None
         if after is None:
-            first = await self._first.page(PageRequest(space, datatype, key, limit))
-            if first is not None:
-                return first
-        return await self._log.attempt(partial(self._page, (space, key), datatype, after, limit))
+            page = await self._first.page(PageRequest(space, datatype, key, limit))
+        if page is None:
+            work = partial(self._page, (space, key), datatype, after, limit)
+            page = await self._log.attempt(work)
+        return with_labels_removed_by_deleter(page) if datatype == FACT else page
 
     async def _page(
         self, place: SpaceKey, datatype: int, after: str | None, limit: int

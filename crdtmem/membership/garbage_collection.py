@@ -9,9 +9,11 @@ bounded number of these keys. A key leaves the queue when nothing can be collect
 otherwise it moves to the end. Each transaction stays well below the limit on deltas. It has the
 highest trust of the entries that it replaces, so that authors of lower trust cannot delete more.
 
-A fact with a claim is not queued, since only the labels of a deleted fact are collected. A packed
-table is unpacked only by a transaction that collects from it: a round reads a few such tables
-through views, and only those whose summary shows work and whose entries are all stable.
+A fact with a claim is not queued, since only the labels of a deleted or expired fact are collected.
+They wait until the removal of its claims is stable: before that, a concurrent claim may arrive,
+which needs them. A packed table is unpacked only by a transaction that collects from it: a round
+reads a few such tables through views, and only those whose summary shows work and whose entries are
+all stable.
 
 In spaces that order writes by trust, removals stay, because they still reject additions of lower
 trust.
@@ -32,6 +34,7 @@ from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.derived_state import WHOLE_TABLE, Collectible, note_collectible_table
@@ -61,6 +64,8 @@ class Collector:
         self._queue: dict[_Candidate, dict[Field, None] | None] = {}
         # The tables whose keys are still to be queued.
         self._tables: dict[tuple[SpaceName, int], None] = {}
+        # By home and id of a queued fact: a vector that covers the removal of its claims.
+        self._unclaimed_at: dict[tuple[SpaceName, str], VersionVector] = {}
         self.has_more = False
         """Whether the last round has left keys or tables that it did not look at."""
 
@@ -72,6 +77,8 @@ class Collector:
         for (space, datatype), keys in sorted(candidates.items()):
             if keys.pop(WHOLE_TABLE, False) is None:
                 self._tables[space, datatype] = None
+            for key in keys if datatype == FACT and self._unclaimed_at else ():
+                self._unclaimed_at.pop((home_of(space), key), None)
             table = state.find(space, datatype)
             if table is None or _is_settled(table):
                 continue
@@ -84,6 +91,7 @@ class Collector:
 
     def note_installed(self, state: State) -> None:
         """Queue the tables of facts: a snapshot may remove a claim whose labels it never knew."""
+        self._unclaimed_at.clear()
         for space in state.index.spaces(FACT):
             if not _is_settled(state.tables[space, FACT]):
                 self._tables[space, FACT] = None
@@ -139,15 +147,15 @@ class Collector:
         self._queue_tables(views, keys_per_round)
         views.room += _PACKED_PER_LOOK
         self.has_more = bool(self._tables) or len(self._queue) > keys_per_round
+        joined = state.vector.copy()
         for candidate in list(islice(self._queue, keys_per_round)):
             table = state.find(*candidate[:2])
             if table is None or _is_settled(table):
                 del self._queue[candidate]
+                self._forget_removal(candidate)
                 continue
             if (table.packed is not None and not table.packed.covered_by(stable)) or (
-                users is not None
-                and table.datatype == FACT
-                and users.is_claimed_elsewhere(table.space, candidate[2])
+                table.datatype == FACT and self._may_be_claimed(candidate, joined, stable, users)
             ):
                 self._queue[candidate] = self._queue.pop(candidate)
                 continue
@@ -161,6 +169,8 @@ class Collector:
             )
             if left is None or left:
                 self._add(candidate, left)
+            else:
+                self._forget_removal(candidate)
             if operation is not None and trial is not None and writes:
                 transaction = latest.get(trial.trust)
                 if transaction is None or not _has_room(transaction, trial, limits):
@@ -170,6 +180,27 @@ class Collector:
                 transaction.weight += min(trial.deltas, most_places)
                 transaction.size += trial.size_bytes
         return made
+
+    def _may_be_claimed(
+        self,
+        candidate: _Candidate,
+        joined: VersionVector,
+        stable: VersionVector,
+        users: UserSpaces | None,
+    ) -> bool:
+        """Return whether another table, or a write that has not arrived yet, may claim a fact.
+
+        The state does not tell which delta removed the claims. So the first round after a change
+        of the fact notes all that is ``joined``, and the fact waits until that is stable.
+        """
+        space, _, key = candidate
+        if users is not None and users.is_claimed_elsewhere(space, key):
+            return True
+        return not stable.dominates(self._unclaimed_at.setdefault((home_of(space), key), joined))
+
+    def _forget_removal(self, candidate: _Candidate) -> None:
+        if candidate[1] == FACT:
+            self._unclaimed_at.pop((home_of(candidate[0]), candidate[2]), None)
 
 
 class _Views:
@@ -289,6 +320,7 @@ class _Trial:
     observed: frozenset[int] | None = None
     replica = 1
     author = ""
+    restores = False
     evicted = frozenset[int]()
     joined: Mapping[int, int] = {}
     now_us = 0

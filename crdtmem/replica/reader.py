@@ -23,6 +23,7 @@ from crdtmem.crdt.datatypes.base import NestedType, live_entries
 from crdtmem.crdt.datatypes.codes import LOG, MAP
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
+from crdtmem.crdt.fact_ids import SUCCESSOR, successors
 from crdtmem.crdt.moves import as_if_unmoved, has_copies
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, resolver_text
 from crdtmem.crdt.slices import SLICE, emptied_in_slices, finish, sliced
@@ -125,9 +126,19 @@ class ReadSide:
             key = self.names.key(space, datatype, key)
             table = self.state.find(space, datatype)
             place = None if table is None else table.slots.get(key)
-        return self._reading(
-            space, datatype, place, self._also(space, datatype, key, now_us), now_us
-        )
+        also = self._also(space, datatype, key, now_us)
+        reading = self._reading(space, datatype, place, also, now_us)
+        if datatype == FactType.code and not reading.exists and self._has_successor(space, key):
+            reading.also = (*reading.also, SUCCESSOR)
+        return reading
+
+    def _has_successor(self, space: SpaceName, key: str) -> bool:
+        """Return whether a successor of a fact's id may be in use: see ``crdt.fact_ids``."""
+        later = successors(key) if type(key) is str else []
+        table, users = self.state.find(space, FactType.code), self.facts.users
+        if table is not None and not table.slots.keys().isdisjoint(later):
+            return True
+        return bool(users.of(space)) and any(users.may_hold(space, one) for one in later)
 
     def _has_users(self, space: SpaceName) -> bool:
         """Return whether a space, in any form of its name, may be a home or a user's."""

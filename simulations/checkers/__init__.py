@@ -67,6 +67,7 @@ _ALL: Final[tuple[type[Checker], ...]] = (
     tasks.TaskDecisions,
     erasure.ErasureChecker,
     datatypes.ConditionalAppends,
+    datatypes.WholeFacts,
     queries.Recall,
     queries.Past,
     bounds.Bounds,

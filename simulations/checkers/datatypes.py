@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType, former_holder_of
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
-from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.datatypes.fact import CLAIM, is_label
 from crdtmem.crdt.datatypes.yjs_updates import materialise, plain_value
 from crdtmem.crdt.entries import as_siblings, as_slot, unpack_dot
 from crdtmem.replica.facts.index import FOUND_AT_MOST, FactQuery
@@ -22,7 +22,15 @@ from simulations.checkers.base import (
     must_be_equal,
     slots_of,
 )
-from simulations.checkers.operations import Applied, Operations, Place, Places, covers, place_of
+from simulations.checkers.operations import (
+    Applied,
+    Delta,
+    Operations,
+    Place,
+    Places,
+    covers,
+    place_of,
+)
 from simulations.fact_agents import USERS
 from simulations.ground_truth import Call, History
 from simulations.node import Machine
@@ -442,6 +450,65 @@ class ConditionalAppends(SampledChecker):
                         f"{word!r}, added by {unpack_dot(applied.first)}, is lost from {place}"
                     )
                     raise self.fail(message, machine)
+
+
+class WholeFacts(SampledChecker):
+    """Checks that a fact which an edit keeps alive loses no label to a deletion or a collection.
+
+    An *edit* is a claim whose writer held the fact. Each label that this writer held may be removed
+    by a write that has seen the edit, or by an agent's add or update. Any other removal would leave
+    the edited fact without a tag that no agent has taken from it.
+
+    Worlds with a forked replica id, and facts that were rescued or erased, are not checked.
+    """
+
+    name = "whole_facts"
+    about = "a fact that an edit keeps alive loses no label to a concurrent deletion"
+    looks = 0.01
+
+    def __init__(self, world: World, history: History) -> None:
+        super().__init__(world, history)
+        self._places = history.index(Places)
+        self._operations = history.index(Operations)
+
+    def look(self, machine: Machine) -> None:
+        """Compare the removals of labels with the edits that a node has joined."""
+        if self.history.forked:
+            return
+        self._operations.update()
+        vector = machine.engine.state.vector
+        for place in self._operations.places():
+            if place[1] == FACT and place not in self._operations.unchecked:
+                calls = [one for one in self._operations.at(place) if one.is_in(vector)]
+                self._check(machine, place, calls)
+
+    def _check(self, machine: Machine, place: Place, calls: list[Applied]) -> None:
+        by_dot = {one.first + at: one for one in calls for at in range(one.count)}
+        vector = machine.engine.state.vector
+        deltas = [delta for delta in self._places.deltas(*place) if covers(vector, delta.dot)]
+        edits = [d for d in deltas if d.field == CLAIM and not d.removes_only and d.dot in by_dot]
+        for removal in deltas:
+            call, batch = by_dot.get(removal.dot), self.history.batch_of(removal.dot)
+            is_by_agent = call is not None and call.call.step.arguments.get("verb") != "delete"
+            if is_by_agent or batch is None or not is_label(removal.field):
+                continue
+            seen = self.history.context(batch)
+            for edit in edits:
+                if edit.stamp.replica == removal.stamp.replica or covers(seen, edit.dot):
+                    continue
+                held = self._places.live(*place, by_dot[edit.dot].basis)
+                if _is_claimed(held.values(), edit) and held.keys() & removal.superseded:
+                    raise self.fail(
+                        f"{unpack_dot(removal.dot)} removes {removal.field!r} of {place}, "
+                        f"which the concurrent edit {unpack_dot(edit.dot)} keeps alive",
+                        machine,
+                    )
+
+
+def _is_claimed(held: Iterable[Delta], edit: Delta) -> bool:
+    """Return whether some entries have a claim that had not expired at the time of an edit."""
+    expiries = [delta.stamp.expires_at_us for delta in held if delta.field == CLAIM]
+    return any(expiry is None or expiry > edit.stamp.physical_us for expiry in expiries)
 
 
 def _words(machine: Machine, place: Place) -> set[str]:

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any, NamedTuple
 
-Identity = tuple[str, str, str]
-"""A user, or nobody (empty); ``key`` or ``text``; and which."""
+Identity = tuple[str, str, str, int]
+"""A user, or nobody (empty); ``key`` or ``text``; which; and the number among that text's facts."""
 
 
 class Speaker(NamedTuple):
@@ -49,6 +50,10 @@ class Word:
 def statement(claim: Mapping[str, Any]) -> Any:
     """Return what a claim states, for comparison: its text without a final dot, and its start."""
     return claim["text"].rstrip("."), claim.get("valid_at_us")
+
+
+def _has_text(word: Word, text: str) -> bool:
+    return word.value["text"].lower().rstrip(".") == text
 
 
 @dataclass
@@ -131,6 +136,16 @@ class Model:
             "decision": labels.get("decision"),
         }
 
+    def fact_for(self, region: str, user: str, text: str) -> Identity:
+        """Return the fact that shows a text, or else a free one; they are tried four at a time."""
+        for first in count(0, 4):
+            facts = [(user, "text", text, number) for number in range(first, first + 4)]
+            shown = {fact: self.shown(region, fact) for fact in facts}
+            found = [fact for fact, word in shown.items() if word and _has_text(word, text)]
+            if found := found or [fact for fact in facts if shown[fact] is None]:
+                return found[0]
+        raise AssertionError
+
     # ------------------------------------------------------------------ the verbs
 
     def add(
@@ -152,6 +167,9 @@ class Model:
             say.claim({**claim, "created_at_us": self.now_us}, (), expires_at_us)
             say.label(labels)
             return "add"
+        if fact[1] == "text":
+            # Without a key, no other statement is replaced.
+            held = [word for word in held if _has_text(word, fact[2])]
         # What is left out counts as said, but for how sure one is: who says less of the same
         # takes nothing away.
         known = [w for w in held if statement({**w.value, **claim}) == statement(w.value)]
@@ -183,7 +201,7 @@ class Model:
         fact: Identity,
         expect: frozenset[int] | None = None,
     ) -> None:
-        """Delete the claims that the author has enough trust for; labels go with the last claim."""
+        """Delete the claims that the author has enough trust for; the labels stay, unseen."""
         claims = self._expected(region, fact, expect)
         gone = [word for word in claims if word.speaker.trust <= speaker.trust]
         if not gone:
@@ -191,7 +209,12 @@ class Model:
         say = _Saying(self, region, speaker, fact)
         say.end("claim", gone)
         if len(gone) == len(claims):
-            say.label(dict.fromkeys(self.labels(region, fact)))
+            parts = self.labels(region, fact).keys() - {"decision"}
+            labels = [word for part in parts for word in self.holding(region, fact, part)]
+            # Labels that were written without a claim do not name the user, so a decision does.
+            claimed = {word.at_us for word in self.words if word.part == "claim"}
+            is_noted = fact[0] and labels and not any(word.at_us in claimed for word in labels)
+            say.label({"decision": "delete" if is_noted else None})
 
     def update(
         self,

@@ -164,8 +164,11 @@ class Facing(RuleBasedStateMachine):
         if key is None:
             # An equal text of another time may be another fact: see ``test_keeping``.
             claim = {name: value for name, value in claim.items() if name != "valid_at_us"}
-        kind = ("text", claim["text"].lower().rstrip(".")) if key is None else ("key", key)
-        fact = (user, *kind)
+        # The time of the call decides which claims have expired.
+        self.pass_time(1_000)
+        text = claim["text"].lower().rstrip(".")
+        fact = self.model.fact_for(region, user, text) if key is None else (user, "key", key, 0)
+        self.pass_time(-1_000)
         facts = self.facts(region, speaker, user)
         remembered = self.both(
             region,
@@ -184,7 +187,7 @@ class Facing(RuleBasedStateMachine):
 
     @rule(region=regions, speaker=speakers, user=users)
     def retract(self, region: str, speaker: Speaker, user: str) -> None:
-        facts, fact = self.facts(region, speaker, user), (user, "key", "home")
+        facts, fact = self.facts(region, speaker, user), (user, "key", "home", 0)
         self.both(
             region,
             lambda: facts.add(key="home"),

@@ -15,10 +15,10 @@ from random import Random
 from typing import Final
 
 from crdtmem import Policy, SyncMemory
-from crdtmem.api.facts.claim_input import fact_id
 from crdtmem.crdt.batch import BatchHeader, ReplicaTable, encode_batch
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType, normalised
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.fact_ids import fact_id, normalised
 from crdtmem.crdt.user_spaces import user_space
 from crdtmem.store import open_store
 from crdtmem.store.base import LogRecord

@@ -10,9 +10,9 @@ from zlib import crc32
 import pytest
 
 from crdtmem import InvalidValue, Memory, Policy, QuotaExceeded
-from crdtmem.api.facts.claim_input import fact_id
 from crdtmem.crdt import slices
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.features import used_features
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key

@@ -15,9 +15,9 @@ from unicodedata import normalize
 import pytest
 
 from crdtmem.api.facts import Facts
-from crdtmem.api.facts.claim_input import fact_id
 from crdtmem.crdt import slices
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.facts import users

@@ -15,7 +15,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.features import FEATURES, unread_features
 from crdtmem.crdt.verdicts import MOST_VERDICTS, RELATIONS
 from tests.facts.regions import in_regions
-from tests.memories import fresh_url, opened
+from tests.memories import fresh_url, opened, with_memory
 from tests.waiting import eventually, eventually_answered
 
 ROME, OSLO, PARIS = "Alice lives in Rome.", "Her flat is by the Oslo fjord.", "Paris is her home."
@@ -617,6 +617,72 @@ async def test_fact_with_too_many_verdicts_refuses_more_until_one_has_ended(memo
     await facts.delete(others[0])
     await facts.relate(last, "same", hub)
     assert len(await relations(facts, hub)) == MOST_VERDICTS
+
+
+ROOM = 6
+
+
+@pytest.fixture
+def small_room(monkeypatch):
+    for module in ("crdtmem.crdt.datatypes.fact", "crdtmem.api.facts.verdicts"):
+        monkeypatch.setattr(f"{module}.MOST_VERDICTS", ROOM)
+
+
+async def filled(facts, hub, relation):
+    """Relate new facts to a fact until it has no room for more; return their ids."""
+    others = await added(facts, *[f"{relation} {n}." for n in range(ROOM)])
+    for other in others:
+        await facts.relate(hub, relation, other)
+    return others
+
+
+async def judged(memory, fact_id):
+    return {one["fact_id"] for one in (await memory.read("team", "fact", fact_id)).value["judged"]}
+
+
+@pytest.mark.parametrize("relation", ["compatible", "conflicts"])
+@pytest.mark.usefixtures("small_room")
+def test_verdict_of_higher_trust_takes_the_room_of_the_oldest_of_lowest_trust(relation):
+    async def body(memory):
+        guest, clerk = alice(memory, "guest"), alice(memory, "clerk", 5)
+        rome, oslo = await added(clerk, ROME, OSLO)
+        notes = await filled(guest, rome, relation)
+        await alice(memory, "aide", 1).relate(rome, "compatible", notes[0])
+        assert (await clerk.relate(oslo, "replaces", rome)).reason == ""
+        assert await judged(memory, rome) == {oslo, notes[0], *notes[2:]}
+        assert await relations(clerk, notes[1]) == {}
+        with pytest.raises(LimitExceeded):
+            await guest.relate(rome, relation, notes[1])
+        assert (await clerk.verdict(oslo, rome)).relation == "replaces"
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.usefixtures("small_room")
+def test_verdicts_of_rising_trust_stay_within_the_room_and_compatible_goes_first():
+    async def body(memory):
+        guest = alice(memory, "guest")
+        hub, *later = await added(guest, ROME, OSLO, PARIS, "Alice has left.")
+        notes = await filled(guest, hub, "same")
+        await guest.relate(hub, "compatible", notes[-1])
+        for trust, other in enumerate(later, 1):
+            await alice(memory, f"author {trust}", trust).relate(hub, "conflicts", other)
+        assert await judged(memory, hub) == {*later, *notes[2:-1]}
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.usefixtures("small_room")
+def test_undo_of_a_verdict_restores_the_verdict_whose_room_it_took():
+    async def body(memory):
+        guest = alice(memory, "guest")
+        rome, oslo = await added(guest, ROME, OSLO)
+        notes = await filled(guest, rome, "same")
+        await alice(memory, "clerk", 5).relate(oslo, "replaces", rome)
+        await memory.session(author="admin", trust=5).undo(author="clerk", since=0)
+        assert await relations(guest, rome) == dict.fromkeys(notes, "same")
+
+    with_memory(fresh_url(), body)
 
 
 @in_both_layouts

@@ -15,6 +15,7 @@ from hypothesis.stateful import rule as machine_rule
 from tests.product.product import Product, Record
 from tests.product.rules import (  # noqa: F401 - they import the rest
     console,
+    keeping,
     scheduling,
     sessions,
     shards,

@@ -91,6 +91,21 @@ def test_expiration_date_is_shown_as_it_was_given(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_memory_that_is_added_again_leaves_its_updated_text(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        said = _memory("I cannot eat nuts", user_id="ada")
+        (first,) = (await served.good("POST", "/mem0/v3/memories/add/", said))["results"]
+        await served.good("PUT", f"/mem0/v1/memories/{first['id']}/", {"text": "No shellfish"})
+        for event in ("ADD", "NONE"):
+            (again,) = (await served.good("POST", "/mem0/v3/memories/add/", said))["results"]
+            assert again["event"] == event
+        listed = await served.good("POST", "/mem0/v3/memories/", {"filters": {"user_id": "ada"}})
+        held = {one["id"]: one["memory"] for one in listed["results"]}
+        assert held == {first["id"]: "No shellfish", again["id"]: "I cannot eat nuts"}
+
+    run(tmp_path, scene)
+
+
 def test_expired_memory_is_hidden_and_kept(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         ada = {"filters": {"user_id": "ada"}}

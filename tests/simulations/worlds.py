@@ -132,6 +132,16 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
     "expiring": Recipe(("expiring", "registers"), _APART),
     "trust": Recipe(("trust",), _APART),
     "facts": Recipe(("facts",), _APART),
+    # A fact stays deleted for a round of the collector, while a machine is cut off.
+    "rare_facts": Recipe(
+        ("facts",),
+        ("isolate", "split"),
+        6,
+        machines=3,
+        rate_per_s=5.0,
+        safety_s=100.0,
+        fixed={"for_us": 12 * _SECOND},
+    ),
     "persons": Recipe(("erasure",), _APART, machines=3, rate_per_s=20.0),
     "documents": Recipe(("documents",), ("split",), 1, machines=3, rate_per_s=60.0),
     # ---------------------------------------------------------------- by the mesh

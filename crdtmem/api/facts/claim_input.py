@@ -8,14 +8,13 @@ scope cannot write into another.
 
 from __future__ import annotations
 
-import hashlib
-from base64 import b32encode
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypedDict, cast
 
 from crdtmem.api.facts.instructions import Instruction
-from crdtmem.crdt.codec import freeze, pack, plain
-from crdtmem.crdt.datatypes.fact import SCOPES, normalised
+from crdtmem.crdt.codec import plain
+from crdtmem.crdt.datatypes.fact import SCOPES, scopes_in
+from crdtmem.crdt.fact_ids import fact_id, identity_parts
 from crdtmem.crdt.look_alikes import typed_forms
 from crdtmem.crdt.spelling import other_forms, same_text
 from crdtmem.crdt.timestamps import Moment, as_text, microseconds
@@ -25,7 +24,6 @@ from crdtmem.replica.transaction import Options
 _CLAIMED: Final = frozenset({"text", "subject", "predicate", "object", "source", *SCOPES})
 _TIMES: Final = frozenset({"valid_at", "invalid_at"})
 _QUALIFYING: Final = frozenset({"confidence", "evidence", "about", "ttl_ms"})
-_ID_BYTES: Final = 16
 _MOST_LISTED: Final = 64
 
 
@@ -75,13 +73,6 @@ class Said(TypedDict, total=False):
 
 
 _NAMES: Final = frozenset(Said.__annotations__)
-
-
-def fact_id(scopes: Mapping[str, str], *identity: Any) -> str:
-    """Return the id of a fact: 26 letters and digits, a hash of its scopes and identity."""
-    named = sorted(scopes.items())
-    digest = hashlib.blake2b(pack((named, freeze(list(identity)))), digest_size=_ID_BYTES)
-    return b32encode(digest.digest()).decode().rstrip("=").lower()
 
 
 def require_order(claim: Mapping[str, Any]) -> None:
@@ -158,7 +149,7 @@ class CheckedStatement:
     @property
     def scopes(self) -> dict[str, str]:
         """The user, agent, session and run that the fact belongs to."""
-        return {name: self.claim[name] for name in SCOPES if self.claim.get(name) is not None}
+        return scopes_in(self.claim)
 
     def identity(self, key: str | None) -> str:
         """Return the id of the stated fact."""
@@ -191,24 +182,17 @@ class CheckedStatement:
         return list(ids)
 
     def _identity_parts(self, key: str | None) -> tuple[Any, ...]:
-        """Return the parts of the statement that determine the id, besides the scopes.
-
-        That is the key if there is one; else subject, predicate and object if there is a predicate;
-        else the text.
-        """
+        """Return what determines the id besides the scopes: the key, or parts of the statement."""
         key = plain(key)
         if key is not None:
             if type(key) is not str or not key:
                 raise InvalidValue(f"a fact's key is {key!r:.60}", hint="pass non-empty text")
             return "key", key
-        claim = self.claim
-        if claim.get("predicate") is not None:
-            return "statement", *(claim.get(name) for name in ("subject", "predicate", "object"))
-        if type(claim.get("text")) is not str:
+        if (parts := identity_parts(self.claim)) is None:
             raise InvalidValue(
                 "a fact without text and predicate", hint="give it a text, or a predicate"
             )
-        return "text", normalised(claim["text"])
+        return parts
 
     def options(self, now_us: int, **fixed: Any) -> Options:
         """Return the write options with confidence, evidence, ``about`` and expiry.

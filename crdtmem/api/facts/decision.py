@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.crdt.datatypes.fact import repeats
+from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Options
@@ -27,7 +27,7 @@ class Proposal:
     """A new statement, for which a ``DecisionPolicy`` is to decide what it does."""
 
     id: str
-    """The id that the fact gets if it is added."""
+    """The id that the fact gets if it is added; without a key, no other statement has it."""
     claim: dict[str, Any]
     """The stated fields, named as in ``Claim``; without text and object if it retracts the fact."""
     changes: dict[str, Any] = field(default_factory=dict)
@@ -101,7 +101,7 @@ class DecisionPolicy(Protocol):
 class SameFact:
     """The default policy: statements with the same id are one fact, and the last one holds."""
 
-    name = "same_fact"
+    name = SAME_FACT
     version = 1
 
     async def decide(self, proposal: Proposal, held: Sequence[Fact]) -> Decision:

@@ -5,8 +5,9 @@ on the condition that the facts which it read have not changed; otherwise it sta
 attempts the statement is written beside the others as a conflict, so it is never lost. All methods
 use ``Backend``, so they work alike embedded, over a socket, over HTTP and inside a transaction.
 
-A write supersedes only claims that it read. Fields that an update does not name keep their values.
-Facts of a scope can be changed through that scope only.
+A write supersedes only claims that it read, and an add without a key no other statement. Fields
+that an update does not name keep their values. Facts of a scope can be changed through that scope
+only.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.nearest import hits_for
+from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.reader import FactsRead, missing
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
 from crdtmem.api.transaction_calls import TransactionCalls
@@ -41,6 +43,8 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, FactType, claim_digest, content_of, repeats
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
+from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement, is_same_statement
+from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.spelling import is_within, same_text
 from crdtmem.crdt.verdicts import RELATIONS
@@ -52,6 +56,7 @@ from crdtmem.replica.transaction import Committed, Operation, Options
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import Backend, CommitSteps
+    from crdtmem.replica.read_results import Reading
 
 Judge = Callable[[Fact], Awaitable[Said | None]]
 """Returns the statement that replaces the competing claims, or ``None`` to leave them."""
@@ -64,6 +69,7 @@ _CUSTOM_ATTEMPTS: Final = 8
 """The attempts with a policy that is not the default: it may be slow, and cost money."""
 
 _ORIGIN: Final = ("source", "instruction", "created_at_us")
+_PARTS: Final = ("text", "subject", "predicate", "object")
 _LABELS: Final = frozenset({"tags", "metadata"})
 _VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve", "relate")
 _DELETED_PER_PAGE: Final = 100
@@ -234,8 +240,9 @@ class Facts(FactsRead):
 
         With a ``key`` the scope has one fact under it, and a new statement replaces the former: use
         a key for what can change. Without one, equal statements are one fact, also of different
-        authors, unless their ``valid_at`` differs. So a retry adds nothing. A statement without
-        text and object retracts the fact.
+        authors, unless their ``valid_at`` differs. So a retry adds nothing. No other statement is
+        replaced: if the fact was updated since, its first statement becomes a new fact. A statement
+        without text and object retracts the fact.
 
         With ``extract``, the first argument is a list of messages, and the result is a list.
         ``extract(messages)`` usually asks a model, and returns texts, or dicts of fields and
@@ -328,15 +335,21 @@ class Facts(FactsRead):
         since: Context | None = None
         attempts = _ATTEMPTS if self.policy is DEFAULT_POLICY else _CUSTOM_ATTEMPTS
         for attempt in range(attempts):
-            if dated is not None and await self._needs_dated_id(proposal, dated, since):
-                proposal, dated = replace(proposal, id=dated), None
-            held, context = await self._candidates(proposal, since)
+            if dated and await self._needs_dated_id(proposal.claim, identity, dated, since):
+                identity, dated = dated, None
+            placed, reading = identity, await self._read(identity, since)
+            if key is None and (reading.exists or reading.also or self._calls is not None):
+                placed, reading = await self._place(proposal.claim, identity, reading, since)
+            proposal = proposal if placed == proposal.id else replace(proposal, id=placed)
+            held, context = await self._candidates(proposal, reading, since), reading.context
             if attempt == 0:
                 await self._check_evidence(proposal.options.metadata.get("v", ()), context)
             decision = await self.policy.decide(proposal, held)
             record = record_of(decision, self.policy, held, context)
             target = next((fact for fact in held if fact.id == decision.id), None)
             operation = self._operation_of(statement, proposal, decision, target, record)
+            if operation and target and key is None and self.policy is DEFAULT_POLICY:
+                operation = _sparing_other_statements(operation, proposal.claim, target)
             if operation is None:
                 return Remembered(decision.id, decision.action, decision.reason)
             is_restated = target is not None and is_restatement(target, proposal.claim)
@@ -359,30 +372,45 @@ class Facts(FactsRead):
     def _verdicts(self) -> VerdictWrites:
         return VerdictWrites(self._stored(), self._operation, self._trust)
 
-    async def _needs_dated_id(self, proposal: Proposal, dated: str, since: Context | None) -> bool:
-        """Return whether a proposal must use the id ``dated`` instead of its own.
+    def _read(self, identity: str, since: Context | None) -> Awaitable[Reading]:
+        return self._backend.read(self._space, FactType.code, identity, at_least=since)
 
-        The same statement about two days is two facts. So this is true if the fact with the
-        proposal's id has a different ``valid_at``. If that fact does not exist, it is true inside a
-        transaction, or if the fact ``dated`` exists.
+    def _place(
+        self, claim: Mapping[str, Any], own_id: str, reading: Reading, since: Context | None
+    ) -> Awaitable[tuple[str, Reading]]:
+        """Return the id that a claim without a key is added under, and its reading."""
+        planned = {} if self._calls is None else self._calls.claims
+        return place_statement(
+            claim,
+            own_id,
+            reading,
+            lambda identity: self._read(identity, since),
+            lambda identity: planned.get((self._space, identity)),
+            self._backend.draw_number,
+        )
+
+    async def _needs_dated_id(
+        self, claim: Mapping[str, Any], own_id: str, dated: str, since: Context | None
+    ) -> bool:
+        """Return whether a claim must use the id ``dated`` instead of its own.
+
+        The same statement about two days is two facts. So this is true if the fact with its own id
+        has a different ``valid_at``, or another statement. If that fact does not exist, it is true
+        inside a transaction, or if ``dated`` is in use.
         """
-        first = await self._backend.read(self._space, FactType.code, proposal.id, at_least=since)
-        if first.exists:
-            fact = Fact.of({**first.value, "id": proposal.id})
-            times = {claim.valid_at_us for claim in (fact, *fact.claims)}
-            return not times & {None, proposal.claim["valid_at_us"]}
+        if (first := await self._read(own_id, since)).exists:
+            return not shows_statement(first, claim)
         if self._in_transaction:
             # The first one may be written by this transaction, whose writes cannot be read yet.
             return True
         # The first one may have been deleted since.
-        held = await self._backend.read(self._space, FactType.code, dated, at_least=since)
-        return held.exists
+        reading = await self._read(dated, since)
+        return reading.exists or SUCCESSOR in reading.also
 
     async def _candidates(
-        self, proposal: Proposal, since: Context | None
-    ) -> tuple[list[Fact], Context]:
-        """Return the facts that a proposal may refer to, and the context of their reading."""
-        reading = await self._backend.read(self._space, FactType.code, proposal.id, at_least=since)
+        self, proposal: Proposal, reading: Reading, since: Context | None
+    ) -> list[Fact]:
+        """Return the facts that a proposal may refer to; ``reading`` is that of its id."""
         held = [await self._fact_of(proposal.id, reading)] if reading.exists else []
         similar: int = getattr(self.policy, "similar", 0)
         text = proposal.claim.get("text")
@@ -392,7 +420,7 @@ class Facts(FactsRead):
                 text, count=similar, at_least=context, min_score=0, everybody=not self.scopes
             )
             held += [hit.fact for hit in found.hits if hit.fact.id != proposal.id]
-        return held, reading.context
+        return held
 
     def _operation_of(
         self,
@@ -404,7 +432,9 @@ class Facts(FactsRead):
     ) -> Operation | None:
         """Return the operation that carries out a decision, ``None`` if it writes nothing."""
         seen = Observed(()) if target is None else target.observed
-        options = replace(proposal.options, observed=seen.dots, conditional=True)
+        # ``replace`` would take several times as long.
+        given = proposal.options
+        options = Options(seen.dots, True, given.expires_at_us, given.metadata)
         if decision.action == "delete":
             return self._operation(decision.id, "delete", record, options=options)
         if proposal.retracts:
@@ -445,6 +475,8 @@ class Facts(FactsRead):
     def _operation(self, identity: str, name: str, *arguments: Any, options: Options) -> Operation:
         if self._in_transaction:
             options = replace(options, observed=None, conditional=False)
+        if self._calls is not None and name == "write" and "claim" in arguments[0]:
+            self._calls.claims[self._space, identity] = arguments[0]["claim"]
         return Operation(self._space, FactType.code, identity, name, arguments, options)
 
     async def _commit(
@@ -710,7 +742,7 @@ class Facts(FactsRead):
         chosen = fact if dot is None else claims[dot]
         for other_id in [name for name, rival in fact.rivals.items() if rival.dot == dot]:
             fact = await self._require(other_id)
-        winner, steps = self._holding(fact, chosen, said, seen, has_rivals=len(losers) > 1)
+        winner, steps = await self._holding(fact, chosen, said, seen, has_rivals=len(losers) > 1)
         if winner is not None:
             losers.pop(winner[0], None)
             steps += await self._verdicts().settlement(winner, losers)
@@ -721,7 +753,7 @@ class Facts(FactsRead):
             return replace(done, reason=f"the fact still conflicts with {', '.join(now.rivals)}")
         return done
 
-    def _holding(
+    async def _holding(
         self, fact: Fact, chosen: Claim, said: Said, seen: Observed, *, has_rivals: bool
     ) -> tuple[Side | None, list[Operation]]:
         """Return the id and the claim that hold after a settlement, and the write of that claim.
@@ -744,9 +776,13 @@ class Facts(FactsRead):
         )
         is_other = claim_digest(written) != claim_digest(fact.as_value())
         key, trust = fact.id, max(fact.trust, self._trust)
-        if has_rivals and is_other and not fact.contested and _own_id(fact.as_value()) == fact.id:
-            # The id stands for the old statement, which would overwrite this one if added again.
-            key, trust, options = _own_id(written), self._trust, replace(options, observed=None)
+        parts = identity_parts(written)
+        is_keyless = is_id_of_statement(fact.id, fact.as_value(), fact.scopes)
+        if has_rivals and is_other and not fact.contested and is_keyless and parts:
+            # The old statement stays a fact, which the new one replaces by a verdict.
+            own_id = fact_id_of(fact.scopes, *parts)
+            key, _ = await self._place(written, own_id, await self._read(own_id, None), None)
+            trust, options = self._trust, replace(options, observed=None)
             written["created_at_us"] = self._backend.now_us()
         steps = [replace(operation, key=key, options=options)]
         if is_other and trust > self._trust:
@@ -912,11 +948,26 @@ async def _settle_one(facts: Facts, judge: Judge, fact_id: str, left: dict[str, 
             left[fact_id] = now
 
 
-def _own_id(claim: Mapping[str, Any]) -> str:
-    """Return the id that a claim gets if it is added without a key."""
-    stated = {name: claim[name] for name in CONTENT if name in claim and not name.endswith("_us")}
-    is_named = "text" in stated or "predicate" in stated
-    return CheckedStatement(cast("Said", stated), {}).identity(None) if is_named else ""
+def _sparing_other_statements(
+    operation: Operation, claim: Mapping[str, Any], fact: Fact
+) -> Operation:
+    """Return the operation of an add without a key, limited to the claims of its own statement.
+
+    Its claim keeps the parts of that statement that it omits, such as the text of a triple.
+    """
+    claims = fact.claims or (fact,)
+    same = [held for held in claims if is_same_statement(claim, held.as_value())]
+    if same and operation.name == "write":
+        known = max(same, key=lambda held: (held.trust, held.order))
+        changes = operation.arguments[0]
+        stated = _without_none({name: getattr(known, name) for name in _PARTS})
+        changes = {**changes, "claim": {**stated, **changes["claim"]}}
+        operation = replace(operation, arguments=(changes,))
+    options = operation.options
+    if len(same) == len(claims) or options is None or options.observed is None:
+        return operation
+    observed = options.observed & {parse_dot(held.dot) for held in same}
+    return replace(operation, options=replace(options, observed=observed, conditional=False))
 
 
 def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:

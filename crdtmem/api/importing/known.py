@@ -22,6 +22,7 @@ from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +38,7 @@ from crdtmem.api.export import (
     record_options,
     to_json,
 )
+from crdtmem.api.facts.placing import place_statement
 from crdtmem.api.import_notes import (
     BEFORE_NOTES,
     NOTE,
@@ -74,8 +76,10 @@ from crdtmem.api.tenants import tenant_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
+from crdtmem.crdt.datatypes.fact import CLAIM, scopes_in
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SEQUENCE_MASK, parse_dot, unpack_dot
+from crdtmem.crdt.fact_ids import is_id_of_statement, successors
 from crdtmem.crdt.features import IMPORT_NOTES
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.space_names import space_text
@@ -186,6 +190,8 @@ class ImportPlanner:
         self._redirected: SpaceName | None = None
         self._tables: OrderedDict[tuple[SpaceName, int], frozenset[str]] = OrderedDict()
         self._recent: OrderedDict[str, str] = OrderedDict()
+        # The claims of the latest planned facts by their ids, which cannot be read yet.
+        self._claims: OrderedDict[str, dict[str, Any]] = OrderedDict()
         self._logs: dict[tuple[SpaceName, str], frozenset[str]] = {}
         self._origins: tuple[Any, frozenset[str]] = (None, frozenset())
         self._present: tuple[Any, KeyContents | None] = (None, None)
@@ -301,13 +307,16 @@ class ImportPlanner:
 
     async def _holds(self, space: SpaceName, code: int, key: str) -> bool:
         """Return whether a key existed when its datatype was first listed."""
+        return key in await self._keys(space, code)
+
+    async def _keys(self, space: SpaceName, code: int) -> frozenset[str]:
         table = self._tables.get((space, code))
         if table is None:
             table = frozenset(await self._memory.keys(space, code))
             self._tables[space, code] = table
             while len(self._tables) > _TABLES_HELD:
                 self._tables.popitem(last=False)
-        return key in table
+        return table
 
     # ------------------------------------------------------------------ exported records
 
@@ -728,6 +737,7 @@ class ImportPlanner:
             except CrdtmemError as error:
                 self._refuse(event, error, part)
                 continue
+            operations = [await self._placed(step) for step in operations]
             change = EventWrite(event, key, before, content, operations)
             part.adopted += is_present
             self._remember(key, content)
@@ -738,6 +748,27 @@ class ImportPlanner:
             if not can_be_batched:
                 self._plan_group(group, part)
         self._plan_group(group, part)
+
+    async def _placed(self, step: Operation) -> Operation:
+        """Return an operation; that of a fact without a key gets an id that no other statement has.
+
+        The memory is read only for ids that it held when the import began.
+        """
+        if step.datatype != FACT:
+            return step
+        key, claim, held = step.key, step.arguments[0][CLAIM], await self._keys(step.space, FACT)
+        is_used = key in self._claims or not held.isdisjoint([key, *successors(key)])
+        if is_used and is_id_of_statement(key, claim, scopes_in(claim)):
+            read = partial(self._memory.read, step.space, FACT)
+            key, _ = await place_statement(
+                claim, key, await read(key), read, self._claims.get, self._memory.draw_number
+            )
+        if claim.keys() & {"predicate", "object"}:
+            # Only such claims can differ from a later one with the same id.
+            self._claims[key] = claim
+            while len(self._claims) > _RECENT:
+                self._claims.popitem(last=False)
+        return step if key == step.key else replace(step, key=key)
 
     def _refuse(self, event: ImportEvent, error: CrdtmemError, part: PlannedPart) -> None:
         """Count an event of another product as refused; raise the error of any other."""

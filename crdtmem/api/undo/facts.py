@@ -7,10 +7,12 @@ gets its claims back, and then its labels, which need a claim.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from crdtmem.api.undo.places import FieldHistory, UndoContext, refusal, rewritten
 from crdtmem.api.undo.writes import (
+    AuthorWrites,
     NotUndone,
     UndoPlan,
     UndoStep,
@@ -18,10 +20,22 @@ from crdtmem.api.undo.writes import (
     dot_of,
     restore_options,
 )
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, part_of
+from crdtmem.api.versions import Version
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, is_label, part_of
 from crdtmem.crdt.entries import Field
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options
+
+
+def as_caused(
+    version: Version, fields: Mapping[Field, FieldHistory], writes: AuthorWrites
+) -> Version:
+    """Return a version of a fact; the collection of labels is the author's if its claim expired."""
+    claims = fields.get(CLAIM)
+    is_collection = version.removed and not version.author and is_label(version.field)
+    if is_collection and claims is not None and claims.is_last_written and not claims.live:
+        return replace(version, author=writes.author)
+    return version
 
 
 def plan_fact(
@@ -31,9 +45,19 @@ def plan_fact(
     claims = fields.get(CLAIM)
     if claims is None or not _plan_claims(claims, place, by, plan):
         return
-    for field, held in fields.items():
-        if field != CLAIM:
-            _plan_label(str(field), held, place, by, plan)
+    # Removals come first: a verdict that returns may need the room of one that goes.
+    for field, held in sorted(fields.items(), key=lambda item: bool(item[1].without_writes)):
+        if field == CLAIM:
+            continue
+        is_left_over = not claims.live and is_label(field)
+        if is_left_over and held.live and not claims.is_last_written:
+            # The label is of a later fact with this id, which another author has deleted.
+            for dot in list(held.live):
+                held.drop(dot)
+            removal = operation_at(place, "write", part_of(str(field), None))
+            plan.steps.append(UndoStep(removal, by.trust))
+        # The labels of a deleted fact may be collected before the plan is committed.
+        _plan_label(str(field), held, place, by, plan, rewrites=is_left_over)
 
 
 def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: UndoPlan) -> bool:
@@ -62,10 +86,11 @@ def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: Undo
 
 
 def _plan_label(
-    field: str, held: FieldHistory, place: Place, by: UndoContext, plan: UndoPlan
+    field: str, held: FieldHistory, place: Place, by: UndoContext, plan: UndoPlan, *, rewrites: bool
 ) -> None:
+    """Add the operation that restores a label; with ``rewrites`` also if it is still stored."""
     written, back = held.written(), held.to_restore(by.now_us)
-    if not written and not back:
+    if not written and not back and not (rewrites and held.without_writes):
         if held.changed_by is not None and field != DECISION:
             plan.left.append(NotUndone(field, changed_by(held.changed_by)))
         return

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Backend
 from crdtmem.api.undo.counters import CounterHistory
-from crdtmem.api.undo.facts import plan_fact
+from crdtmem.api.undo.facts import as_caused, plan_fact
 from crdtmem.api.undo.places import FieldHistory, UndoContext, plan_field
 from crdtmem.api.undo.streams import PublishedEvents, plan_attributes
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, dot_of, new_plan, origin_of
-from crdtmem.api.versions import Version
+from crdtmem.api.versions import Version, with_labels_removed_by_deleter
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import element_field
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.document import DocumentType
-from crdtmem.crdt.datatypes.fact import FactType
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
@@ -77,6 +77,7 @@ class KeyPlanner:
         space, key, _, datatype = self._whole
         name, after = (space, datatype, key), None
         page = await backend.history(*name, limit=_PAGE)
+        last_claim: Version | None = None
         wanted: set[Any] | None = None
         if page.cursor is not None and datatype in _BY_FIELD:
             wanted = await self._written_fields(backend)
@@ -84,6 +85,10 @@ class KeyPlanner:
             if any(first > 1 for _, first, _ in self._writes.unknown(page.missing)):
                 # The node got a snapshot since the undo began, or the client uses another node.
                 raise HistoryGap("the history has a new gap", hint="undo again")
+            if datatype == FactType.code:
+                # A node does this only within one page, and before 0.5.0 not at all.
+                page = with_labels_removed_by_deleter(page, last_claim)
+                last_claim = next((v for v in page.versions[::-1] if v.field == CLAIM), last_claim)
             for version in page.versions:
                 if wanted is None or self._address(version) in wanted:
                     self._add(version, page.missing)
@@ -170,6 +175,8 @@ class KeyPlanner:
         else:
             name: Any = field
             held = self._fields.setdefault(place, {}).setdefault(name, FieldHistory(self._writes))
+            if isinstance(kind, FactType):
+                version = as_caused(version, self._fields[place], self._writes)
             if (
                 place.datatype == LogType.code
                 and UNDOES in version.metadata

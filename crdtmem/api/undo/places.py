@@ -67,6 +67,7 @@ class FieldHistory:
         "_writes",
         "changed_by",
         "is_gap",
+        "is_last_written",
         "live",
         "without_writes",
     )
@@ -86,6 +87,8 @@ class FieldHistory:
         self.changed_by: str | None = None
         """Another author who has changed what the writes left."""
         self.is_gap = False
+        self.is_last_written = False
+        """Whether the latest version is one of the writes, or the expiry of one."""
 
     def add(self, version: Version, missing: Iterable[Sequence[int]]) -> None:
         """Add the next version. ``missing`` are the deltas that the history no longer holds."""
@@ -101,6 +104,7 @@ class FieldHistory:
             touches |= dot in self._hidden
             hidden |= self._hidden.get(dot, frozenset((dot,)))
         is_written = is_written or self._is_copy_of_write_to_undo(version) or self._expires(version)
+        self.is_last_written = is_written
         for dot in replaced or ():
             self.live.pop(dot, None)
         if not version.removed:

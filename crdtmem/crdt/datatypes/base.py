@@ -62,6 +62,14 @@ class WriteView(Protocol):
         """The author of the transaction; empty if it names none."""
 
     @property
+    def trust(self) -> int:
+        """The trust of the transaction."""
+
+    @property
+    def restores(self) -> bool:
+        """Whether the operation repeats an earlier write, for an undo, a rescue or an import."""
+
+    @property
     def key(self) -> str:
         """The key that the operation addresses."""
 

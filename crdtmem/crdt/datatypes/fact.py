@@ -12,8 +12,10 @@ the text if there is none. All claims are listed while they differ.
 
 Trust orders facts in every space: no write or delete removes claims or labels of higher trust.
 Labels (tags and metadata) do not expire before the claim, and without a claim the fact is absent.
-Its remaining labels are removed once they are stable, or when the fact is claimed again. Only a
-claim's content is compared, not its origin (source, instruction, time of the first claim).
+A delete leaves them in place, unseen, because a concurrent claim may keep the fact alive, and the
+fact must then be whole. They are collected once the removal of the last claim is stable, or removed
+when the fact is added anew. Only a claim's content is compared, not its origin (source,
+instruction, time of the first claim).
 """
 
 from __future__ import annotations
@@ -26,10 +28,13 @@ from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Field, FieldSlots, as_siblings, unpack_dot
+from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
 from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.spelling import held_form, same_text
+from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.verdicts import (
+    COMPATIBLE,
     CONFLICTS,
     FIELD_PREFIX,
     JUDGED,
@@ -46,6 +51,9 @@ CLAIM: Final = "claim"
 
 DECISION: Final = "decision"
 """The field that holds how the last write of the fact was decided."""
+
+SAME_FACT: Final = "same_fact"
+"""The name of the default policy in decisions."""
 
 SCOPES: Final = ("user", "agent", "session", "run")
 """The scopes of a fact: its owners. They are part of its identity and never change."""
@@ -136,7 +144,7 @@ class FactType(NestedType):
         if DECISION in changes:
             labels.append((DECISION, freeze(changes[DECISION])))
         if VERDICTS in changes:
-            _require_room_for_verdicts(view, dict(labels))
+            _make_room_for_verdicts(view, dict(labels))
         elif claim is not None and not view.field_count:
             claimed = view.put(claim, (), CLAIM)
             for field, value in labels:
@@ -148,9 +156,10 @@ class FactType(NestedType):
             raise UnknownName(f"there is no fact {view.key!r}", hint="claim something first")
         if claim is not None and not is_claimed:
             # Labels of an earlier fact under this key are invisible, and other replicas may have
-            # collected them: the new fact begins without them, whatever their trust.
-            _remove_labels(view, _dots)
-        dot = None if claim is None else self._claim(view, claim)
+            # collected them: a new fact begins without them, whatever their trust. The earlier
+            # fact keeps them if it is restored.
+            _remove_beside_claims(view, _dots, keeps_labels=view.restores)
+        dot = None if claim is None else self._claim(view, claim, changes)
         if claim is not None and is_claimed:
             _remove_ended_verdicts(view)
         for field, value in labels:
@@ -193,14 +202,16 @@ class FactType(NestedType):
         claim = checked_claim(changes[CLAIM])
         said = _undated(claim)
         own = [entry[0] for entry in claims if is_alike(entry) and _undated(entry[1]) == said]
-        displaced = {entry[0] for entry in claims}.intersection(self._displaced(view, claim))
+        displaced = set(_dots(claims)).intersection(self._displaced(view, claim, changes))
         return bool(own) and displaced <= {own[0]}
 
-    def _claim(self, view: WriteView, claim: dict[str, Any]) -> int:
+    def _claim(self, view: WriteView, claim: dict[str, Any], changes: Mapping[str, Any]) -> int:
         """Stage a claim over the observed claims, except equal ones of other authors."""
-        return view.put(claim, self._displaced(view, claim), CLAIM)
+        return view.put(claim, self._displaced(view, claim, changes), CLAIM)
 
-    def _displaced(self, view: WriteView, claim: dict[str, Any]) -> tuple[int, ...]:
+    def _displaced(
+        self, view: WriteView, claim: dict[str, Any], changes: Mapping[str, Any]
+    ) -> tuple[int, ...]:
         """Return the dots of the claims that a claim supersedes."""
         held = view.slot(CLAIM)
         said = content_of(claim)
@@ -209,12 +220,14 @@ class FactType(NestedType):
         ]
         # At most ``_SUPPORTERS`` equal claims stay, so that they never fill the limit on siblings.
         kept = {entry[0] for entry in sorted(agreeing, key=recency)[-_SUPPORTERS:]}
+        if _is_add_without_key(view, claim, changes.get(DECISION)):
+            kept.update([entry[0] for entry in held if not is_same_statement(claim, entry[1])])
         return view.supersede([entry for entry in held if entry[0] not in kept])
 
     def delete(self, view: WriteView, decision: Any = None) -> None:
-        """Remove the observed claims, and the labels if no claim is left.
+        """Remove the observed claims, and the verdicts if no claim is left.
 
-        ``decision`` is the reason; it is kept in the history only.
+        ``decision`` is the reason; it is collected with the labels, and stays in the history.
         """
         held = view.slot(CLAIM)
         gone = view.supersede(held)
@@ -225,11 +238,15 @@ class FactType(NestedType):
                 hint="delete it as an author with at least that trust",
             )
         view.remove(gone, CLAIM)
+        persons: frozenset[str] = frozenset()
         if not _claims(view):
-            _remove_labels(view, view.supersede_all)
-        if decision is not None and gone:
+            _remove_beside_claims(view, view.supersede_all, keeps_labels=True)
+            # An erasure found these labels by the claims. Now it finds them by the decision.
+            persons = _persons_unmarked_in_labels(view, held)
+        if gone and (decision is not None or persons):
+            record = {"action": "delete"} if decision is None else decision
             superseded = view.supersede_all(view.slot(DECISION))
-            view.put(freeze(decision), superseded, DECISION, lasting=True)
+            view.put(freeze(record), superseded, DECISION, lasting=True, about=persons)
 
     def leaves_behind(self, segment: Segment) -> bool:
         """Return whether a segment holds labels, or removes claims and so may leave only labels."""
@@ -239,7 +256,10 @@ class FactType(NestedType):
         return segment.values is None or any(field != CLAIM for field in segment.fields)
 
     def collect(self, view: WriteView, stable: Callable[[int], bool]) -> None:
-        """Remove the stable labels of a fact without claims."""
+        """Remove the stable labels of a fact without claims.
+
+        The collector calls this only once the removal of the claims is stable too.
+        """
         if view.slot(CLAIM):
             return
         for field, entries in list(view.fields()):
@@ -305,6 +325,29 @@ class FactType(NestedType):
         return shown
 
 
+def _is_add_without_key(view: WriteView, claim: Mapping[str, Any], decision: Any) -> bool:
+    """Return whether a write to a claimed fact comes from ``add`` without a key.
+
+    Such a claim supersedes no other statement. ``Facts.add`` writes to another id if it reads one,
+    but clients before 0.5.0 do not, and a transaction or an import may have read too early. An add
+    has a decision of the default policy, or has not read the fact: then it observes nothing, and
+    does not know when the fact was created.
+    """
+    held = view.slot(CLAIM)
+    if not held or view.restores:
+        return False
+    is_decided = type(decision) is dict and str(decision.get("policy")).startswith(f"{SAME_FACT}@")
+    created = [entry[1].get("created_at_us") for entry in held]
+    if not is_decided and (view.observed is not None or claim.get("created_at_us") in created):
+        return False
+    return is_id_of_statement(view.key, claim, scopes_in(claim))
+
+
+def scopes_in(claim: Mapping[str, Any]) -> dict[str, str]:
+    """Return the user, agent, session and run that a claim names."""
+    return {name: claim[name] for name in SCOPES if claim.get(name) is not None}
+
+
 def claim_digest(claim: Mapping[str, Any]) -> str:
     """Return the name by which verdicts refer to a claim.
 
@@ -344,30 +387,36 @@ def _remove_ended_verdicts(view: WriteView) -> None:
         view.remove(view.supersede_all([e for e in entries if e[1]["own"] not in digests]), field)
 
 
-def _require_room_for_verdicts(view: WriteView, labels: Mapping[str, Any]) -> None:
-    """Raise ``LimitExceeded`` if a write would add verdicts on too many facts."""
-    held = {field for field, _ in view.fields() if other_of(field)}
+def _make_room_for_verdicts(view: WriteView, labels: Mapping[str, Any]) -> None:
+    """Remove verdicts of lower trust if a write would add verdicts on too many facts.
+
+    The least trusted go first; among these ``compatible``, which has no effect, then the oldest.
+    Raises ``LimitExceeded``, and stages nothing, if there are not enough of them.
+    """
+    held = {field: entries for field, entries in view.fields() if other_of(field)}
     written = {field for field, value in labels.items() if other_of(field) and value is not None}
-    if written - held and len(held - labels.keys() | written) > MOST_VERDICTS:
+    staying = [field for field in held if field not in labels]
+    excess = len(staying) + len(written) - MOST_VERDICTS
+    if excess <= 0 or written <= held.keys():
+        return
+    ranks = {field: max(map(_rank_of_verdict, held[field])) for field in staying}
+    lower = sorted([one for one in staying if ranks[one][0] < view.trust], key=ranks.__getitem__)
+    if len(lower) < excess:
         raise LimitExceeded(
             f"the fact {view.key!r} has verdicts on {MOST_VERDICTS} other facts",
-            hint="delete some of those facts",
+            hint="delete some of those facts, or relate them with a higher trust",
         )
+    for field in lower[:excess]:
+        view.remove(_dots(held[field]), field)
+
+
+def _rank_of_verdict(entry: Entry) -> tuple[int, bool, tuple[int, int]]:
+    return entry[2].trust, entry[1]["relation"] != COMPATIBLE, first_position(entry)
 
 
 def is_pinned(place: FieldSlots) -> bool:
     """Return whether a fact has the tag ``pinned``: recall does not let it fade."""
     return bool(as_siblings(place.get(_TAG + "pinned")))
-
-
-def normalised(text: str) -> str:
-    """Return the form of a text from which a fact's id is computed.
-
-    Texts that differ in case, spacing, Unicode form or a final dot give the same fact; they may
-    still be different claims of it, see ``content_of``.
-    """
-    folded = " ".join(unicodedata.normalize("NFKC", text).casefold().split())
-    return folded.rstrip(".!? ") or folded
 
 
 def content_of(claim: Mapping[str, Any]) -> bytes:
@@ -506,11 +555,24 @@ def _claims(view: WriteView) -> list[Entry]:
     return [entry for entry, expiry in expiries if expiry is None or expiry > view.now_us]
 
 
-def _remove_labels(view: WriteView, taken: Callable[[Iterable[Entry]], tuple[int, ...]]) -> None:
-    """Remove all fields beside the claims, as far as ``taken`` returns their dots."""
+def is_label(field: object) -> bool:
+    """Return whether a field of a fact holds a tag or a metadata name."""
+    return type(field) is str and field.startswith((_TAG, _METADATA))
+
+
+def _remove_beside_claims(
+    view: WriteView, taken: Callable[[Iterable[Entry]], tuple[int, ...]], *, keeps_labels: bool
+) -> None:
+    """Remove the fields beside the claims, as far as ``taken`` returns their dots."""
     for field, entries in list(view.fields()):
-        if field != CLAIM:
+        if field != CLAIM and not (keeps_labels and is_label(field)):
             view.remove(taken(entries), field)
+
+
+def _persons_unmarked_in_labels(view: WriteView, claims: Iterable[Entry]) -> frozenset[str]:
+    """Return the persons of some claims with which none of the labels is marked, if it has any."""
+    labels = [entry for field, entries in view.fields() if is_label(field) for entry in entries]
+    return persons_of(claims) - persons_of(labels) if labels else frozenset()
 
 
 def _dots(entries: Iterable[Entry]) -> tuple[int, ...]:

@@ -180,6 +180,16 @@ class MemberView:
         return self._view.author
 
     @property
+    def trust(self) -> int:
+        """The trust of the transaction."""
+        return self._view.trust
+
+    @property
+    def restores(self) -> bool:
+        """Whether the operation repeats an earlier write."""
+        return self._view.restores
+
+    @property
     def key(self) -> str:
         """The key of the map, and the path within it, for messages."""
         return "/".join((self._view.key, *self.path))

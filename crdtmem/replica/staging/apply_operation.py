@@ -184,6 +184,16 @@ class StagedView:
         return self._stage.transaction.author
 
     @property
+    def trust(self) -> int:
+        """The trust of the transaction."""
+        return self._stage.transaction.trust
+
+    @property
+    def restores(self) -> bool:
+        """Whether the operation repeats an earlier write."""
+        return ORIGIN in self._options.metadata
+
+    @property
     def now_us(self) -> int:
         """The physical time of the transaction."""
         return self._stage.physical_us

@@ -83,6 +83,10 @@ class Released(Door):
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
             return Answer(answer)
+        # Its ``get`` reads verdicts itself, and follows more of those of lower trust.
+        if parts_of(call).name == "facts.get" and self.name == "0.4.0" and answer:
+            if any(verdict["trust"] < answer["trust"] for verdict in answer["verdicts"]):
+                raise NotOffered
         if links_of(call)[0].name == "export":
             # Clients of releases have tuples where an export has lists.
             return in_json(as_json(answer))

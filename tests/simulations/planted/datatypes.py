@@ -13,7 +13,7 @@ from crdtmem.coordination import reclaiming
 from crdtmem.coordination.stranded import Account
 from crdtmem.crdt import chunks, differences, join, merge_states
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.datatypes import flag, log, remove_wins, yjs_updates
+from crdtmem.crdt.datatypes import fact, flag, log, remove_wins, yjs_updates
 from crdtmem.crdt.datatypes import set as sets
 from crdtmem.crdt.datatypes.base import WriteView
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
@@ -24,6 +24,7 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.streams import event
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.history.log_index import LogIndex
+from crdtmem.membership.garbage_collection import Collector
 from crdtmem.membership.members import MEMBER_PREFIX, system_entries
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica import derived_state
@@ -93,6 +94,16 @@ def facts_are_written_blind(patches: Patches) -> None:
 def facts_ignore_trust(patches: Patches) -> None:
     """A claim supersedes others regardless of trust."""
     patches.replace(FactType, "trust_ordered", False)
+
+
+def deletion_removes_labels(patches: Patches) -> None:
+    """A delete removes the labels of a fact at once, although an edit may be concurrent."""
+    patches.replace(fact, "is_label", lambda field: False)
+
+
+def labels_are_collected_too_early(patches: Patches) -> None:
+    """The labels of a deleted fact are collected before the deletion is stable."""
+    patches.replace(Collector, "_may_be_claimed", lambda *_: False)
 
 
 def fact_index_misses_changes(patches: Patches) -> None:
