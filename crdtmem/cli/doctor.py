@@ -48,6 +48,7 @@ CHECKS: Final = MappingProxyType({
     "budgets": ("budget_stranded",),
     "erasures": ("erasure_pending",),
     "judge": ("judge",),
+    "embedding": ("embedding",),
     "versions": ("member_older",),
     "clocks": ("clock_skew",),
     "shards": ("shard", "split_unfinished"),

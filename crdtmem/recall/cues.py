@@ -1,10 +1,9 @@
 """Classifies texts and questions by *cues*: words and phrases that show their purpose.
 
 A text may be about its author ("I live in Oslo"), state a standing wish ("always answer briefly")
-or a preference ("I prefer trains"), deny an experience ("I have never flown"), or report a change
-("we moved"). A question may ask for a summary, an order of events, work to be done, an experience
-or the past; any other question asks for what holds now. ``scoring`` and ``updates`` prefer the
-texts that fit the question.
+or a preference ("I prefer trains"), or report a change ("we moved"). A question may ask for a
+summary, an order of events, work to be done, an experience or the past; any other question asks for
+what holds now. ``scoring`` and ``updates`` prefer the texts that fit the question.
 
 The cues of each language are in ``cues.toml``. Only the first 600 characters of a text count,
 because people state their purpose at the beginning.
@@ -35,8 +34,6 @@ PINNED: Final = 8
 """The fact is tagged as pinned, so that it does not fade. The text itself does not show this."""
 PREFERENCE: Final = 16
 """The author says what they like or prefer, in a text of any length that is not a ``WISH``."""
-NEVER: Final = 32
-"""The text denies an experience."""
 REPLY: Final = 64
 """The text is a turn of the assistant in a conversation."""
 PROMISE: Final = 128
@@ -134,19 +131,16 @@ def changes_of(state_words: Collection[str]) -> tuple[str, ...]:
 class Wanted(NamedTuple):
     """The intent of a question, as far as its wording shows it.
 
-    It may ask for the author's statements about themselves (``own``), for standing instructions
-    (``wishes``), or for the current state of something (``present``). ``changes`` are words that
-    would report a change of that state: for a question with *live*, they include *moved*.
-    ``ever`` asks whether something happened at all. ``people`` asks for what people said, as
-    opposed to the assistant's replies. ``latest`` holds unless the question asks for an earlier
-    state or for all of them, so also for work and for a question in the past ``tense``.
+    It may ask for work, to which standing ``wishes`` apply, or for the ``present`` state of
+    something. ``changes`` are words that would report a change of that state: for a question with
+    *live*, they include *moved*. ``people`` asks for what people said, as opposed to the
+    assistant's replies. ``latest`` holds unless the question asks for an earlier state or for all
+    of them, so also for work and for a question in the past ``tense``.
     """
 
-    own: bool = False
     wishes: bool = False
     present: bool = False
     changes: tuple[str, ...] = ()
-    ever: bool = False
     people: bool = False
     latest: bool = False
     tense: bool = False
@@ -170,11 +164,9 @@ def wanted(question: str) -> Wanted:
     is_tense = is_latest and asks("tense")
     is_present = is_latest and not (work or is_tense)
     return Wanted(
-        own=not wants_summary and asks("own"),
         wishes=work,
         present=is_present,
         changes=changes_of(tokens.distinct) if is_present else (),
-        ever=ever,
         people=not (wants_summary or asks("replies")),
         latest=is_latest,
         tense=is_tense,
@@ -194,7 +186,7 @@ def is_addition(text: str) -> bool:
 def marks_of(text: str) -> int:
     """Return the flags that the words of a text show, as a bit mask.
 
-    They are ``OWN``, ``WISH``, ``PREFERENCE``, ``NEVER`` and ``CHANGE``.
+    They are ``OWN``, ``WISH``, ``PREFERENCE`` and ``CHANGE``.
     """
     tokens = _Tokenized(_NEW_IN_NAME.sub("", text[:_FIRST_CHARACTERS]))
     own = _cues("own").count(tokens)
@@ -206,8 +198,6 @@ def marks_of(text: str) -> int:
         marks |= PREFERENCE
     elif len(tokens.words) < _WISH_WORDS and _cues("wish").count(tokens):
         marks |= WISH
-    if _cues("never").count(tokens):
-        marks |= NEVER
     if _cues("change").count(tokens):
         marks |= CHANGE
     return marks

@@ -5,8 +5,9 @@ text holds, the semantic part the cosine of the vectors. A part of the neighbour
 because in a conversation the answer often stands beside the text with the question's words; it
 shrinks with the distance. If the sum so far is positive and the question names the speaker, it
 counts double. Recency, trust and confidence count only if the caller gives them a weight. *Manner*
-is a bonus for texts of the kind that the question asks for (see ``cues``), and *update* a bonus for
-texts that update an earlier hit (see ``updates``). All parts are returned, to explain the score.
+is a bonus for standing wishes if the question asks for work (see ``cues``); it lifts no wish past
+the two best texts. *Update* is a bonus for texts that update an earlier hit (see ``updates``). All
+parts are returned, to explain the score.
 
 An assistant's reply is long and repeats its user's topic in other words, so it matches many
 questions that the user's own turn answers. Unless the question asks for replies, *manner* takes
@@ -37,8 +38,6 @@ from numpy.typing import NDArray
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import (
     ANYTHING,
-    NEVER,
-    OWN,
     PINNED,
     PREFERENCE,
     PROMISE,
@@ -54,11 +53,11 @@ PARTS: Final = (
 )  # fmt: skip
 """The parts of a score, in the order of the rows that ``parts`` returns."""
 
-WISHES: Final = 4
-"""The most standing wishes that get a bonus, so that the answer has room for facts too."""
+WISHES: Final = 6
+"""The most standing wishes and preferences that get a bonus, so that facts have room too."""
 
-PREFERENCES: Final = 2
-"""The most preferences that get a bonus. They have their own places, so they displace no wish."""
+_LEADING_TEXTS: Final = 2
+"""The number of best texts that no wish passes by its bonus."""
 
 _THOUSAND: Final = 1000
 DAY_US: Final = 86_400_000_000
@@ -119,20 +118,19 @@ def _links(catalogue: Catalogue) -> tuple[NDArray[np.int32], ...]:
 
 def standing(
     catalogue: Catalogue, slots: Slots | slice, allowed: NDArray[np.bool_]
-) -> list[tuple[str, int, NDArray[np.bool_]]]:
-    """Return for wishes and for preferences: the name, the places, and which slots hold one.
+) -> NDArray[np.bool_]:
+    """Return which slots hold a standing wish or a preference.
 
     A turn that the assistant answers with a promise is a wish, whatever its own words are.
     ``allowed`` is indexed by slot: a promise that a filter excludes does not count.
     """
     marks = catalogue.marks[slots]
-    is_preference = marks & PREFERENCE != 0
-    is_wish = marks & WISH != 0
+    is_wish: NDArray[np.bool_] = marks & (WISH | PREFERENCE) != 0
     if catalogue.has_threads:
         after = catalogue.after[slots]
         is_accepted = (catalogue.marks.take(after) & PROMISE != 0) & allowed.take(after)
-        is_wish |= is_accepted & (marks & (REPLY | PREFERENCE) == 0)
-    return [("wishes", WISHES, is_wish), ("preferences", PREFERENCES, is_preference)]
+        is_wish |= is_accepted & (marks & REPLY == 0)
+    return is_wish
 
 
 def parts(
@@ -144,15 +142,13 @@ def parts(
     now_us: int,
     weights: Weights = DEFAULT_WEIGHTS,
     wanted: Wanted = ANYTHING,
-    about_asker: NDArray[np.bool_] | None = None,
     allowed: NDArray[np.bool_] | None = None,
 ) -> NDArray[np.int64]:
     """Return the weighted parts of the scores of ``slots``, one row for each of ``PARTS``.
 
     ``lexical`` and ``semantic`` are indexed by slot, in millionths, and 0 for excluded documents;
-    ``speakers`` are the numbers of the speakers that the question names. ``about_asker`` flags
-    those of ``slots`` that count as ``OWN`` although they are in the third person. ``allowed``
-    flags all slots that the filter admits.
+    ``speakers`` are the numbers of the speakers that the question names. ``allowed`` flags all
+    slots that the filter admits.
     """
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0] = lexical[slots] * weights.lexical
@@ -170,13 +166,15 @@ def parts(
     handed = np.zeros(len(slots), np.int64)
     if wanted.people and weights.neighbours and catalogue.has_threads:
         handed = _from_replies(catalogue, slots, lexical, semantic, weights)
-    allowed = catalogue.live if allowed is None else allowed
-    manner = handed + _manner(
-        catalogue, slots, rows[0], said + handed, wanted, about_asker, allowed
-    )
+    manner = handed
+    if wanted.people and catalogue.has_threads:
+        manner = handed + _of_replies(catalogue.marks[slots], rows[0], said + handed, wanted)
     if speakers:
-        manner += handed * named * weights.speaker // _THOUSAND
+        manner = manner + handed * named * weights.speaker // _THOUSAND
     rows[7] = manner * weights.manner // _THOUSAND
+    if wanted.wishes and weights.manner:
+        is_wish = standing(catalogue, slots, catalogue.live if allowed is None else allowed)
+        rows[7] += _of_wishes(catalogue, slots, rows.sum(axis=0), is_wish, weights.manner)
     if weights.recency:
         age_us = np.maximum(now_us - catalogue.recorded_us[slots], 0)
         half_life_s = max(weights.half_life_us // ONE, 1)
@@ -220,37 +218,36 @@ def _from_replies(
     return handed
 
 
-def _manner(
+def _of_replies(
+    marks: NDArray[np.uint16], lexical: NDArray[np.int64], said: NDArray[np.int64], wanted: Wanted
+) -> NDArray[np.int64]:
+    """Return what each of the assistant's replies gains or loses, and 0 for other texts.
+
+    ``lexical`` are the texts' scores by words, and ``said`` those of their whole content.
+    """
+    is_reply = marks & REPLY != 0
+    others = lexical[~is_reply].max(initial=0)
+    # An earlier reply may help with new work, but is not its answer.
+    is_answer = (2 * lexical > 3 * others) & (not wanted.wishes)
+    return np.where(is_reply, np.where(lexical > others, said * is_answer, -(said // 2)), 0)
+
+
+def _of_wishes(
     catalogue: Catalogue,
     slots: Slots,
-    lexical: NDArray[np.int64],
-    said: NDArray[np.int64],
-    wanted: Wanted,
-    about_asker: NDArray[np.bool_] | None,
-    allowed: NDArray[np.bool_],
+    scores: NDArray[np.int64],
+    is_wish: NDArray[np.bool_],
+    weight: int,
 ) -> NDArray[np.int64]:
-    """Return the bonus of texts of the wanted kind, for each of ``slots``.
-
-    ``lexical`` is their score by words, and ``said`` that of their whole content.
-    """
-    marks = catalogue.marks[slots]
+    """Return the bonus of the best wishes, which lifts none past the best texts without it."""
     bonus = np.zeros(len(slots), np.int64)
-    if wanted.own:
-        is_own = marks & OWN != 0
-        bonus += said * (is_own if about_asker is None else is_own | about_asker)
-    if wanted.ever:
-        # A denial answers the question as well as a report does, and there are few of them.
-        bonus += said * (marks & NEVER != 0)
-    if wanted.people and catalogue.has_threads:
-        is_reply = marks & REPLY != 0
-        others = lexical[~is_reply].max(initial=0)
-        # An earlier reply may help with new work, but is not its answer.
-        is_answer = (2 * lexical > 3 * others) & (not wanted.wishes)
-        of_reply = np.where(lexical > others, said * is_answer, -(said // 2))
-        bonus = np.where(is_reply, of_reply, bonus)
-    for _, places, is_kind in standing(catalogue, slots, allowed) if wanted.wishes else ():
-        (found,) = is_kind.nonzero()
-        best = found[ranked(slots[found], said[found], catalogue.dots, places)]
+    (found,) = is_wish.nonzero()
+    best = found[ranked(slots[found], scores[found], catalogue.dots, WISHES)]
+    leading = scores[ranked(slots, scores, catalogue.dots, _LEADING_TEXTS)]
+    if len(best) and leading[0] > 0:
         # A wish counts for all work, so it need not be near to the question.
-        bonus[best] += 2 * said[best] + said.max(initial=0) // 3
+        offered = (2 * np.maximum(scores[best], 0) + leading[0] // 3) * weight // _THOUSAND
+        # The wishes keep their order, each a millionth below the one before.
+        highest = leading[leading > 0][-1] - _THOUSAND * np.arange(1, len(best) + 1)
+        bonus[best] = np.clip(highest - scores[best], 0, offered)
     return bonus

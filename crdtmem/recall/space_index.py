@@ -23,14 +23,14 @@ from numpy.typing import NDArray
 from crdtmem.api.facts.trusted_answers import LEAST_SHARE, kept_hits, trusted_answers
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.recall.cues import OWN, REPLY, STATEMENT, Wanted, marks_of_document
+from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
-from crdtmem.recall.query_terms import focused, name_words, question_words
-from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, Weights, around, parts, standing
+from crdtmem.recall.query_terms import focused, question_words
+from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts, standing
 from crdtmem.recall.small_texts import SmallTexts
-from crdtmem.recall.updates import Candidates, inherited_scores, replaced
+from crdtmem.recall.updates import Candidates, replaced, update_bonuses
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows
 
@@ -220,11 +220,8 @@ class SpaceIndex:
                 compared = compared[live[compared]]
             semantic[compared] = self.vectors.cosines(compared, vector)
         speakers = set().union(*catalogue.named(asked).values())
-        asker, about = NONE, np.zeros(len(candidates), np.bool_)
-        if sought.own:
-            asker, about = self._about_asker(candidates, lexical[candidates] + semantic[candidates])
         rows = parts(
-            catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, about, live
+            catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, live
         )
         lexical[holding] = 0
         if vector is not None:
@@ -232,12 +229,8 @@ class SpaceIndex:
         self._score_buffer = buffer
         scores = rows.sum(axis=0)
         if sought.latest and weights.update:
-            found = Candidates(
-                candidates, scores, rows[0], self._changed(candidates, sought, seeds[-1].slots),
-                np.where(about, asker, catalogue.speaker[candidates]),
-                about | (catalogue.marks[candidates] & OWN != 0),
-            )  # fmt: skip
-            shares = inherited_scores(catalogue, self.texts, self.vectors, asked, sought, found)
+            found = Candidates(candidates, scores, rows[0], self._changed(candidates, sought))
+            shares = update_bonuses(catalogue, self.texts, asked, sought, found)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
         best = self._best(candidates, scores, rows[0], count)
@@ -254,43 +247,13 @@ class SpaceIndex:
         order = ranked(candidates, scores, self.catalogue.dots, len(candidates))
         return order[kept_hits(trusts[order].tolist(), lexical[order].tolist(), count)]
 
-    def _about_asker(
-        self, candidates: Slots, matches: NDArray[np.int64]
-    ) -> tuple[int, NDArray[np.bool_]]:
-        """Return the speaker whom the question's *I* means, and which candidates name that one.
-
-        It is the speaker of the best match in the first person. So "Ann lives in Rome" counts like
-        Ann's own "I live in Rome".
-        """
-        catalogue = self.catalogue
-        marks = catalogue.marks[candidates] & (OWN | REPLY | STATEMENT)
-        (own,) = (marks & (OWN | REPLY) == OWN).nonzero()
-        may_name = marks == STATEMENT
-        if not (len(own) and np.count_nonzero(may_name)):
-            return NONE, np.zeros(len(candidates), np.bool_)
-        (best,) = candidates[own[ranked(candidates[own], matches[own], catalogue.dots, 1)]]
-        name = name_words(catalogue.speaker_of(catalogue.name(best)[1]))
-        return int(catalogue.speaker[best]), self._holding(candidates, name, may_name)
-
-    def _changed(self, candidates: Slots, sought: Wanted, newest: Slots) -> NDArray[np.bool_]:
-        """Return which candidates report a change of what the question asks for.
-
-        They are the ``newest`` of all texts that do, and any statement, as its subject is checked.
-        """
-        is_statement = self.catalogue.marks[candidates] & STATEMENT != 0
-        changed = self._holding(candidates, sought.changes, is_statement)
-        changed[candidates.searchsorted(newest)] = True
-        return changed
-
-    def _holding(
-        self, candidates: Slots, some_words: Sequence[str], among: NDArray[np.bool_]
-    ) -> NDArray[np.bool_]:
-        """Return which of the candidates flagged in ``among`` contain any of some words."""
+    def _changed(self, candidates: Slots, sought: Wanted) -> NDArray[np.bool_]:
+        """Return which candidates are statements with a cue for a change of what is asked for."""
         found = np.zeros(len(candidates), np.bool_)
-        if some_words:
+        if sought.changes:
             allowed = np.zeros(len(self.catalogue.live), np.bool_)
-            allowed[candidates[among]] = True
-            found[candidates.searchsorted(self.texts.scores(some_words, allowed)[0])] = True
+            allowed[candidates[self.catalogue.marks[candidates] & STATEMENT != 0]] = True
+            found[candidates.searchsorted(self.texts.scores(sought.changes, allowed)[0])] = True
         return found
 
     def seeds(
@@ -303,8 +266,7 @@ class SpaceIndex:
     ) -> list[Seeds]:
         """Return the candidates for ``count`` hits, without their neighbours.
 
-        ``scored`` is the result of ``Texts.scores``. The last kind are the newest texts with a word
-        of change, such as "moved".
+        ``scored`` is the result of ``Texts.scores``.
         """
         catalogue, most = self.catalogue, max(CANDIDATES, 2 * count)
         holding, shares = scored
@@ -314,8 +276,8 @@ class SpaceIndex:
         if vector is not None:
             seeds.append(self._nearest("meaning", vector, most, live))
             if sought.wishes:
-                for kind, places, is_kind in standing(catalogue, slice(None), live):
-                    seeds.append(self._nearest(kind, vector, places, live & is_kind))
+                is_wish = live & standing(catalogue, slice(None), live)
+                seeds.append(self._nearest("wishes", vector, WISHES, is_wish))
         changed = holding[:0]
         if sought.changes:
             found, _ = self.texts.scores(sought.changes, live)

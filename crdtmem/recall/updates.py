@@ -1,17 +1,13 @@
-"""Ranks a later text above the earlier text that it updates, so that recall puts it first.
+"""Ranks a later text just above the earlier text that it updates.
 
-A question about the present is answered by its best matches, or by what was said later on the same
-topic. So a later text *inherits* a share of the score of an earlier one, by the cosine of their
-vectors. It gains at most its own score, and only a few texts gain anything, because most similar
-texts update nothing. "I moved to Bergen" shares neither words nor meaning with "Where do I live?":
-it is found by a word that reports a change of what the question asks for (``cues.Wanted.changes``).
+Most similar texts update nothing, so likeness alone earns no bonus. Of each of the five best texts,
+the newest update goes first. A later text is an update if it has three quarters of the earlier
+text's score by words, and a word that reports a change.
 
-Among *statements*, short texts that say one thing, similarity proves nothing: see ``statements``.
-A statement inherits nothing from one about another subject, and outranks the best statement only if
-it restates that or reports its change.
-
-Then the newest update of the best text goes first: its newest restatement, or else the newest of
-the next four hits that has the same speaker, a word of change and two thirds of its score.
+Among *statements*, short texts that say one thing, the words show more: see ``statements``. An
+update has the same subject, and either answers in the same words, or reports a change. "I moved to
+Bergen" shares neither words nor meaning with "Where do I live?": it is found by a word that reports
+a change of what the question asks for (``cues.Wanted.changes``).
 
 A text *seems to replace* an earlier one if it reports a change and no addition, both are short and
 have the same subject, and they share a word that most other hits lack: "parcel 18 moved" says
@@ -19,7 +15,8 @@ nothing about parcel 17. That is a hint on a hit, and keeps no fact out of a pro
 
 "Later" refers to the time from which a text holds, not to the time of writing. A text can *follow*
 only a text of the same speaker, unless both are in the third person, so that a reply does not count
-as an update of the text that it answers. Both have to belong to the same user and agent.
+as an update of the text that it answers. Both have to belong to the same user and agent, and the
+later one needs at least the trust of the earlier one.
 """
 
 from __future__ import annotations
@@ -57,23 +54,14 @@ from crdtmem.recall.statements import (
 )
 from crdtmem.recall.vector_index import VectorIndex
 
-_PASSING_TEXTS: Final = 5
-"""The number of best texts that pass on a share of their score."""
+_UPDATED_TEXTS: Final = 5
+"""The number of best texts whose updates are searched."""
 
-_EXAMINED_TEXTS: Final = 100
-"""The number of best texts among which later ones are searched."""
-
-_RAISED_TEXTS: Final = 3
-"""The most texts that inherit a share."""
-
-_READ_TEXTS: Final = 10
-"""The most texts that are compared by their words, for a share and for the first place each."""
+_READ_TEXTS: Final = 50
+"""The most later texts that are compared by their words with an earlier one."""
 
 _LEAD: Final = ONE // 1000
-"""The margin by which the newest update outranks the best text."""
-
-_GAIN: Final = 3
-"""The share is the cosine times this, and at most 1."""
+"""The margin by which an update outranks the text that it updates."""
 
 _LEAST_COSINE: Final = ONE // 2
 """The least cosine between a text and one that it replaces."""
@@ -91,42 +79,32 @@ class Candidates(NamedTuple):
     scores: NDArray[np.int64]
     lexical: NDArray[np.int64]
     changed: NDArray[np.bool_]
-    """Whether the text reports a change of what the question asks for."""
-    speakers: NDArray[np.int32]
-    own: NDArray[np.bool_]
-    """Whether the text is about the one in ``speakers``."""
+    """Whether the text is a statement with a cue for a change of what the question asks for."""
 
 
-def inherited_scores(
-    catalogue: Catalogue,
-    texts: Texts,
-    vectors: VectorIndex,
-    asked: Sequence[str],
-    wanted: Wanted,
-    candidates: Candidates,
+def update_bonuses(
+    catalogue: Catalogue, texts: Texts, asked: Sequence[str], wanted: Wanted, candidates: Candidates
 ) -> NDArray[np.int64]:
-    """Return for each candidate the bonus that its text gets for updating an earlier text.
+    """Return for each candidate the bonus with which it outranks the text that it updates.
 
-    ``asked`` are the words of the question. Unless it asks for the present, only a restatement of
-    the best text gets a bonus.
+    ``asked`` are the words of the question. Unless it asks for the present, only a statement that
+    answers in the same words gets a bonus.
     """
     slots, scores = candidates.slots, candidates.scores
     bonus = np.zeros(len(slots), np.int64)
-    is_examined = np.ones(len(slots), np.bool_)
-    if len(slots) > _EXAMINED_TEXTS:
-        is_examined = candidates.changed.copy()
-        is_examined[ranked(slots, scores, catalogue.dots, _EXAMINED_TEXTS)] = True
-    if wanted.people:
-        # Advice is no state that a person updates, so it takes none of the few places.
-        is_examined &= catalogue.marks[slots] & (REPLY | STATEMENT) != REPLY
-    (near,) = is_examined.nonzero()
-    if len(near) < 2:
+    best = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
+    best = best[scores[best] > 0]
+    if len(slots) < 2 or not len(best):
         return bonus
-    candidates = Candidates._make([column[near] for column in candidates])
-    updates = _Updates(catalogue, texts, asked, candidates)
-    if wanted.present:
-        bonus[near] = updates.inherited(vectors)
-    bonus[near] += updates.lead_of_newest(candidates.scores + bonus[near], wanted)
+    ages, first = _ages(catalogue, slots), int(best[0])
+    updates = _Updates(catalogue.marks[slots], texts, asked, wanted, candidates, ages)
+    following = _may_update_matrix(catalogue, slots, best, ages)
+    for earlier, follows in zip(best.tolist(), following, strict=True):
+        newest = updates.newest_of(earlier, follows)
+        if newest is not None:
+            score = scores[earlier] + _LEAD
+            score = score if earlier == first else min(score, scores[first] - 1)
+            bonus[newest] = max(bonus[newest], score - scores[newest])
     return bonus
 
 
@@ -134,130 +112,58 @@ class _Updates:
     """Finds the updates among the candidates of one search; texts are named by their index."""
 
     def __init__(
-        self, catalogue: Catalogue, texts: Texts, asked: Sequence[str], candidates: Candidates
+        self,
+        marks: NDArray[np.uint16],
+        texts: Texts,
+        asked: Sequence[str],
+        wanted: Wanted,
+        candidates: Candidates,
+        ages: NDArray[np.int64],
     ) -> None:
-        self._catalogue = catalogue
+        self._marks = marks
         self._texts = texts
         self._asked = asked
+        self._wanted = wanted
         self._candidates = candidates
-        self._marks = catalogue.marks[candidates.slots]
-        self._is_statement = self._marks & STATEMENT != 0
-        self._ages = _ages(catalogue, candidates.slots)
+        self._ages = ages
+        self._is_statement = marks & STATEMENT != 0
+        self._reports_change = (marks & CHANGE != 0) & wanted.present
+        if wanted.people:
+            # Advice is no state that a person updates.
+            self._reports_change &= marks & (REPLY | STATEMENT) != REPLY
         self._statements: dict[int, Statement] = {}
 
-    def inherited(self, vectors: VectorIndex) -> NDArray[np.int64]:
-        """Return the shares that later texts inherit from the best ones.
-
-        A share is at most the text's own score. The exception is a ``changed`` text: it gets 5/4
-        of the earlier text's score, so that it outranks that text.
-        """
-        slots, scores = self._candidates.slots, self._candidates.scores
-        best = self._best(scores, _PASSING_TEXTS)
-        # A text without a positive score passes nothing on, and inherits only if it is ``changed``.
-        positive = np.maximum(scores, 0)
-        earlier = positive[best][:, None]
-        shares = np.minimum(_GAIN * vectors.alike(slots[best], slots), ONE)
-        offers = shares * np.minimum(earlier, positive) // ONE
-        offers = np.where(self._candidates.changed, earlier * 5 // 4, offers)
-        offers *= self._follow(best)
-        most = offers.max(axis=0, initial=0)
-        bonus = np.zeros(len(slots), np.int64)
-        raised = 0
-        for at in self._best(np.where(most > 0, scores + most, 0), _READ_TEXTS).tolist():
-            if most[at] > 0 and raised < _RAISED_TEXTS:
-                bonus[at] = self._accepted(at, best.tolist(), offers[:, at].tolist())
-                raised += bool(bonus[at])
-        return bonus
-
-    def _accepted(self, at: int, best: list[int], offers: list[int]) -> int:
-        """Return the highest of the shares that the ``best`` texts offer and that a text may take.
-
-        A statement takes none from a statement about another subject, and outranks the first one
-        only if it updates that.
-        """
-        if not self._is_statement[at]:
-            return max(offers)
-        first, scores = best[0], self._candidates.scores
-        # A statement about another subject may update a second one that the question names.
-        may_take_any = self._has_subject_of(at, first)
-        share = 0
-        for offer, earlier in sorted(zip(offers, best, strict=True), reverse=True):
-            is_asked = may_take_any or self._candidates.lexical[earlier] > 0
-            if offer > 0 and is_asked and self._has_subject_of(at, earlier):
-                share = offer
-                break
-        if share and at != first and self._is_statement[first]:
-            is_update = offers[0] > 0 and (self._restates(at, first) or self._changes(at, first))
-            if not is_update:
-                return max(min(share, int(scores[first] - scores[at]) - 1), 0)
-        return share
-
-    def lead_of_newest(self, totals: NDArray[np.int64], wanted: Wanted) -> NDArray[np.int64]:
-        """Return the further bonus with which the newest update of the best text outranks it."""
-        lead = np.zeros(len(totals), np.int64)
-        best = self._best(totals, _PASSING_TEXTS)
-        first = int(best[0])
-        if totals[first] <= 0 or not (wanted.present or self._is_statement[first]):
-            return lead
+    def newest_of(self, earlier: int, follows: NDArray[np.bool_]) -> int | None:
+        """Return the newest update of a text, among those that ``follows`` flags."""
+        lexical, changed = self._candidates.lexical, self._candidates.changed
         # "Where was Ann born?" asks for the last word on an event, "Where did Ann live?" does not.
-        if wanted.tense and not is_past_tense(self._text(first)):
-            return lead
-        follows = self._follow(best[:1])[0]
-        newest = self._newest_restatement(first, follows)
-        if newest is None and wanted.present:
-            close = best[follows[best] & (3 * totals[best] >= 2 * totals[first])]
-            newest = self._newest_change(first, close)
-        if newest is not None:
-            lead[newest] = totals[first] - totals[newest] + _LEAD
-        return lead
-
-    def _newest_change(self, first: int, later: Slots) -> int | None:
-        """Return the newest of some texts in which the speaker of ``first`` reports a change."""
-        speakers = self._candidates.speakers
-        is_statement = self._is_statement & self._is_statement[first]
-        changes: list[int] = [
-            at
-            for at in later.tolist()
-            if speakers[at] == speakers[first]
-            and self._marks[at] & CHANGE
-            and (not is_statement[at] or self._changes(at, first))
-        ]
-        return max(changes, key=self._ages.__getitem__, default=None)
-
-    def _newest_restatement(self, first: int, follows: NDArray[np.bool_]) -> int | None:
-        lexical = self._candidates.lexical
-        if not (self._is_statement[first] and lexical[first] > 0):
+        if self._wanted.tense and not is_past_tense(self._text(earlier)):
             return None
-        # Statements with the same words of the question differ only by their length.
-        (later,) = (follows & self._is_statement & (4 * lexical >= 3 * lexical[first])).nonzero()
-        newest: list[int] = later[(-self._ages[later]).argsort()[:_READ_TEXTS]].tolist()
-        found = next((at for at in newest if self._restates(at, first)), None)
-        # If the last word only repeats the first text, that may stay.
-        return None if found is None or self._text(found) == self._text(first) else found
+        is_close = (4 * lexical >= 3 * lexical[earlier]) & (lexical > 0)
+        is_compared = self._is_statement & self._is_statement[earlier]
+        is_reported = is_close & self._reports_change
+        (later,) = (follows & (changed | np.where(is_compared, is_close, is_reported))).nonzero()
+        for at in later[(-self._ages[later]).argsort()[:_READ_TEXTS]].tolist():
+            if not is_compared[at] or self._updates(at, earlier, is_close[at]):
+                # If the last word only repeats the earlier text, that may stay.
+                return None if self._text(at) == self._text(earlier) else int(at)
+        return None
 
-    def _has_subject_of(self, at: int, earlier: int) -> bool:
-        own = self._candidates.own
-        if not self._is_statement[earlier] or (own[at] and not own[earlier]):
+    def _updates(self, at: int, earlier: int, is_close: bool) -> bool:
+        """Return whether a statement restates an earlier one, or reports its change."""
+        text, other = self._statement(at), self._statement(earlier)
+        if text.is_about_other(other):
+            return False
+        if is_close and text.restates(other):
             return True
-        return self._statement(at).has_subject_of(self._statement(earlier))
-
-    def _restates(self, at: int, earlier: int) -> bool:
-        text, other = self._statement(at), self._statement(earlier)
-        return text.restates(other) and not text.is_about_other(other)
-
-    def _changes(self, at: int, earlier: int) -> bool:
-        """Return whether a statement reports a change of an earlier one."""
-        text, other = self._statement(at), self._statement(earlier)
         is_change = self._candidates.changed[at] or (
-            self._marks[at] & CHANGE and text.shares_topic(other)
+            self._reports_change[at] and text.shares_topic(other)
         )
-        return (
-            bool(is_change) and self._has_subject_of(at, earlier) and not text.is_about_other(other)
-        )
+        return bool(is_change) and text.has_subject_of(other)
 
     def _statement(self, at: int) -> Statement:
         if at not in self._statements:
-            is_own = bool(self._candidates.own[at])
+            is_own = bool(self._marks[at] & OWN)
             self._statements[at] = Statement(self._text(at), self._asked_terms, is_own=is_own)
         return self._statements[at]
 
@@ -267,13 +173,6 @@ class _Updates:
     @cached_property
     def _asked_terms(self) -> Terms:
         return meaningful_terms(self._asked)
-
-    def _best(self, scores: NDArray[np.int64], count: int) -> Slots:
-        return ranked(self._candidates.slots, scores, self._catalogue.dots, count)
-
-    def _follow(self, earlier: Slots) -> NDArray[np.bool_]:
-        slots, _, _, _, speakers, own = self._candidates
-        return _may_update_matrix(self._catalogue, slots, earlier, self._ages, speakers, own)
 
 
 def _ages(catalogue: Catalogue, slots: Slots) -> NDArray[np.int64]:
@@ -287,8 +186,6 @@ def _may_update_matrix(
     slots: Slots,
     earlier: Slots,
     ages: NDArray[np.int64],
-    speakers: NDArray[np.int32],
-    own: NDArray[np.bool_],
 ) -> NDArray[np.bool_]:
     """Return a matrix that is true at ``[i, j]`` if text ``j`` may update text ``earlier[i]``.
 
@@ -297,6 +194,7 @@ def _may_update_matrix(
     about its own author, and must not be the assistant's reply to the other.
     """
     follows: NDArray[np.bool_] = ages > ages[earlier][:, None]
+    speakers, own = catalogue.speaker[slots], catalogue.marks[slots] & OWN != 0
     if np.count_nonzero(own):
         follows &= (speakers == speakers[earlier][:, None]) | ~(own | own[earlier][:, None])
     if catalogue.has_threads:
@@ -319,10 +217,7 @@ def replaced(
     if len(slots) < 2 or not np.count_nonzero(is_change):
         return {}
     alike = vectors.alike(slots, slots)
-    follows = _may_update_matrix(
-        catalogue, slots, np.arange(len(slots)), _ages(catalogue, slots),
-        catalogue.speaker[slots], catalogue.marks[slots] & OWN != 0,
-    )  # fmt: skip
+    follows = _may_update_matrix(catalogue, slots, np.arange(len(slots)), _ages(catalogue, slots))
     pairs = (alike >= _LEAST_COSINE) & follows & is_change
     if not np.count_nonzero(pairs):
         return {}

@@ -39,6 +39,7 @@ from tests.bench.yardstick import slower_here
 from tests.capabilities import SHARED_DATA
 from tests.recall.conversations import DEPTHS, conversations, found_turns
 from tests.recall.dialogues import TUNED, measured, talks
+from tests.recall.prose import first_in_prose
 from tests.recall.short_facts import first_places, short_facts
 
 MISSED_LIMIT = 0.28
@@ -171,6 +172,13 @@ def dialogues() -> list[Row]:
             now, before = (1 - sum(found[kind]) / len(found[kind]) for found in (ours, theirs))
             rows.append(Row(f"missed, {which}: {what}", now, "of questions", "without", before))
     return rows
+
+
+def plain_sentences() -> Row:
+    """Return how often the asked sentence is not first, beside a search without ``update``."""
+    embedder = make_embedder()
+    ours, plain = (first_in_prose(embedder, replace(DEFAULT_WEIGHTS, update=w)) for w in (1000, 0))
+    return Row("not first, plain sentences", 1 - ours, "of questions", "without", 1 - plain)
 
 
 def facts_of_one_form() -> list[Row]:
@@ -359,7 +367,7 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
         rows += dialogues()
         show_progress("the same with verdicts")
         rows += verdicts()
-        rows += facts_of_one_form()
+        rows += [*facts_of_one_form(), plain_sentences()]
         texts = sentences(plan.sentences + QUESTIONS)
         show_progress("decisions of agents")
         slower = slower_here()

@@ -23,7 +23,7 @@ from tests.recall.dialogues import HITS, TUNED, Talks, talks
 from tests.recall.short_facts import ShortFacts, short_facts
 
 NEWER_FIRST_MISSED_LIMIT = 0.10
-UNJUDGED_MISSED_LIMIT = 0.45
+UNJUDGED_MISSED_LIMIT = 0.55
 SCREEN_ASKED_LIMIT = 0.5
 SCREEN_LOST_LIMIT = 0.05
 

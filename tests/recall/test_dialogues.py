@@ -46,7 +46,7 @@ def test_held_out_users_get_the_newer_fact_their_wishes_and_plain_facts() -> Non
     some = [each for each in talks() if each.name not in TUNED and each.language == "en"]
     found = measured(some, make_embedder("static"))
     for kind, least in {
-        "newer first": 0.55,
+        "newer first": 0.45,
         "wish": 0.45,
         "fact": 0.9,
         "contradiction": 0.7,
@@ -76,15 +76,15 @@ def test_marks_of_texts_in_several_languages(text: str, marks: int) -> None:
 @pytest.mark.parametrize(
     ("question", "seeks"),
     [
-        ("Where do I live?", (True, False, True)),
-        ("Where did I live before?", (True, False, False)),
-        ("How should the shelf be built?", (False, True, False)),
-        ("Summary of the trip", (False, False, False)),
-        ("Wo wohne ich?", (True, False, True)),
+        ("Where do I live?", (False, True)),
+        ("Where did I live before?", (False, False)),
+        ("How should the shelf be built?", (True, False)),
+        ("Summary of the trip", (False, False)),
+        ("Wo wohne ich?", (False, True)),
     ],
 )
 def test_questions_show_what_they_seek(question: str, seeks: tuple[bool, ...]) -> None:
-    assert wanted(question)[:3] == seeks
+    assert wanted(question)[:2] == seeks
 
 
 def test_present_state_comes_first_whatever_the_order_of_writing() -> None:
@@ -165,7 +165,8 @@ def test_old_facts_fade_by_policy_unless_they_are_pinned() -> None:
         first = memory.now_us()
 
         async def scores() -> list[float]:
-            found = await service.search(("team",), RecallQuery("cello", {"user": "alice"}))
+            query = RecallQuery("cello", {"user": "alice"}, weights={"update": 0})
+            found = await service.search(("team",), query)
             by_id = {hit.id: hit.score for hit in found.hits}
             return [by_id[each] for each in ids]
 

@@ -1,4 +1,4 @@
-"""Tests the rules by which recall orders hits: updates, wishes, denials and replies."""
+"""Tests the rules by which recall orders hits: updates, wishes and replies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 from crdtmem.recall import space_index
 from crdtmem.recall.cues import (
     CHANGE,
-    NEVER,
     OWN,
     PREFERENCE,
     PROMISE,
@@ -27,6 +26,7 @@ from crdtmem.recall.scoring import DEFAULT_WEIGHTS, Weights
 from crdtmem.recall.shortlist import Shortlist
 from crdtmem.recall.space_index import Hit, SpaceIndex
 from tests.recall.dialogues import TUNED, talks
+from tests.recall.prose import first_in_prose
 from tests.recall.short_facts import first_places, short_facts
 
 OTHERS = (
@@ -108,7 +108,7 @@ def test_later_fact_about_something_else_stays_behind_the_answer(
     assert first(facts(answer, later), question) == answer
 
 
-def test_fact_about_another_subject_inherits_no_score() -> None:
+def test_fact_about_another_subject_gets_no_bonus() -> None:
     told = facts("The capital of Peru is Lima.", "The capital of Chad is Abeche.")
     hits = search(told, "What is the capital of Peru?")
     assert hits["The capital of Chad is Abeche."].parts["update"] == 0
@@ -180,21 +180,9 @@ def test_newest_close_hit_with_a_word_of_change_is_first() -> None:
     new = "Snow, ice, a flat tyre, a tax bill. Rehearsal of the choir moved to Fridays."
     told = dialogues([old], [CHATTER], [new])
     with closing(SpaceIndex(1)) as index:
-        # Without vectors nothing is inherited, so this rule alone decides.
         index.add(told)
         assert [hit.key for hit in index.search("choir rehearsal")] == [new, old]
         assert [hit.key for hit in index.search("choir rehearsal requiem")] == [old, new]
-
-
-def test_fact_that_names_the_asker_counts_as_their_own() -> None:
-    told = [
-        *dialogues(["I pay 450 euros of rent. It is too much."]),
-        document(2, "Ann pays 600 euros of rent.", "clerk"),
-        document(3, "Bob pays 900 euros of rent.", "clerk"),
-    ]
-    hits = search(told, "How much rent do I pay?")
-    assert next(iter(hits)) == "Ann pays 600 euros of rent."
-    assert hits["Bob pays 900 euros of rent."].parts["manner"] == 0
 
 
 @pytest.mark.parametrize(
@@ -209,7 +197,7 @@ def test_fact_that_names_the_asker_counts_as_their_own() -> None:
         ("Prefiero el tren.", "Ann", "", OWN | PREFERENCE | STATEMENT),
         ("我更喜欢火车。", "Ann", "", OWN | PREFERENCE | STATEMENT),
         ("私は電車の方が好きです。", "Ann", "", OWN | PREFERENCE | STATEMENT),
-        ("I have never flown.", "Ann", "", OWN | NEVER | STATEMENT),
+        ("I have never flown.", "Ann", "", OWN | STATEMENT),
         ("Never wash it hot. It shrinks.", "assistant", "talk", REPLY),
         ("Noted. Metres from now on.", "Assistant", "talk", REPLY | PROMISE | CHANGE),
         ("Always use metres.", "assistant", "", WISH | STATEMENT),
@@ -219,13 +207,33 @@ def test_marks_of_documents(text: str, speaker: str, thread: str, marks: int) ->
     assert marks_of_document(document(1, text, speaker, thread)) == marks
 
 
-def test_preferences_and_instructions_have_separate_places() -> None:
-    wishes = [f"Always give {what}." for what in ("prices", "times", "maps", "sources")]
-    likes = [f"I prefer {what} on a trip. {CHATTER}" for what in ("trains", "hostels", "hills")]
-    hits = search(facts(*wishes, *likes), "Plan a trip.", count=20, least=-(10**9))
-    raised = {text for text, hit in hits.items() if hit.parts["manner"] > 0}
-    assert raised.issuperset(wishes)
-    assert len(raised.intersection(likes)) == 2
+def test_wishes_and_preferences_follow_the_two_best_answers_to_a_request():
+    answers = ["The trip goes to Ghent.", "The trip takes a week."]
+    wishes = ["Always give prices.", "Never drinks alcohol.", f"I prefer trains. {CHATTER}"]
+    hits = [*search(facts(*answers, *wishes), "Plan a trip.", count=5, least=-(10**9))]
+    assert (set(hits[:2]), set(hits[2:])) == (set(answers), set(wishes))
+
+
+@pytest.mark.slow
+def test_update_costs_plain_sentences_few_first_places():
+    embedder = make_embedder("static")
+    plain = first_in_prose(embedder, replace(DEFAULT_WEIGHTS, update=0))
+    assert first_in_prose(embedder) >= plain - 0.05 > 0.7
+
+
+def test_later_note_on_a_similar_topic_gains_nothing():
+    notes = [f"The billing service {what}. {CHATTER}" for what in ("is in Kotlin", "sends mail")]
+    hits = search(facts(*notes), "Is the billing service in Kotlin?")
+    assert [*hits][:2] == notes
+    assert not any(hit.parts["update"] for hit in hits.values())
+
+
+def test_update_of_a_lesser_hit_stays_behind_the_best():
+    told = ["Ann pays rent for the red house.", "Bob pays rent.", "Bob now pays more rent."]
+    assert [*search(facts(*told), "Who pays rent for the red house?")][:3] == [
+        told[0],
+        *told[:0:-1],
+    ]
 
 
 def test_turn_that_the_assistant_accepts_is_a_wish_unless_the_reply_is_filtered_out() -> None:
@@ -236,14 +244,6 @@ def test_turn_that_the_assistant_accepts_is_a_wish_unless_the_reply_is_filtered_
     assert hits[wish].parts["manner"] > 0 == hits[remark].parts["manner"]
     hits = search(told, "Suggest a gift.", where=lambda each: each.only([1, 3, 5]), **options)
     assert hits[wish].parts["manner"] == 0
-
-
-def test_question_about_an_experience_raises_the_denial() -> None:
-    denial, report = "Ann has never been on a boat.", "Ann sailed a boat to Kiel."
-    hits = search(facts(denial, report), "Has Ann ever steered a boat?")
-    assert [*hits][:2] == [denial, report]
-    assert hits[denial].parts["manner"] > 0 == hits[report].parts["manner"]
-    assert search(facts(denial, report), "Is Ann on a boat?")[denial].parts["manner"] == 0
 
 
 def test_turn_outranks_the_reply_to_it_unless_the_question_asks_for_the_reply() -> None:

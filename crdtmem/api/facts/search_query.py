@@ -27,7 +27,7 @@ PARTS_EXPLAINED: Final[Mapping[str, str]] = MappingProxyType(
         "recency": "how new it is; below 0 if it fades, as the space's policy says",
         "trust": "how far its author is trusted",
         "confidence": "how sure its author is",
-        "manner": "it speaks of its author, or states a standing wish, as the question needs",
+        "manner": "it states a standing wish; or it is the assistant's reply, or next to one",
         "update": "it came later than a text that answers, on the same matter",
         "verdict": "by a verdict it replaces or contradicts a fact that answers",
     }
