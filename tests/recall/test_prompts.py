@@ -13,6 +13,7 @@ from crdtmem.api.facts.search_query import RecallHit, RecallPage
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.wire.queries import decode_page, encode_page
 from crdtmem.crdt.verdicts import RELATIONS
+from tests.facts.regions import in_regions
 from tests.recall.conversations import conversations
 
 ROOM = 100_000
@@ -111,6 +112,22 @@ def test_result_names_the_reason_for_each_fact_that_the_text_lacks(memory):
         "Where does Ann live?", budget_tokens=30, where=public, as_of=prompt.context
     )
     assert past.left_out == prompt.left_out
+
+
+def test_line_of_a_contested_fact_quotes_the_other_claims_of_its_trust():
+    async def body(regions):
+        one, other = (alice(memory, 1) for memory in regions.memories[:2])
+        name = (await one.add("Nils cannot eat nuts.")).id
+        await regions.exchange()
+        await one.update(name, text="Nils cannot eat nuts or shellfish.")
+        await other.update(name, text="Nils cannot eat nuts or milk.")
+        await alice(regions[2]).update(name, text="Nils can eat anything.")
+        await regions.exchange()
+        text = (await one.assemble("What can Nils eat?", budget_tokens=ROOM)).text
+        assert [word in text for word in ("shellfish", "milk", "anything")] == [True, True, False]
+        assert (await one.assemble("Nils", budget_tokens=20)).text.endswith("contested)")
+
+    in_regions(body)
 
 
 def test_fact_gets_a_line_if_its_equal_does_not_fit(memory):

@@ -8,6 +8,7 @@ guessed from words orders the lines and does no more.
   answer, the question asks for the past: then it is quoted behind its replacement.
 - Of facts that a verdict calls the same, the most trusted stands for all.
 - Facts that conflict by a verdict share a line, the most trusted first.
+- The line of a contested fact quotes its other claims of the same trust, if there is room.
 
 Hits are offered the budget one at a time, the best first, but trusted answers before hits of lower
 trust (see ``trusted_answers``). A hit that does not fit is skipped, and shorter ones may follow;
@@ -256,13 +257,19 @@ class _Line(NamedTuple):
     """The line of a fact, with the facts that it quotes."""
 
     fact: Fact
-    rivals: tuple[Fact, ...]
+    rivals: tuple[Claim, ...]
     before: tuple[Fact, ...]
     text: str
 
 
-def _line(fact: Fact, rivals: tuple[Fact, ...] = (), before: tuple[Fact, ...] = ()) -> _Line:
+def _line(fact: Fact, rivals: tuple[Claim, ...] = (), before: tuple[Fact, ...] = ()) -> _Line:
     return _Line(fact, rivals, before, f"- {one_line(str(fact))} ({_notes(fact, rivals, before)})")
+
+
+def _other_claims(fact: Fact) -> tuple[Claim, ...]:
+    """Return the claims that a resolver has passed over, although they have as much trust."""
+    other = {str(one): one for one in fact.claims if fact.contested and one.trust >= fact.trust}
+    return tuple([one for said, one in other.items() if said != str(fact)][:_MOST_QUOTED])
 
 
 class _Draft:
@@ -296,7 +303,7 @@ class _Draft:
         equals = [one.fact_id for one in fact.verdicts if one.relation == SAME]
         if said := [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]:
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
-        elif not (self._quote_as_rival(fact) or self._take(_line(fact)) or self._take_cut(fact)):
+        elif not (self._quote_as_rival(fact) or self._take_line(fact) or self._take_cut(fact)):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
             return
         self._said[fact.id] = fact.trust
@@ -310,7 +317,9 @@ class _Draft:
 
     def _quote_as_rival(self, fact: Fact) -> bool:
         """Quote a fact in the line of a rival; return whether all of it stands there."""
-        for name in [name for name in fact.rivals if name in self._lines and not self.is_cut]:
+        if self.is_cut or fact.contested:
+            return False
+        for name in [name for name in fact.rivals if name in self._lines]:
             line = self._lines[name]
             if len(line.rivals) < _MOST_QUOTED and line.fact.trust >= fact.trust:
                 is_quoted = self._take(_line(line.fact, (*line.rivals, fact), line.before))
@@ -318,6 +327,11 @@ class _Draft:
                     self.quoted.add(fact.id)
                 break
         return fact.id in self.quoted
+
+    def _take_line(self, fact: Fact) -> bool:
+        """Add the line of a fact, with its other claims if they fit."""
+        claims = _other_claims(fact)
+        return bool(claims and self._take(_line(fact, claims))) or self._take(_line(fact))
 
     def _take_cut(self, fact: Fact) -> bool:
         """Add the beginning of a fact, if it is the first that is offered."""
@@ -341,7 +355,7 @@ class _Draft:
         return self._count("\n".join((*lines, *self._recent)))
 
 
-def _notes(fact: Fact, rivals: Sequence[Fact], before: Sequence[Fact]) -> str:
+def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
     """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
     notes = [_provenance_text(fact)]
     if len(rivals) < len(fact.rivals) and not fact.contested:
