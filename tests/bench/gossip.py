@@ -32,8 +32,8 @@ from tests.bench.gossip_plot import plot
 from tests.bench.gossip_virtual import false_deaths, measure_size, rows_of_sizes
 from tests.bench.report import Row, show_progress
 from tests.capabilities import absence
-from tests.end_to_end.namespaces import Network
 from tests.end_to_end.placed_nodes import all_alive, running
+from tests.networks import Network
 from tests.waiting import eventually, eventually_answered
 
 _IDLE_CPU_PERCENT = 1.0

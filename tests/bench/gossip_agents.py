@@ -21,8 +21,8 @@ from typing import Any, Final
 
 import psutil
 
-from tests.end_to_end.namespaces import Network, Octets, Place
 from tests.end_to_end.talkers import BareMember, Talker
+from tests.networks import Network, Octets, Place
 from tests.waiting import wait_until
 
 _PORT: Final = 7946

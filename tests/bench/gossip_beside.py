@@ -21,7 +21,7 @@ from pathlib import Path
 from tests.bench.gossip_agents import Agents, Ours, Serfs, serf_is_here
 from tests.bench.gossip_chance import poisson_interval
 from tests.bench.report import Row, show_progress
-from tests.end_to_end.namespaces import Network
+from tests.networks import Network
 from tests.waiting import wait_until
 
 _GIVEN_UP_S = 90.0

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from crdtmem.client.client import Client, connect
 from crdtmem.node.peers.keyring import create_ring
-from tests.end_to_end.namespaces import Network
 from tests.end_to_end.talkers import FAST, Talker
+from tests.networks import Network
 from tests.waiting import eventually_answered, wait_for_start
 
 REGIONS: Final = ("eu", "eu", "us", "us")

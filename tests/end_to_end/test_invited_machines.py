@@ -15,7 +15,7 @@ import pytest
 
 from crdtmem import connect_sync
 from tests.capabilities import needs
-from tests.end_to_end.namespaces import Network, Place
+from tests.networks import Network, Place
 from tests.node.processes import crdtmem
 from tests.waiting import wait_until
 

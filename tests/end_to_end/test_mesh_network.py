@@ -20,8 +20,8 @@ from pathlib import Path
 import pytest
 
 from tests.capabilities import needs
-from tests.end_to_end.namespaces import Meter, Network
 from tests.end_to_end.talkers import FAST, BareMember
+from tests.networks import Meter, Network
 from tests.waiting import wait_until
 
 needs("namespaces", "nft")

@@ -22,8 +22,8 @@ import pytest
 
 from crdtmem.client.client import Client
 from tests.capabilities import needs
-from tests.end_to_end.namespaces import Meter, Network
 from tests.end_to_end.placed_nodes import all_alive, running
+from tests.networks import Meter, Network
 from tests.waiting import eventually, eventually_answered
 
 needs("namespaces", "nft")
