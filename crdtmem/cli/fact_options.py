@@ -15,6 +15,7 @@ from rich.table import Table
 
 from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found
+from crdtmem.api.facts.fact import until
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import cell, wide_console
@@ -158,9 +159,10 @@ def show_facts(
 
 
 def marked_text(fact: Fact) -> str:
-    """Return the text of a fact, with what verdicts say against it."""
+    """Return the text of a fact, with its end and what verdicts say against it."""
+    ended = until(fact) and f" [{until(fact).removeprefix(', ')}]"
     against = "".join([f" [contradicted by: {claim}]" for claim in fact.rivals.values()])
-    return f"{fact} [outdated]" if fact.replaced_by else f"{fact}{against}"
+    return f"{fact}{ended}{' [outdated]' if fact.replaced_by else against}"
 
 
 def began_us(fact: Fact) -> int:

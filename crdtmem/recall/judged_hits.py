@@ -105,7 +105,7 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
 
 def _best(hits: Sequence[RecallHit], count: int) -> list[RecallHit]:
     trusts = [hit.fact["trust"] for hit in hits]
-    return [hits[at] for at in kept_hits(trusts, [h.parts.get("lexical", 0) for h in hits], count)]
+    return [hits[at] for at in kept_hits(trusts, [hit.is_trusted_answer for hit in hits], count)]
 
 
 def _asks_for_present(sought: Wanted, hit: RecallHit) -> bool:

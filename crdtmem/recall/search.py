@@ -396,7 +396,13 @@ class SearchService:
                 continue
             if hit.dot in map(first_dot, view.claims):
                 hits[hit.key] = RecallHit(
-                    hit.key, hit.dot, hit.score, hit.parts, view.stored(), hit.instead_of
+                    hit.key,
+                    hit.dot,
+                    hit.score,
+                    hit.parts,
+                    view.stored(),
+                    hit.instead_of,
+                    hit.is_trusted_answer,
                 )
         return with_verdicts([*hits.values()], query, views.rulings)
 

@@ -144,7 +144,8 @@ class _PastReader(FactsRead):
             fact = await stored.ruled(methodcaller("fact", hit.key))
             is_wanted = len(hits) < query.count or hit.is_trusted_answer
             if fact is not None and (is_wanted or has_effects(fact)):
-                hits.append(RecallHit(hit.key, hit.dot, hit.score, hit.parts, fact, hit.instead_of))
+                hints = hit.instead_of, hit.is_trusted_answer
+                hits.append(RecallHit(hit.key, hit.dot, hit.score, hit.parts, fact, *hints))
         return await stored.ruled(partial(with_verdicts, hits, query))
 
 

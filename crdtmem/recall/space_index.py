@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.api.facts.trusted_answers import LEAST_SHARE, kept_hits, trusted_answers
+from crdtmem.api.facts.trusted_answers import kept_hits, trusted_answers
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
@@ -30,6 +30,7 @@ from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import focused, question_words
 from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts, standing
 from crdtmem.recall.small_texts import SmallTexts
+from crdtmem.recall.statements import meaningful_terms
 from crdtmem.recall.updates import Candidates, replaced, update_bonuses
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows
@@ -43,6 +44,7 @@ _CHANGE_CANDIDATES: Final = 20
 """The number of latest texts that become candidates because they report a relevant change."""
 
 _TRUSTED_CANDIDATES: Final = 10
+_ANSWER_SHARE: Final = 333_333
 _ABOVE_SHARES: Final = 1 << 24
 
 _COMPARED_HITS: Final = 50
@@ -233,19 +235,31 @@ class SpaceIndex:
             shares = update_bonuses(catalogue, self.texts, asked, sought, found)
             rows[-1] = shares * weights.update // 1000
             scores += rows[-1]
-        best = self._best(candidates, scores, rows[0], count)
-        best = best[scores[best] >= least]
-        return self._hits(candidates[best], rows.take(best, 1))
-
-    def _best(
-        self, candidates: Slots, scores: NDArray[np.int64], lexical: NDArray[np.int64], count: int
-    ) -> Slots:
-        """Return the indexes of the ``count`` candidates that become hits, the best first."""
-        trusts = self.catalogue.trust[candidates]
+        trusts, answers = catalogue.trust[candidates], list[int]()
         if not len(trusts) or trusts.min() == trusts.max():
-            return ranked(candidates, scores, self.catalogue.dots, count)
-        order = ranked(candidates, scores, self.catalogue.dots, len(candidates))
-        return order[kept_hits(trusts[order].tolist(), lexical[order].tolist(), count)]
+            best = ranked(candidates, scores, catalogue.dots, count)
+        else:
+            best = ranked(candidates, scores, catalogue.dots, len(candidates))
+            ordered = trusts[best].tolist(), self._answers(candidates[best], asked, seeds)
+            answers = candidates[best[trusted_answers(*ordered)]].tolist()
+            best = best[kept_hits(*ordered, count)]
+        best = best[scores[best] >= least]
+        return self._hits(candidates[best], rows.take(best, 1), answers)
+
+    def _answers(self, slots: Slots, asked: Sequence[str], seeds: list[Seeds]) -> list[bool]:
+        """Return which texts are among the most trusted ones, and answer a question by its words.
+
+        They have a third of its information, or over half of its words: a flood of other texts
+        can make these words common, but not fewer.
+        """
+        terms, found = meaningful_terms(asked), set[int]()
+        (trusted,) = [one for one in seeds if one.kind == "trusted"]
+        for slot, value in zip(trusted.slots.tolist(), trusted.values().tolist(), strict=True):
+            if value % _ABOVE_SHARES >= _ANSWER_SHARE or len(terms) < 2 * len(
+                terms & meaningful_terms([self.texts.text(slot)])
+            ):
+                found.add(slot)
+        return [slot in found for slot in slots.tolist()]
 
     def _changed(self, candidates: Slots, sought: Wanted) -> NDArray[np.bool_]:
         """Return which candidates are statements with a cue for a change of what is asked for."""
@@ -287,25 +301,22 @@ class SpaceIndex:
         return [*seeds, newest]
 
     def _trusted(self, holding: Slots, shares: NDArray[np.int64]) -> Seeds:
-        """Return the answers of the highest trust, however many texts match better."""
-        (answers,) = (shares >= LEAST_SHARE).nonzero()
-        slots = holding[answers]
-        values = self.catalogue.trust[slots].astype(np.int64) * _ABOVE_SHARES + shares[answers]
-        best = ranked(slots, values, self.catalogue.dots, _TRUSTED_CANDIDATES)
-        return Seeds("trusted", _TRUSTED_CANDIDATES, slots[best], lambda: values[best])
+        """Return the best matches of the highest trust, however many texts match better."""
+        values = self.catalogue.trust[holding].astype(np.int64) * _ABOVE_SHARES + shares
+        best = ranked(holding, values, self.catalogue.dots, _TRUSTED_CANDIDATES)
+        return Seeds("trusted", _TRUSTED_CANDIDATES, holding[best], lambda: values[best])
 
     def _nearest(self, kind: str, vector: Rows, most: int, allowed: NDArray[np.bool_]) -> Seeds:
         slots = self.vectors.nearest(vector, most, allowed, in_order=False)
         return Seeds(kind, most, slots, lambda: self.vectors.cosines(slots, vector))
 
-    def _hits(self, slots: Slots, rows: NDArray[np.int64]) -> list[Hit]:
+    def _hits(self, slots: Slots, rows: NDArray[np.int64], answers: list[int]) -> list[Hit]:
         """Return the hits in some slots, with the parts of their scores."""
         names = [self.catalogue.name(slot) for slot in slots.tolist()]
         instead = replaced(self.catalogue, self.texts, self.vectors, slots[:_COMPARED_HITS])
         earlier = {later: names[at][0] for later, at in instead.items()}
-        answers = trusted_answers(self.catalogue.trust[slots].tolist(), rows[0].tolist())
         return [
-            Hit(key, dot, values, earlier.get(at, ""), at in answers)
+            Hit(key, dot, values, earlier.get(at, ""), slots[at] in answers)
             for at, ((key, dot), values) in enumerate(zip(names, rows.T.tolist(), strict=True))
         ]
 

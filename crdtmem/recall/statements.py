@@ -82,7 +82,9 @@ def subject_phrase(words: list[str]) -> list[str]:
     else:
         end = next((at + 1 for at in meaningful if not _is_cue(words[at])), 0)
         while end < len(words) and (
-            is_name(words[end]) or lower[end] in _LINKS or lower[end - 1] in _LINKS
+            is_name(words[end])
+            or not _LINKS.isdisjoint(lower[end - 1 : end + 1])
+            or (lower[end - 1] in articles and end > 1)
         ):
             end += 1
     return [
@@ -122,18 +124,32 @@ class Statement:
 
         "My sister moved" says nothing about where I live, and "Bob moved" nothing about Peru.
         """
-        subjects = [
-            word
-            for before, word in zip(self._words[:3], self._words[1:], strict=False)
-            if before.lower() in _POSSESSIVES
-        ]
+        subjects = self._possessed
         if not self._is_own:
             names = earlier._names & earlier._held
             if names and names.isdisjoint(self._meaningful):
                 return True
-            if earlier._is_own:
-                subjects += [word for word in self._words[:1] if not _is_cue(word)]
-        return not meaningful_terms(subjects) <= earlier._meaningful | self._asked
+            subjects |= self._leading(earlier)
+        elif not earlier._possessed & self._asked <= self._meaningful:
+            return True
+        return not subjects <= earlier._meaningful | self._asked
+
+    @cached_property
+    def _possessed(self) -> Terms:
+        """What the text begins with after a possessive: *sister* in "My sister moved"."""
+        pairs = zip(self._words[:3], self._words[1:], strict=False)
+        return meaningful_terms([word for before, word in pairs if before.lower() in _POSSESSIVES])
+
+    def _leading(self, earlier: Statement) -> Terms:
+        """Return the subject of the text, unless it has none, or only turns ``earlier`` around.
+
+        "Moved to Rome" has none, and "Lima is the capital of Peru" begins with its value.
+        """
+        if not self._words or _is_cue(self._words[0]):
+            return frozenset()
+        subject = meaningful_terms(subject_phrase(self._words))
+        rest = self._meaningful - subject
+        return frozenset() if rest and rest <= earlier._meaningful else subject
 
     def shares_topic(self, earlier: Statement) -> bool:
         """Return whether the text has the question's names in ``earlier``, and another word of it.

@@ -105,15 +105,17 @@ def test_audit_lists_every_fact_and_event_that_the_prompt_had_with_its_marks() -
         await facts.relate(rome, "replaces", bern)
         await facts.relate(oslo, "conflicts", rome)
         await stream.publish("Ann called.", key="run-1")
-        other = await stream.publish("Bob called.", key="run-2")
-        events = (await stream.read()).events
-        basis = await facts.assemble("Was Bern first?", budget_tokens=200, events=events)
+        await stream.publish("Bob called.", key="run-2")
+        other = await space.stream("mail").publish("Cem wrote.")
+        events = [*(await stream.read()).events, *(await space.stream("mail").read()).events]
+        basis = await facts.assemble("Was Bern first?", budget_tokens=300, events=events)
         await stream.publish("Sent.", key="run-1", basis=basis)
         await facts.delete(oslo)
-        *known, called, elsewhere = (await space.audit("run-1"))[-1]["known"]
+        *known, ann, bob, elsewhere = (await space.audit("run-1"))[-1]["known"]
         assert sorted([(one[:18], one.rpartition(" ")[2]) for one in known]) == [
             (texts[0], "outdated"), (texts[2], "contested"), (texts[1], "contested"),
         ]  # fmt: skip
-        assert (called, elsewhere) == ("event by ada@local: Ann called.", f"the event {other.dot}")
+        assert [ann, bob] == [f"event by ada@local: {name} called." for name in ("Ann", "Bob")]
+        assert elsewhere == f"the event {other.dot}"
 
     with_memory(fresh_url(), scene)

@@ -197,6 +197,27 @@ def test_trusted_answer_outlasts_a_flood_of_better_matches(memory, per_user):
     assert everybody.recall(WHICH_ACCOUNT, count=1, everybody=True)[0].fact.trust == 0
 
 
+def test_trusted_answer_outlasts_a_flood_that_makes_its_words_common(memory):
+    alice(memory, 2).add("The refund limit is 50 euros.")
+    for number in range(60):
+        alice(memory).add(f"The refund limit for customers is 9{number} euros.")
+    prompt = alice(memory).assemble("What is the refund limit for customers?", budget_tokens=20)
+    assert "is 50 euros" in prompt.text
+
+
+def test_line_has_an_object_that_its_text_lacks(memory):
+    home = alice(memory).set("alice", "lives_in", "Rome", text="Alice lives in Rome.")
+    assert "lives_in" not in alice(memory).assemble("Where?", budget_tokens=ROOM).text
+    alice(memory).update(home.id, object="Oslo")
+    assert "; alice lives_in Oslo)" in alice(memory).assemble("Where?", budget_tokens=ROOM).text
+
+
+def test_trusted_author_inherits_no_end_from_a_guest_who_said_it_first(memory):
+    alice(memory).add(ACCOUNT, invalid_at="2020-01-01", source="rumour")
+    fact = alice(memory).get(alice(memory, 2).add(ACCOUNT).id)
+    assert (fact.trust, fact.invalid_at_us, fact.source, fact.contested) == (2, None, None, False)
+
+
 def test_trusted_fact_on_another_matter_takes_no_room_from_the_answer(memory):
     for text in OTHERS:
         alice(memory, 5).add(text)

@@ -448,6 +448,10 @@ class Facts(FactsRead):
                 return None
             claim = _without_none({**_claim_of(known), **claim})
             agreeing = frozenset(_equal_claims(target, claim))
+            if known.trust < self._trust:
+                # This author does not vouch for what a less trusted one has added to the statement.
+                unsaid = {"invalid_at_us", "source"} - proposal.claim.keys()
+                claim = {name: value for name, value in claim.items() if name not in unsaid}
             beside = (
                 CheckedStatement({**self._qualifiers(known), **statement.said}, self.scopes)
                 .options(0)

@@ -76,6 +76,8 @@ class Recalled:
     """Why answers may be missing: a model that fails, or an index that is behind; else empty."""
     filtered: tuple[str, ...] = ()
     """The ids of the facts that replace or contradict a hit, and that the filter excludes."""
+    trusted: tuple[str, ...] = ()
+    """The ids of the answers that keep their place against hits of lower trust, also in prompts."""
 
     def __iter__(self) -> Iterator[Recollection]:
         """Iterate over the hits."""
@@ -105,4 +107,5 @@ class Recalled:
             "model": self.model,
             "degraded": self.degraded,
             "filtered": list(self.filtered),
+            "trusted": list(self.trusted),
         }

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from numbers import Real
 from typing import Any, Final, NamedTuple, cast
 
@@ -53,7 +53,6 @@ REASONS: Final = {
 }
 """The reasons for which a prompt lacks a fact, with their descriptions for users."""
 
-_MILLION: Final = 1_000_000
 _QUOTED_LETTERS: Final = 300
 _MOST_QUOTED: Final = 3
 """The most rivals, and the most replaced facts, in the line of a fact."""
@@ -147,7 +146,7 @@ def assembled(
     holders = _holders(hits)
     order = _in_order_of_lines(hits, holders)
     draft = _Draft(order, recent, budget_tokens, count)
-    for name in _in_order_of_offers(order, holders, recalled.hits):
+    for name in _in_order_of_offers(order, holders, recalled.hits, recalled.trusted):
         if holders[name] == name:
             draft.offer(hits[name])
         else:
@@ -237,13 +236,15 @@ def _in_order_of_lines(hits: Mapping[str, Fact], holders: Mapping[str, str]) -> 
 
 
 def _in_order_of_offers(
-    order: Sequence[str], holders: Mapping[str, str], hits: Sequence[Recollection]
+    order: Sequence[str],
+    holders: Mapping[str, str],
+    hits: Sequence[Recollection],
+    trusted: Sequence[str],
 ) -> list[str]:
     """Return ``order`` with each trusted answer before the first hit of lower trust."""
     trusts = {hit.fact.id: hit.fact.trust for hit in hits}
-    shares = [round(hit.parts.get("lexical", 0) * _MILLION) for hit in hits]
     offers = [*order]
-    for at in trusted_answers([*trusts.values()], shares):
+    for at in trusted_answers([*trusts.values()], [name in trusted for name in trusts]):
         answer = hits[at].fact
         name = holders[answer.id]
         lower = [one for one in offers[: offers.index(name)] if trusts[one] < answer.trust]
@@ -358,6 +359,10 @@ class _Draft:
 def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
     """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
     notes = [_provenance_text(fact)]
+    if fact.text is not None and fact.object is not None:
+        # ``update`` may have changed the object alone.
+        if str(fact.object).casefold() not in fact.text.casefold():
+            notes.append(str(replace(fact, text=None)))
     if len(rivals) < len(fact.rivals) and not fact.contested:
         notes[0] += ", contested"
     if fact.replaced_by:

@@ -362,7 +362,10 @@ class FactsRead:
         ]
         behind = page.behind and f"{page.behind} changed facts are not in the index yet: ask again"
         degraded = page.degraded or behind or ""
-        return Recalled(hits, page.context, page.behind, page.model, degraded, page.filtered)
+        trusted = tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
+        return Recalled(
+            hits, page.context, page.behind, page.model, degraded, page.filtered, trusted
+        )
 
     async def assemble(
         self,

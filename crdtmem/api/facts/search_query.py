@@ -104,6 +104,7 @@ class RecallHit:
     parts: dict[str, int]
     fact: dict[str, Any]
     instead_of: str = ""
+    is_trusted_answer: bool = False
 
 
 @hashable_dataclass(slots=True)

@@ -12,7 +12,9 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.listing import keys_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp, UnknownName
 
 
@@ -31,7 +33,8 @@ async def audit(
     With ``last`` only so many of the latest are read and returned.
     """
     found: list[tuple[str, Event]] = []
-    for stream in await _streams_to_read(backend, space, correlation):
+    streams = await _streams_to_read(backend, space, correlation)
+    for stream in streams:
         # An answer without a key is found by the event that it answers.
         keys = [correlation]
         for key in keys:
@@ -45,19 +48,18 @@ async def audit(
                 found += [(stream, event) for event in page.events]
     told: dict[str, dict[str, Any]] = {}
     for stream, event in sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]:
-        value = event.value
-        text = value if type(value) is str else json.dumps(value, default=str, ensure_ascii=False)
-        said = f"{event.kind or 'event'} by {event.author or 'nobody'}@{event.region}: {text:.400}"
+        said = _said(event)
         # Any client may have written the header.
         basis: Any = event.headers.get("basis")
         known = [
             await _fact(backend, space, fact, str(basis.get("context")))
             for fact in _listed(basis, "facts")
         ]
-        known += [
-            told[dot]["said"] if dot in told else f"the event {dot}"
-            for dot in _listed(basis, "events")
-        ]
+        dots = _listed(basis, "events")
+        texts = {dot: told[dot]["said"] for dot in dots if dot in told}
+        for name in streams:
+            texts |= await _events(backend, space, name, {*dots} - texts.keys(), event)
+        known += [texts.get(dot, f"the event {dot}") for dot in dots]
         links: dict[str, Any] = {"known": known, "answered_by": [], "undone_by": []}
         told[event.dot] = {"stream": stream, "said": said, **links, **event.as_value()}
         # An event that undoes another also answers it, by default.
@@ -65,6 +67,34 @@ async def audit(
         for dot in by.keys() & told.keys():
             told[dot][by[dot]].append(said)
     return list(told.values())
+
+
+def _said(event: Event) -> str:
+    """Return one line with an event's kind, origin and value."""
+    value = event.value
+    text = value if type(value) is str else json.dumps(value, default=str, ensure_ascii=False)
+    return f"{event.kind or 'event'} by {event.author or 'nobody'}@{event.region}: {text:.400}"
+
+
+async def _events(
+    backend: Backend, space: SpaceName, stream: str, dots: set[str], based: Event
+) -> dict[str, str]:
+    """Return by their dots those events of a basis that one page of a stream has.
+
+    The page begins just before the first of them, so a prompt's latest events are on it.
+    """
+    parsed = [unpack_dot(dot) for dot in map(parse_dot, dots) if dot is not None]
+    if not parsed:
+        return {}
+    try:
+        vector = Context.of(based.headers["basis"].get("context")).vector.copy()
+        for replica, sequence in parsed:
+            vector[replica] = min(vector.get(replica, 0), sequence - 1)
+        after = Context(VersionVector({one: last for one, last in vector.items() if last > 0}))
+        page = await backend.read_events(space, stream, after=after)
+    except CrdtmemError as error:
+        return dict.fromkeys(dots, f"an event that cannot be read: {error.message}")
+    return {event.dot: _said(event) for event in page.events if event.dot in dots}
 
 
 def _listed(basis: Any, name: str) -> list[str]:

@@ -6,7 +6,7 @@ Decoding rebuilds the encoded object, or raises ``MalformedFrame``: see ``api.wi
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import fields
+from dataclasses import fields, replace
 from types import NoneType
 from typing import Any, Final
 
@@ -165,6 +165,7 @@ def encode_page(page: RecallPage) -> PlainPage:
         relations = {one["fact_id"]: one["relation"] for one in hit.fact.get(VERDICTS, ())}
         (judged if relations.get(hit.instead_of) == REPLACES else guessed)[hit.id] = hit.instead_of
     notes = {"guessed": guessed, "degraded": page.degraded, "filtered": page.filtered}
+    notes["trusted"] = tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
     end = encode_context(page.context), page.behind, page.model, judged, notes
     return [encode_hit(hit) for hit in page.hits], end
 
@@ -180,5 +181,7 @@ def decode_page(hits: Sequence[Any], end: Any) -> RecallPage:
     noted = notes.get("guessed", {}), notes.get("degraded", ""), notes.get("filtered", ())
     guessed, degraded, filtered = items_of(noted, "the end of a page of hits", dict, str, tuple)
     instead = {**guessed, **instead}
-    found = [decode_hit(hit, instead) for hit in hits]
+    found, trusted = [decode_hit(hit, instead) for hit in hits], notes.get("trusted", ())
+    require(type(trusted) is tuple, "the end of a page of hits")
+    found = [replace(hit, is_trusted_answer=True) if hit.id in trusted else hit for hit in found]
     return RecallPage(found, decode_context(context), behind, model, degraded, filtered)

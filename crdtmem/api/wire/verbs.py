@@ -386,7 +386,7 @@ _DECLARED: Final = (
          context_at=3,
          answer="events [hit, …], then [context of the index, facts behind, model, context, "
          "a map from hits to the facts that they replace by a verdict, a map with `guessed`, "
-         "`degraded` and `filtered`]"),
+         "`degraded`, `filtered` and `trusted`]"),
     Verb("index", Access.INDEX, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
          "`rebuild`"),

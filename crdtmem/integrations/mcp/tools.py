@@ -263,6 +263,8 @@ def _shown(fact: Fact) -> dict[str, Any]:
             }
             for claim in conflict.claims
         ]
+    if fact.invalid_at_us is not None:
+        shown["true_until"] = as_text(fact.invalid_at_us)
     if fact.replaced_by:
         shown["replaced_by"] = [*fact.replaced_by]
     return shown

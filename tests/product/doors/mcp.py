@@ -68,6 +68,7 @@ def _memory(fact: Any, *, weak: bool = False) -> dict[str, Any]:
     claims = [ids.get(claim.dot, {}) | _claim(claim) for claim in fact.as_conflict().claims]
     contested = {"contested": claims} if fact.contested or ids else {}
     contested |= {"replaced_by": [*fact.replaced_by]} if fact.replaced_by else {}
+    contested |= {"true_until": as_text(fact.invalid_at_us)} if fact.invalid_at_us else {}
     return {"id": fact.id, **_claim(fact), **contested, **({"weak": True} if weak else {})}
 
 

@@ -128,6 +128,8 @@ def _memory_of(fact: Fact) -> dict[str, Any]:
         "created_at": as_text(fact.recorded_at_us if created_us is None else created_us),
         "updated_at": as_text(fact.recorded_at_us),
         "expiration_date": last_day,
+        **({} if fact.invalid_at_us is None else {"invalid_at": as_text(fact.invalid_at_us)}),
+        **({"outdated_by": [*fact.replaced_by]} if fact.replaced_by else {}),
     }
 
 

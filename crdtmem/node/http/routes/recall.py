@@ -116,6 +116,9 @@ class RecalledAnswer(AnswerModel):
     filtered: list[str] = Field(
         [], description="The ids of facts that replace or contradict a hit, but fail the filter."
     )
+    trusted: list[str] = Field(
+        [], description="The ids of the hits that keep their place against those of lower trust."
+    )
 
 
 class LeftOutAnswer(AnswerModel):
