@@ -23,7 +23,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 HERE = Path(__file__).resolve().parent
 ENVIRONMENTS = ROOT / ".integrations"
-_QUIET = {"MEM0_TELEMETRY": "false"}
+QUIET = {"MEM0_TELEMETRY": "false"}
 """Variables that keep frameworks from sending data. pytest imports a package named like the folder
 of its tests before any ``conftest``, which is too early for that to set them."""
 
@@ -89,7 +89,7 @@ def versions(name: str, python: Path) -> str:
 def test(name: str, python: Path, options: list[str]) -> tuple[str, bool]:
     """Run the tests of an integration; return what pytest printed, and whether all passed."""
     environment = {
-        **os.environ, **_QUIET, "TESTED_INTEGRATION": name, "PYTHONPATH": str(ROOT)
+        **os.environ, **QUIET, "TESTED_INTEGRATION": name, "PYTHONPATH": str(ROOT)
     }  # fmt: skip
     command = [str(python), "-m", "pytest", str(HERE / name), "-q", "-m", "", "-n", "2", *options]
     command += ["-o", f"cache_dir={ENVIRONMENTS / name / 'cache'}"]

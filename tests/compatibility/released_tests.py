@@ -1,0 +1,155 @@
+"""Runs the tests of the last release's public API against today's tree.
+
+A list of names cannot show that a call has changed its behaviour; the release's own tests can. They
+are taken from git into a temporary folder, with the release's manual and with links to today's
+packages. ``public_tests`` chooses among them. A test that fails is a break, unless
+``differences.toml`` gives the reason.
+
+Arguments that begin with ``tests/`` choose files or folders of the release; other options go to
+pytest. The tests of an integration run in its environment, as under ``tests.integrations``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import io
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from tests import outcomes
+from tests.capabilities import ROOT
+from tests.compatibility import expected_differences
+from tests.compatibility.expected_differences import LIST, Difference, read_differences
+from tests.compatibility.offered import PACKAGES
+from tests.compatibility.public_tests import Suite
+from tests.compatibility.released_node import LAST_RELEASE, WHEELS
+from tests.integrations.__main__ import QUIET, install
+
+QUICK = ("tests/api/", "tests/facts/", "tests/server/")
+"""The folders of ``--quick``, which leaves out slow tests and those that start processes."""
+
+_WAITING = ("tests/facts/test_judging.py", "tests/server/test_deadlines.py")
+"""``--quick`` also leaves out these files, which mostly wait for the clock."""
+
+_PLUGIN = Path(expected_differences.__file__)
+
+
+def absence(checkout: Path, commit: str) -> str | None:
+    """Return why the files of a commit cannot be had from a checkout, or ``None`` if they can."""
+    if shutil.which("git") is None:
+        return "git is not installed"
+    command = ["git", "cat-file", "-e", f"{commit}^{{tree}}"]
+    if subprocess.run(command, cwd=checkout, capture_output=True, check=False).returncode:
+        return f"this checkout lacks commit {commit}: run `git fetch --unshallow`, or use a clone"
+    return None
+
+
+def unpack(checkout: Path, commit: str, home: Path) -> None:
+    """Fill a folder with the files of a commit, but with the packages and the list of today."""
+    command = ["git", "archive", commit, "--", ".", *(f":!{name}" for name in PACKAGES)]
+    with tarfile.open(fileobj=io.BytesIO(subprocess.check_output(command, cwd=checkout))) as files:
+        files.extractall(home, filter="data")
+    for name in PACKAGES:
+        (home / name).symlink_to(checkout / name)
+    (home.parent / "shared").symlink_to(checkout.parent / "shared")
+    shutil.copy(_PLUGIN, home)
+    shutil.copy(checkout / "tests" / "compatibility" / LIST, home)
+
+
+def replace_helpers(checkout: Path, home: Path, listed: Sequence[Difference]) -> Iterator[str]:
+    """Put today's helpers in the place of the listed ones; yield what is wrong with the entries."""
+    for name in {name for difference in listed for name in difference.helpers}:
+        if not ((home / name).is_file() and (checkout / name).is_file()):
+            yield f"the helper {name} is not in both versions"
+        elif (home / name).read_bytes() == (checkout / name).read_bytes():
+            yield f"the helper {name} no longer differs"
+        else:
+            shutil.copy(checkout / name, home / name)
+
+
+def wrong_entries(suite: Suite, listed: Sequence[Difference]) -> Iterator[str]:
+    """Yield each entry that has no reason, or names no public test."""
+    for difference in listed:
+        if not difference.reason.strip():
+            yield f"no reason is given for {', '.join([*difference.tests, *difference.helpers])}"
+        for pattern in difference.tests:
+            file, _, name = pattern.partition("[")[0].partition("::")
+            if name not in suite.public_tests(file):
+                yield f"no public test of the release is called {pattern}"
+
+
+def _integration_of(file: str) -> str:
+    parts = file.split("/")
+    return parts[2] if parts[1] == "integrations" and len(parts) > 3 else ""
+
+
+def _pytest(home: Path, integration: str, arguments: Sequence[str]) -> int:
+    """Run pytest in the environment of an integration, or without one in this environment."""
+    python = install(integration, fresh=False) if integration else sys.executable
+    environment = {**os.environ, **QUIET, "TESTED_INTEGRATION": integration}
+    environment |= {"PYTHONPATH": str(home), "CRDTMEM_DEEP": "0"}
+    # A module that has moved warns of it, and works.
+    command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", "-Wignore::DeprecationWarning", "-q"]
+    return subprocess.run([*command, *arguments], cwd=home, env=environment, check=False).returncode
+
+
+def run(checkout: Path, release: str, commit: str, given: Sequence[str], *, quick: bool) -> bool:
+    """Run the public tests of a release; return whether exactly the listed ones have failed."""
+    chosen = tuple(one for one in given if one.startswith("tests/"))
+    options = ["-m", "not slow and not property" if quick else "not deep"]
+    options += ["-n=0"] if quick else []
+    options += [one for one in given if one not in chosen]
+    offered = checkout / "tests" / "compatibility" / f"{release}.txt"
+    with tempfile.TemporaryDirectory() as folder:
+        home = Path(folder).resolve() / release
+        unpack(checkout, commit, home)
+        listed = read_differences(home)
+        problems = [*replace_helpers(checkout, home, listed)]
+        suite = Suite(home, offered.read_text(encoding="utf-8").splitlines())
+        if problems := [*problems, *wrong_entries(suite, listed)]:
+            print("\n".join(f"{LIST}: {problem}" for problem in problems), file=sys.stderr)
+            return False
+        within = chosen or (QUICK if quick else "")
+        files = [file for file in suite.files() if file.startswith(within)]
+        files = [file for file in files if chosen or not (quick and file in _WAITING)]
+        files = suite.reduce(files, with_processes=not quick)
+        statuses = set()
+        for integration in sorted(set(map(_integration_of, files))):
+            some = [file for file in files if _integration_of(file) == integration]
+            print(f"=== {len(some)} files of {release} {integration}".rstrip(), flush=True)
+            statuses.add(_pytest(home, integration, [*options, *some]))
+    statuses.discard(pytest.ExitCode.NO_TESTS_COLLECTED)
+    if not statuses:
+        print(f"no public test of {release} was chosen", file=sys.stderr)
+    return statuses == {pytest.ExitCode.OK}
+
+
+def main(arguments: Sequence[str], checkout: Path = ROOT) -> int:
+    """Run the command."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.compatibility.released_tests", description=__doc__
+    )
+    parser.add_argument("--quick", action="store_true", help="only a minute's part, on one core")
+    parser.add_argument("--outcomes", type=Path, help="keep outcomes in this folder, for .ci/run")
+    known, given = parser.parse_known_args(arguments)
+    commit = WHEELS[LAST_RELEASE]
+    if reason := absence(checkout, commit):
+        print(f"skipped the tests of {LAST_RELEASE}: {reason}", file=sys.stderr)
+        if known.outcomes:
+            skipped = outcomes.Outcome(f"the tests of {LAST_RELEASE}", "skipped", reason)
+            outcomes.write(known.outcomes, [skipped])
+        return 0
+    given += [f"--outcomes={known.outcomes.resolve()}"] if known.outcomes else []
+    return 0 if run(checkout, LAST_RELEASE, commit, given, quick=known.quick) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,139 @@
+"""The tests of a release are chosen by their rule, and fail exactly where the list says so."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests import outcomes
+from tests.capabilities import needs
+from tests.compatibility import released_tests
+from tests.compatibility.public_tests import Suite
+
+FILE = "tests/api/test_planted.py"
+PLANTED = {
+    "tests/__init__.py": "",
+    "tests/memories.py": "import crdtmem\nfrom crdtmem import inner\nopened = crdtmem.Memory\n",
+    "tests/helpers.py": """
+from crdtmem import Memory
+from crdtmem.gone import Kernel
+
+def kernel(): return Kernel()
+def memory(): return Memory()
+""",
+    FILE: """
+import subprocess
+import pytest
+from crdtmem import Memory, inner
+from tests.helpers import kernel, memory
+from tests.memories import opened
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_public(number): assert Memory().double(number) == 2 * number
+def test_through_harness(): assert opened()
+def test_through_helper(): assert memory()
+def test_with_process(): assert Memory(), subprocess
+def test_without_product(): assert False
+def test_internal_import(): assert inner, Memory
+def test_internal_helper(): assert kernel(), Memory
+def test_internal_fixture(state): assert Memory
+@pytest.mark.usefixtures("state")
+def test_marked_with_internal_fixture(): assert Memory
+def test_private_attribute(): assert Memory()._state
+def test_patched(monkeypatch): monkeypatch.setattr(Memory, "double", None)
+
+@pytest.fixture
+def state(): return Memory().engine
+""",
+    "tests/api/test_automatic.py": """
+import pytest
+from crdtmem import Memory
+
+@pytest.fixture(autouse=True)
+def packed(): Memory().runtime
+def test_public_but_for_the_fixture(): assert Memory
+""",
+}
+PRODUCT = "inner = 1\nclass Memory:\n    def double(self, number): return {}\n"
+
+
+def plant(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def test_rule_chooses_the_tests_that_use_only_offered_names(tmp_path: Path) -> None:
+    plant(tmp_path, PLANTED)
+    suite = Suite(tmp_path, ["Memory(url)"])
+    quick = ["test_public", "test_through_harness", "test_through_helper"]
+    assert suite.public_tests(FILE, with_processes=False) == quick
+    assert suite.public_tests(FILE) == [*quick, "test_with_process"]
+    assert suite.reduce(suite.files()) == [FILE]
+    reduced = (tmp_path / FILE).read_text()
+    assert reduced.count("\n") == PLANTED[FILE].count("\n")
+    assert not any(word in reduced for word in ("inner", "kernel", "state", "assert False"))
+    assert "Kernel" not in (tmp_path / "tests/helpers.py").read_text()
+    assert (tmp_path / "tests/memories.py").read_text() == PLANTED["tests/memories.py"]
+
+
+def test_checkout_without_history_is_reported_as_a_skip(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    needs("git")
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    assert released_tests.main([f"--outcomes={tmp_path / 'step'}"], tmp_path) == 0
+    assert "git fetch --unshallow" in capsys.readouterr().err
+    assert [one.verdict for one in outcomes.read(tmp_path / "step")] == ["skipped"]
+
+
+def entry(*, reason: str = "Squares.", **names: list[str]) -> str:
+    return f"[[difference]]\nreason = {reason!r}\n" + "".join(
+        f"{k} = {v}\n" for k, v in names.items()
+    )
+
+
+SQUARES = {"crdtmem/__init__.py": PRODUCT.format("number**2")}
+WITHOUT_INNER = {
+    "crdtmem/__init__.py": PRODUCT.format("2 * number").replace("inner", "renamed"),
+    "tests/memories.py": PLANTED["tests/memories.py"].replace("inner", "renamed"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("today", "listed", "passes", "printed"),
+    [
+        ({}, "", True, "5 passed"),
+        (SQUARES, "", False, f'tests = [\n    "{FILE}::test_public[1]",\n]'),
+        (SQUARES, entry(tests=[f"{FILE}::test_public[1]"]), True, "4 passed, 1 xfailed"),
+        (SQUARES, entry(tests=[f"{FILE}::test_public"]), False, "no longer differ"),
+        (SQUARES, entry(tests=[f"{FILE}::test_public[1]"], reason=""), False, "no reason"),
+        ({}, entry(tests=[f"{FILE}::test_public[3*]"]), False, "no test is called"),
+        ({}, entry(tests=[f"{FILE}::test_patched"]), False, "no public test"),
+        (WITHOUT_INNER, "", False, "cannot import name 'inner'"),
+        (WITHOUT_INNER, entry(helpers=["tests/memories.py"]), True, "5 passed"),
+        ({}, entry(helpers=["tests/memories.py"]), False, "no longer differs"),
+    ],
+)
+def test_run_passes_only_if_exactly_the_listed_tests_fail(
+    today: dict[str, str],
+    listed: str,
+    passes: bool,
+    printed: str,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    needs("git")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    plant(tmp_path, PLANTED | {"crdtmem/__init__.py": PRODUCT.format("2 * number")})
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    for command in (["init", "-q"], ["add", "."], ["commit", "-qm", "release"]):
+        subprocess.run([*git, *command], check=True)
+    lists = {"1.0.txt": "Memory()", "differences.toml": listed}
+    plant(tmp_path, today | {f"tests/compatibility/{name}": text for name, text in lists.items()})
+    assert released_tests.run(tmp_path, "1.0", "HEAD", [], quick=False) == passes
+    assert printed in "".join(capfd.readouterr())
