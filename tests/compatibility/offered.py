@@ -63,10 +63,15 @@ PROTOCOLS = {
 
 def source_of(module: str) -> ast.Module:
     """Return the syntax tree of a module, which is not run: its libraries may be absent."""
-    spec = find_spec(module)
-    if spec is None or spec.origin is None:
-        raise ModuleNotFoundError(module)
-    return ast.parse(Path(spec.origin).read_text(encoding="utf-8"))
+    top, *below = module.split(".")
+    # To find a module below a package, Python would import that package.
+    spec = find_spec(top)
+    for folder in (spec and spec.submodule_search_locations) or ():
+        path = Path(folder, *below)
+        for file in (path / "__init__.py", path.with_suffix(".py")):
+            if file.is_file():
+                return ast.parse(file.read_text(encoding="utf-8"))
+    raise ModuleNotFoundError(module)
 
 
 @cache

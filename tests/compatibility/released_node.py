@@ -33,7 +33,9 @@ def unpacked(version: str, program: Path) -> dict[str, str]:
         program.parent.mkdir(parents=True, exist_ok=True)
         with zipfile.ZipFile(wheel) as packed:
             program.symlink_to(cached(name, packed.extractall))
-    return os.environ | {"PYTHONPATH": str(program)}
+    # A node would take the depth of the tests for a misspelled setting.
+    inherited = {name: value for name, value in os.environ.items() if name != "CRDTMEM_DEEP"}
+    return inherited | {"PYTHONPATH": str(program)}
 
 
 class ReleasedNode:

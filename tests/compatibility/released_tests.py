@@ -95,7 +95,8 @@ def _pytest(home: Path, integration: str, arguments: Sequence[str]) -> int:
     """Run pytest in the environment of an integration, or without one in this environment."""
     python = install(integration, fresh=False) if integration else sys.executable
     environment = {**os.environ, **QUIET, "TESTED_INTEGRATION": integration}
-    environment |= {"PYTHONPATH": str(home), "CRDTMEM_DEEP": "0"}
+    environment["PYTHONPATH"] = str(home)
+    environment.pop("CRDTMEM_DEEP", None)
     # A module that has moved warns of it, and works.
     command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", "-Wignore::DeprecationWarning", "-q"]
     return subprocess.run([*command, *arguments], cwd=home, env=environment, check=False).returncode
