@@ -448,9 +448,9 @@ class Engine:
         """Note that a connection to a peer is open."""
         return self.sync.connected(peer, now_us, initiator=initiator)
 
-    def receive(self, peer: Any, data: bytes, now_us: int) -> list[Effect]:
-        """Handle bytes from a peer."""
-        return self.sync.receive(peer, data, now_us)
+    def receive(self, peer: Any, data: bytes, now_us: int, unopened: int = 0) -> list[Effect]:
+        """Handle bytes from a peer: see ``Sync.receive``."""
+        return self.sync.receive(peer, data, now_us, unopened)
 
     def disconnected(self, peer: Any, now_us: int) -> list[Effect]:
         """Note that a connection to a peer is closed."""

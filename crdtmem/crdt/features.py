@@ -53,6 +53,9 @@ MARKED_COPIES: Final = "marked-copies"
 SPACE_BUCKETS: Final = "space-buckets"
 """Announced by members that compare only the spaces whose digests differ. No data needs it."""
 
+PACED_CONNECTIONS: Final = "paced-connections"
+"""Announced by members that read bulk frames in pieces, and resume transfers. No data needs it."""
+
 TASK_SCHEDULING: Final = "task-scheduling"
 """Announced by members that keep the due times, priorities, keys and cancellations of tasks."""
 
@@ -204,6 +207,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.5.0",
         "tells the name of a task's worker from the author of its API key",
         [Trace(REGISTER, TASKS_LABEL, in_value=_names_key_author)],
+    ),
+    PACED_CONNECTIONS: Feature(
+        "0.5.0", "reads large frames in pieces, and resumes a transfer that broke", _NO_DATA
     ),
     CLAIMS_FOR_PERSONS: Feature(
         "0.5.0", "gives a claim for one person no task about another", _NO_DATA

@@ -647,6 +647,9 @@ class FlowControlSettings(Section):
     credit_window_bytes: Annotated[int, Field(ge=64 * 1024)] = 8 * _MIB
     """Bytes that a peer may send before earlier ones are acknowledged. At least limits.frame_bytes.
     A higher value fills links with a long round trip, and takes more memory per slow peer."""
+    compress: bool = True
+    """Whether a backlog is compressed on a link that is slower than the compression. The sizes of
+    packets then say something about their content to a listener on that link."""
 
 
 class MeshSettings(Section):

@@ -57,10 +57,16 @@ class Reply:
 
 @hashable_dataclass(slots=True)
 class Send:
-    """Send one frame to a peer's connection."""
+    """Send one frame to a peer's connection.
+
+    Frames that are ``is_bulk`` keep their order, but others may overtake them. The peer holds the
+    first ``skipped`` bytes of the frame already. Both only allow something: see ``sync.lanes``.
+    """
 
     peer: Any
     frame: bytes
+    is_bulk: bool = False
+    skipped: int = 0
 
 
 @hashable_dataclass(slots=True)

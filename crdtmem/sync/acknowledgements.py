@@ -75,6 +75,10 @@ class Acknowledger:
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
         if changed or to_forward:
+            if session.owes_own:
+                # It may overtake our batches, and counts for stability only once those are joined.
+                own, session.owes_own = self.host.replica_id, False
+                changed[own] = self.host.state.vector.get(own, 0)
             session.acknowledged.update(changed)
             effects.append(session.send(Acknowledge(changed, to_forward)))
         if effects:

@@ -14,7 +14,8 @@ Every correction is durable and raises an alarm. If a replica wrote two historie
 do not stand for equal deltas, and the connection is closed (see ``handshake``).
 
 Reading a large store takes longer than a round may rest. So a replica that waits for its store
-sends a ``SnapshotBatches`` without batches from time to time, which earlier versions ignore.
+sends a ``SnapshotBatches`` without batches from time to time, which earlier versions ignore. So
+does a replica that is still receiving the peer's message.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from crdtmem.sync.differing_spaces import ALL_SPACES, DifferingSpaces
 from crdtmem.sync.handshake import histories_differ
 from crdtmem.sync.messages import (
     ComparisonAnswer,
+    ReconcileExpand,
     ReconcileOffer,
     RepairEntries,
     RepairFind,
@@ -305,6 +307,11 @@ class Repair:
             followed.moved_us = now_us
             self._end_comparison(followed)
 
+    def expanded(self, session: PeerSession, transfer: int, now_us: int) -> None:
+        """Keep a round whose leader still compares."""
+        if (followed := self._following(session, transfer)) is not None:
+            followed.moved_us = now_us
+
     def _end_comparison(self, followed: _Round) -> None:
         """Free the pinned dots, and their place among the transfers, once the search begins."""
         self._outbound.refused(followed.session, followed.transfer)
@@ -440,10 +447,11 @@ class Repair:
         if led is not None and led.requester is not None and led.requester.is_sorting:
             effects += self._compared(led, led.requester.sort(now_us), now_us)
         for round_ in (self._led, *self._followed.values()):
-            if round_ is not None and now_us < round_.reads_until_us:
+            if round_ is not None and self._is_busy(round_, now_us):
                 round_.moved_us = now_us
+                alive = ReconcileExpand if round_.requester else SnapshotBatches
                 if round_.transfer:
-                    effects.append(round_.session.send(SnapshotBatches(round_.transfer, ())))
+                    effects.append(round_.session.send(alive(round_.transfer, ())))
         stale_us = now_us - self._config.transfer_us
         if self._led is not None and self._led.moved_us <= stale_us:
             effects += self._give_up("no progress")
@@ -453,6 +461,12 @@ class Repair:
         if self.active:
             self._wake_by(now_us + self._config.keep_alive_us)
         return effects
+
+    def _is_busy(self, round_: _Round, now_us: int) -> bool:
+        """Return whether the store is read for a round, or its next message may be arriving."""
+        # A write voids a round, so no endless backlog of batches keeps it.
+        is_arriving = now_us < round_.session.patient(now_us, self._config.transfer_us)
+        return now_us < round_.reads_until_us or (is_arriving and self._is_current(round_))
 
 
 def _bounded(parts: Iterable[bytes], limit_bytes: int) -> Iterator[bytes]:

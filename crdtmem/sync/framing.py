@@ -77,6 +77,10 @@ class FrameReader:
         """Return how many bytes of an unfinished frame are held."""
         return len(self._buffer)
 
+    def unfinished(self) -> bytes:
+        """Return the bytes of the unfinished frame."""
+        return bytes(self._buffer)
+
     def feed(self, data: bytes) -> Iterator[Message]:
         """Take the next piece and yield the messages that it completes.
 

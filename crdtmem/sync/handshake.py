@@ -15,7 +15,7 @@ replica. This is the state transfer of virtual synchrony (Birman and Joseph).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from crdtmem.errors import ForkDetected, ProtocolMismatch, RemoteError, WrongCluster
@@ -27,8 +27,10 @@ from crdtmem.sync.session import PROTOCOL_VERSIONS, PeerSession, SyncHost
 class StateSource:
     """Chooses the one session from which a newcomer takes state; a member takes from all."""
 
-    def __init__(self, host: SyncHost) -> None:
+    def __init__(self, host: SyncHost, awaited: Callable[[], int] = lambda: 0) -> None:
+        """``awaited`` returns the replica whose broken transfer may go on soon, or 0."""
         self._host = host
+        self._awaited = awaited
         self._session: PeerSession | None = None
         self._avoided: PeerSession | None = None
 
@@ -37,7 +39,7 @@ class StateSource:
         if not self._host.newcomer:
             return True
         held = self._session
-        is_free = held is None or held.closed
+        is_free = (held is None or held.closed) and self._awaited() in (0, session.replica)
         if is_free and session is not self._avoided and session.vector.get(session.replica, 0):
             # The peer has written under its id, so it is a member.
             self._session, self._avoided = session, None

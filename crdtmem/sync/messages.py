@@ -13,8 +13,8 @@ replica drew: parts of an abandoned transfer are dropped.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import fields
-from typing import Any, ClassVar, Final, Self
+from dataclasses import field, fields
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_MASK
@@ -27,6 +27,9 @@ _FEATURES_LIMIT: Final = 256
 MOST_BUCKETS: Final = 1 << 15
 BUCKET_BYTES: Final = 8
 """The most buckets of spaces in a comparison, and the size of a bucket's sum."""
+
+MOST_BEGINNINGS: Final = 4
+"""The most broken frames whose beginnings a replica keeps."""
 
 
 def check(fine: bool, what: str) -> None:
@@ -226,6 +229,28 @@ class SnapshotRefuse(Message):
         """Check the fields."""
         transfer, reason = parts
         return cls(number(transfer), text(reason))
+
+
+@hashable_dataclass(slots=True)
+class SnapshotProgress(Message):
+    """Says how many messages of a transfer have arrived, and that its receiver still waits.
+
+    Counted are the offer, chunks, batches and the end. With ``resumes`` it comes over a new
+    connection, on which the sender goes on after these messages.
+    """
+
+    CODE: ClassVar[int] = 73
+
+    transfer: int
+    messages: int
+    resumes: bool
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        transfer, messages, resumes = parts
+        check(type(resumes) is bool, "a flag")
+        return cls(number(transfer), number(messages), resumes)
 
 
 # ------------------------------------------------------------------ reconciliation
@@ -497,6 +522,54 @@ class EventsPart(Message):
 # ------------------------------------------------------------------ connections
 
 
+class Beginning(NamedTuple):
+    """The part of a frame that has arrived: the frame's header, the part's size, and its hash."""
+
+    header: bytes
+    size: int
+    digest: bytes
+
+
+@hashable_dataclass(slots=True)
+class Piece(Message):
+    """Carries the next bytes of the bulk lane (``lanes``); compressed if it has ``plain_bytes``.
+
+    ``waited_us`` is how long the bytes after it have waited at the sender; 0 if there are none.
+    """
+
+    CODE: ClassVar[int] = 71
+
+    waited_us: int
+    plain_bytes: int
+    data: bytes
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields."""
+        return self.waited_us, self.plain_bytes, self.data
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        waited_us, plain_bytes, data = parts
+        return cls(number(waited_us), number(plain_bytes), byte_string(data))
+
+
+@hashable_dataclass(slots=True)
+class Resume(Message):
+    """Says that the bulk lane goes on after the first ``size`` bytes of a frame that broke off."""
+
+    CODE: ClassVar[int] = 72
+
+    header: bytes
+    size: int
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        header, size = parts
+        return cls(sized(header, 8), positive(size))
+
+
 @hashable_dataclass(slots=True)
 class Hello(Message):
     """Introduces a replica: the first message on a connection, from either side.
@@ -506,7 +579,9 @@ class Hello(Message):
     ``vector``, the hash of its last batch; ``credit_bytes`` is what the receiver may send before
     more is granted; ``address`` is where peers can connect; ``peers`` is how many peers are
     configured; ``features`` names the optional formats that the replica can read (see
-    ``crdt.features``); ``identity`` is the public key of its node.
+    ``crdt.features``); ``identity`` is the public key of its node; ``beginnings`` are those of
+    frames that broke off; ``requested`` are deltas that it fetches by requests, so that their
+    origin need not send them.
     """
 
     CODE: ClassVar[int] = 1
@@ -527,6 +602,8 @@ class Hello(Message):
     peers: int = 0
     features: tuple[str, ...] = ()
     identity: str = ""
+    beginnings: tuple[Beginning, ...] = ()
+    requested: VersionVector = field(default_factory=VersionVector)
 
     def body(self) -> tuple[Any, ...]:
         """Return the magic word, then the fields; hashes in the order of the vector."""
@@ -548,6 +625,8 @@ class Hello(Message):
             self.peers,
             self.features,
             self.identity,
+            [[*one] for one in self.beginnings],
+            self.requested.flat(),
         )
 
     @classmethod
@@ -558,6 +637,8 @@ class Hello(Message):
         (peers,) = rest[6:7] or (0,)
         (features,) = rest[7:8] or ((),)
         (identity,) = rest[8:9] or ("",)
+        beginnings, requested = rest[9:11] if len(rest) > 10 else ((), ())
+        check(len(array(beginnings)) <= MOST_BEGINNINGS, "the beginnings")
         check(len(array(features)) <= _FEATURES_LIMIT, "the features")
         check(magic == MAGIC, "the magic word")
         lowest, highest = versions
@@ -583,6 +664,8 @@ class Hello(Message):
             number(peers),
             tuple([text(name) for name in features]),
             text(identity),
+            tuple([Beginning(sized(a, 8), positive(n), sized(b, 16)) for a, n, b in beginnings]),
+            vector_in(requested),
         )
 
 
@@ -713,7 +796,7 @@ class Request(Message):
 
 @hashable_dataclass(slots=True)
 class Gap(Message):
-    """Answers a request below the log, which begins at ``floor`` for that replica."""
+    """Ends a request unserved; the log begins at ``floor`` for that replica, or 0 if unknown."""
 
     CODE: ClassVar[int] = 6
 
@@ -815,3 +898,10 @@ class Prune(Message):
         """Check the list."""
         (origins,) = parts
         return cls(frozenset(map(positive, array(origins))))
+
+
+BULK: Final = frozenset({
+    Batches, Gap, SnapshotOffer, SnapshotChunk, SnapshotBatches, SnapshotEnd, ReconcileOnly,
+    ReconcileOffer, ReconcileRanges, RepairFound, RepairSettle, RepairEntries, EventsPart,
+})  # fmt: skip
+"""The messages of the bulk lane: data, and what has to stay in order with it."""

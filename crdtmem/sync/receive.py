@@ -4,8 +4,9 @@ A batch whose dependencies are here or on their way returns its credit when it i
 pace of the disk. An early batch waits in the bounded inbox and returns its credit at once, or it
 would block the batches that it waits for. Every received byte is credited exactly once.
 
-A newcomer takes batches of one peer only. The other peers get no new credit until it accepts their
-batches, or each would send its whole log only to have it dropped.
+A newcomer takes batches of one peer only. The other peers get no credit until it accepts their
+batches, or each would send its log only to have it dropped. Nor do the other peers get new credit
+while a snapshot arrives, which has their batches too.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from crdtmem.sync.handshake import StateSource, fork_lost, histories_differ
 from crdtmem.sync.messages import Batches
 from crdtmem.sync.requests import Requests
 from crdtmem.sync.session import PeerSession, SyncHost
+from crdtmem.sync.snapshot_receive import SnapshotReceiver
 
 FORKED: Final = "forked"
 """The code that refuses a peer because another history of its id was joined here."""
@@ -37,7 +39,9 @@ class BatchReceiver:
         requests: Requests,
         state_source: StateSource,
         broadcast_tree: BroadcastTree,
+        inbound: SnapshotReceiver,
     ) -> None:
+        self._inbound = inbound
         self.host = host
         self.state_source = state_source
         self.broadcast_tree = broadcast_tree
@@ -60,10 +64,19 @@ class BatchReceiver:
         session.take_credit(sum(map(len, message.batches)))
         for data in message.batches:
             effects += self._take(session, data, now_us)
-        if self.is_paused or not self.state_source.accepts_from(session):
-            self.withholds_credit = True
-            return effects
-        return effects + session.granted()
+        return effects + self._granted(session)
+
+    def _granted(self, session: PeerSession) -> list[Effect]:
+        """Return the frame that grants a session its credit, unless that is withheld now."""
+        is_held = self.is_paused or self._inbound.is_arriving or not session.open
+        # Batches and transfers share one credit. Return it even for dropped batches, or the
+        # transfer would stall.
+        if self._inbound.receives_from(session) or (
+            not is_held and self.state_source.accepts_from(session)
+        ):
+            return session.granted()
+        self.withholds_credit = True
+        return []
 
     def _take(self, session: PeerSession, data: bytes, now_us: int) -> list[Effect]:
         """Offer one batch to the host, and account for its credit, its source and its forks."""
@@ -159,7 +172,7 @@ class BatchReceiver:
         if not self.withholds_credit:
             return []
         self.withholds_credit = self.host.newcomer
-        return [effect for session in accepted for effect in session.granted()]
+        return [effect for session in accepted for effect in self._granted(session)]
 
     def return_credit(self) -> list[Effect]:
         """Return the credit of batches that are published, and of those that can no longer be."""
@@ -178,8 +191,8 @@ class BatchReceiver:
             settled += self._release_all_unsettled()
         for session, size in settled:
             session.return_credit(size)
-        touched = () if self.is_paused else dict.fromkeys(session for session, _ in settled)
-        return [effect for session in touched for effect in session.granted()]
+        touched = dict.fromkeys(session for session, _ in settled if not session.closed)
+        return [effect for session in touched for effect in self._granted(session)]
 
     def _release_all_unsettled(self) -> list[tuple[PeerSession, int]]:
         """Stop tracking all batches that await publication; return the session and size of each.

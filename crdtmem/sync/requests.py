@@ -3,7 +3,8 @@
 An origin sends its deltas to all peers, and relays forward them. So a gap is requested from a relay
 after a short delay without progress, and from its origin after a longer one. Only what closes the
 gap is progress: the later deltas of an origin that keeps writing say nothing about the earlier
-ones.
+ones. But nothing is requested while it may be among the bytes that are arriving, or a backlog would
+cross a thin link twice.
 
 A gap is requested in *windows*, each as large as half of the inbox by the sizes of the batches that
 came before. The other half is for batches that arrive unrequested. So requested batches find room
@@ -28,6 +29,9 @@ from crdtmem.sync.session import PeerSession, SyncConfig
 
 _FIRST_WINDOW_DELTAS: Final = 256
 """The deltas in the first window of a gap: few, since the size of its batches is not known yet."""
+
+_RETRANSMIT_US: Final = 200_000
+"""The shortest time after which TCP sends a lost segment again."""
 
 
 @lean_dataclass(slots=True)
@@ -108,6 +112,11 @@ class Requests:
         """Return how many deltas are known to be missing beyond ``vector``."""
         return sum(max(0, gap.known - vector.get(one, 0)) for one, gap in self._gaps.items())
 
+    def goals(self) -> VersionVector:
+        """Return the deltas that are being fetched by requests, for origins that connect now."""
+        asked = self._gaps.items()
+        return VersionVector({one: gap.goal for one, gap in asked if gap.session and gap.goal})
+
     def clear(self) -> None:
         """Forget all gaps, with what had arrived beyond them."""
         self._gaps.clear()
@@ -163,7 +172,7 @@ class Requests:
         """
         plan = RequestPlan({}, None)
         self.next_us = None
-        opened = [session for session in sessions if session.open]
+        sessions = list(sessions)
         for replica, gap in list(self._gaps.items()):
             joined = have.get(replica, 0)
             if joined >= gap.known:
@@ -185,7 +194,7 @@ class Requests:
             if following is None:
                 self._wake_at(gap.checked_us + self._config.request_us)
                 continue
-            holders = self._request_range(plan, opened, replica, following, end, now_us)
+            holders = self._request_range(plan, sessions, replica, following, end, now_us)
             if holders and plan.snapshot_from is None:
                 plan.snapshot_from = min(
                     (session for session in holders if may_join(session.vector)),
@@ -205,13 +214,14 @@ class Requests:
         gap.received = received
         if gap.session is None:
             return
+        deadline_us = gap.session.patient(gap.deadline_us, self._config.request_us)
         if received >= gap.requested:
             gap.session = None
-        elif now_us >= gap.deadline_us:
+        elif now_us >= deadline_us:
             gap.session.failures += 1
             gap.session = None
         else:
-            self._wake_at(gap.deadline_us)
+            self._wake_at(deadline_us)
 
     def _next_range(self, gap: _Gap, joined: int, end: int) -> tuple[int, int] | None:
         """Return the first and last sequence to request next, up to ``end``.
@@ -264,7 +274,7 @@ class Requests:
         if not able:
             return holders
         if gap.received >= gap.goal:
-            due_us = gap.moved_us + self._wait_us(replica, able)
+            due_us = self._due_us(replica, first, sessions, now_us)
             if now_us < due_us:
                 self._wake_at(due_us)
                 return []
@@ -281,15 +291,28 @@ class Requests:
     def _wake_at(self, at_us: int) -> None:
         self.next_us = at_us if self.next_us is None else min(self.next_us, at_us)
 
-    def _wait_us(self, replica: int, able: list[PeerSession]) -> int:
-        """Return how long to wait for a gap to shrink by itself before requesting its deltas."""
-        pushed = any(session.replica == replica for session in able)
-        wait_us = self._config.push_us if pushed else self._config.relay_us
-        source = None if pushed else self._source(replica)
-        if source is not None:
+    def _due_us(self, replica: int, first: int, sessions: list[PeerSession], now_us: int) -> int:
+        """Return until when a gap from ``first`` on may shrink by itself, without a request."""
+        config, moved_us = self._config, self._gaps[replica].moved_us
+        origin = next((session for session in sessions if session.replica == replica), None)
+        if origin is not None and origin.gaps.get(replica, 0) > first:
+            origin = None
+        sender = origin or self._source(replica)
+        wait_us = config.relay_us
+        if origin is not None and origin.vector.get(replica, 0) >= first:
+            wait_us = config.push_us
+        elif origin is not None and now_us < origin.received_us + 2 * config.ping_us:
+            # Its first bytes may have been lost, and be sent again.
+            wait_us += min(_RETRANSMIT_US + 2 * _round_trip_us(origin), config.push_us)
+        elif origin is None and sender is not None:
             # The usual source may just be farther away than the peer that showed the gap.
-            wait_us += min(source.round_trip_us or 0, self._config.push_us)
-        return wait_us
+            wait_us += min(sender.round_trip_us or 0, config.push_us)
+        due_us = moved_us + wait_us
+        if origin is None:
+            # A peer that is introducing itself may be the origin, and then sends the range unasked.
+            greeting = [one.connected_us + config.push_us for one in sessions if not one.open]
+            due_us = max(due_us, min(max(greeting, default=0), moved_us + config.push_us))
+        return due_us if sender is None else sender.patient(due_us, config.request_us)
 
 
 def _snapshot_source_rank(

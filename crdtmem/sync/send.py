@@ -6,6 +6,12 @@ after the range that it requested, if there is one. When it has caught up, it ge
 directly again. Deltas of other replicas are forwarded only to peers that keep up; a peer requests
 what was left out.
 
+A request for batches that were sent on this connection may have crossed them. It is answered by a
+``Gap`` behind them, which ends the request: the peer then asks for what it still lacks.
+
+While a snapshot is being sent to a peer, that brings it the new batches too, and nothing else is
+sent.
+
 Per connection, at most one read of the log is outstanding, and at most one read or flight is
 queued. Nothing beyond the published vector is sent.
 """
@@ -44,7 +50,7 @@ class BatchSender:
         """Return whether new batches can follow directly on what the peer was sent."""
         return (
             session.own_sent == own[0].header.first - 1
-            and not session.outbox
+            and not (session.outbox or session.is_sent_state)
             and self.host.replica_id not in session.serving
             and (session.reading is None or session.reading[1] != self.host.replica_id)
             and sum(len(batch.data) for batch in own) <= session.credit_out
@@ -52,7 +58,7 @@ class BatchSender:
 
     def forward(self, session: PeerSession, batches: Sequence[Batch]) -> list[Effect]:
         """Forward newly published batches of other replicas, as far as the peer keeps up."""
-        keeps_up = not session.outbox
+        keeps_up = not (session.outbox or session.is_sent_state)
         room = session.credit_out
         for batch in batches:
             header, size = batch.header, len(batch.data)
@@ -75,7 +81,7 @@ class BatchSender:
     def pump(self, session: PeerSession) -> list[Effect]:
         """Send queued batches as far as the credit allows, then start the next read of the log."""
         effects: list[Effect] = [*session.flush()] if session.outbox else []
-        if session.outbox or session.reading is not None:
+        if session.outbox or session.reading is not None or session.is_sent_state:
             return effects
         own, first = self.host.replica_id, session.own_sent + 1
         last = self.host.state.vector.get(own, 0)
@@ -137,8 +143,27 @@ class BatchSender:
         """
         if len(session.serving) + len(message.ranges) > _RANGES:
             raise MalformedFrame(f"requests for over {_RANGES} ranges at once")
+        effects: list[Effect] = []
         for replica, first, last in message.ranges:
             if last > self.host.state.vector.get(replica, 0):
                 raise MalformedFrame("a request beyond what was acknowledged")
-            session.serve(replica, first, last)
-        return self.pump(session)
+            is_own = replica == self.host.replica_id
+            sent = session.flushed.get(replica, 0)
+            if not (first <= sent and _may_be_under_way(session)):
+                session.serve(replica, first, last)
+            elif first > session.deferred.get(replica, 0):
+                session.deferred[replica] = sent
+                effects.append(session.send(Gap(replica, session.own_floor if is_own else 0)))
+            elif session.lane is not None:
+                session.serve(replica, first, last)
+        return effects + self.pump(session)
+
+
+def _may_be_under_way(session: PeerSession) -> bool:
+    """Return whether a request may have crossed the batches that it asks for.
+
+    A peer without a lane repeats its request every ten seconds, however many bytes arrive. So it
+    is served only once its credit has returned, which it does by eighths of its window.
+    """
+    window = 0 if session.hello is None else session.hello.credit_bytes
+    return session.lane is not None or 8 * (window - session.credit_out) > window

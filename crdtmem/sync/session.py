@@ -28,7 +28,8 @@ from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Effect, Send
 from crdtmem.replica.install_snapshot import Installation
 from crdtmem.sync.framing import FrameReader, encode_frame
-from crdtmem.sync.messages import Batches, Credit, Hello, Message
+from crdtmem.sync.lanes import held_bytes
+from crdtmem.sync.messages import BULK, Batches, Beginning, Credit, Hello, Message
 
 PROTOCOL_VERSIONS: Final = (1, 1)
 """The lowest and highest protocol version that this program supports."""
@@ -65,6 +66,8 @@ class SyncConfig:
         is transferred. ``capture_bytes``: published batches by which a snapshot may lag.
         ``chunk_entries``: entries captured at once. ``turn_bytes``: what is sent before other work
         gets a turn. ``repair_dots``: dots that one round of repair settles.
+
+    Bytes of a backlog that arrive count as progress: see ``PeerSession.patient``.
     """
 
     credit_bytes: int = 8 * _MIB
@@ -93,6 +96,11 @@ class SyncConfig:
     def keep_alive_us(self) -> int:
         """The interval at which a replica shows that it still works on a transfer or repair."""
         return self.transfer_us // 3
+
+    @property
+    def resume_us(self) -> int:
+        """How long both ends keep a transfer whose connection broke."""
+        return 4 * self.transfer_us
 
 
 DEFAULT_SYNC: Final = SyncConfig()
@@ -247,6 +255,10 @@ class SessionInfo:
     credit_bytes: int
     queued_bytes: int
     vector: VersionVector
+    received_bytes: int = 0
+    backlog_us: int = 0
+    """When bytes last arrived of which more were on their way; 0 if never."""
+    peer_connections: frozenset[int] = frozenset()
 
 
 @dataclass(slots=True, eq=False)
@@ -308,6 +320,21 @@ class PeerSession:
     evicted: bool = False
     # The hash of the peer's vector and its digest, as it sent them last.
     digest: tuple[bytes, bytes] | None = None
+    # The frames of the bulk lane, if the peer has one; and the broken frames that the peer holds.
+    lane: FrameReader | None = None
+    beginnings: list[Beginning] = field(default_factory=list)
+    received_bytes: int = 0
+    backlog_us: int = 0
+    # Since when the next bytes have waited in the peer's lane, and since when a frame is arriving.
+    queued_since_us: int | None = None
+    unfinished_since_us: int | None = None
+    # Whether own batches were sent since an acknowledgement last named our own sequence.
+    owes_own: bool = False
+    # Per origin: the last delta that was sent, and that for which a request was last put off.
+    flushed: dict[int, int] = field(default_factory=dict)
+    deferred: dict[int, int] = field(default_factory=dict)
+    # Whether a snapshot is being sent, which brings the peer all that the log would.
+    is_sent_state: bool = False
 
     @property
     def open(self) -> bool:
@@ -321,7 +348,22 @@ class PeerSession:
 
     def send(self, message: Message) -> Send:
         """Return the effect that sends a message."""
-        return Send(self.peer, encode_frame(message))
+        frame = encode_frame(message)
+        if self.lane is None or type(message) not in BULK:
+            return Send(self.peer, frame)
+        skipped = held_bytes(frame, self.beginnings) if self.beginnings else 0
+        return Send(self.peer, frame, True, skipped)
+
+    def patient(self, deadline_us: int, silence_us: int) -> int:
+        """Return when to stop waiting for something that the peer should send by a deadline.
+
+        While bytes arrive that the peer had queued before the deadline, it may be behind them. Then
+        only ``silence_us`` without such bytes end the wait.
+        """
+        for since_us in (self.queued_since_us, self.unfinished_since_us):
+            if since_us is not None and since_us < deadline_us:
+                return max(deadline_us, self.backlog_us + silence_us)
+        return deadline_us
 
     def measured(self, sent_us: int, clock_us: int, now_us: int) -> None:
         """Update round-trip time and clock offset from a ping's time and the peer's clock."""
@@ -347,17 +389,17 @@ class PeerSession:
         """Add credit to be granted to the peer, for payload that no longer takes any."""
         self.owed += size
 
-    def grant(self) -> int:
-        """Return the credit to grant now; 0 below an eighth of the window."""
-        if self.owed * 8 < self.window:
+    def grant(self, *, at_once: bool = False) -> int:
+        """Return the credit to grant now; unless ``at_once``, 0 below an eighth of the window."""
+        if self.owed * 8 < self.window and not at_once:
             return 0
         granted, self.owed = self.owed, 0
         self.credit_in += granted
         return granted
 
-    def granted(self) -> list[Effect]:
+    def granted(self, *, at_once: bool = False) -> list[Effect]:
         """Return the frame that grants credit, if enough is due."""
-        granted = 0 if self.closed else self.grant()
+        granted = 0 if self.closed else self.grant(at_once=at_once)
         return [self.send(Credit(granted))] if granted else []
 
     # ------------------------------------------------------------------ sending
@@ -394,12 +436,14 @@ class PeerSession:
                     break
                 self.outbox.popleft()
                 self.outbox_bytes -= len(data)
+                self.flushed[replica] = max(self.flushed.get(replica, 0), last)
                 part.append(data)
                 size += len(data)
                 if replica not in self.forwarded:
                     # A batch of our own also acknowledges itself. A forwarded one does not, so the
                     # peer still needs an acknowledgement for it.
                     self.acknowledged[replica] = max(self.acknowledged.get(replica, 0), last)
+                    self.owes_own = self.lane is not None
             if not part:
                 break
             self.credit_out -= size
@@ -422,6 +466,9 @@ class PeerSession:
             self.credit_out,
             self.outbox_bytes,
             self.vector.copy(),
+            self.received_bytes,
+            self.backlog_us,
+            self.peer_connections,
         )
 
 

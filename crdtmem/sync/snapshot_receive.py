@@ -14,6 +14,9 @@ requests a whole snapshot, which joins batches as they come.
 While memory is short, a transfer that adds more keys than it removes is given up. The next one
 waits longer each time, until the node has caught up.
 
+A transfer whose connection breaks is kept, and goes on if the same peer returns. Another peer is
+asked only once the wait has cost as much time as the transfer had.
+
 Staged data returns its credit at once. Sorting our own dots and checking a digest take a second
 each for a million entries, so both are done in steps, with other work in between.
 """
@@ -43,6 +46,7 @@ from crdtmem.sync.messages import (
     SnapshotChunk,
     SnapshotEnd,
     SnapshotOffer,
+    SnapshotProgress,
     SnapshotRefuse,
     SnapshotRequest,
 )
@@ -88,6 +92,27 @@ class _IncomingTransfer:
     installing: VersionVector | None = None
     # Whether memory was short when it was requested.
     began_short_of_memory: bool = False
+    began_us: int = 0
+    # What has arrived: the messages that ``SnapshotProgress`` counts, and their bytes.
+    messages: int = 0
+    received_bytes: int = 0
+    # After its connection broke: until when no other peer is asked; 0 once that has passed.
+    awaited_until_us: int = 0
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether its connection has ended before the transfer."""
+        return self.session.closed and self.header is None
+
+    def note(self, size: int, now_us: int) -> None:
+        """Count a message that has arrived."""
+        self.messages, self.moved_us = self.messages + 1, now_us
+        self.received_bytes += size
+
+    def progress(self, *, resumes: bool = False) -> list[Effect]:
+        """Return the message that tells the sender what has arrived, if the sender reads it."""
+        told = SnapshotProgress(self.transfer, self.messages, resumes)
+        return [] if self.session.lane is None else [self.session.send(told)]
 
 
 class SnapshotReceiver:
@@ -119,6 +144,21 @@ class SnapshotReceiver:
         """The replica id of the peer whose state is being received or installed, 0 for none."""
         return 0 if self._incoming is None else self._incoming.session.replica
 
+    @property
+    def is_arriving(self) -> bool:
+        """Whether a transfer is under way: from its request until it is installed or breaks."""
+        return self._incoming is not None and not self._incoming.is_broken
+
+    @property
+    def received_bytes(self) -> int:
+        """The bytes of the present transfer that have arrived."""
+        return 0 if self._incoming is None else self._incoming.received_bytes
+
+    def awaited(self) -> int:
+        """Return the replica whose broken transfer is still worth waiting for, or 0."""
+        incoming = self._incoming
+        return incoming.session.replica if incoming and incoming.awaited_until_us else 0
+
     def receives_from(self, session: PeerSession) -> bool:
         """Return whether a transfer from this session has not ended yet."""
         incoming = self._incoming
@@ -128,6 +168,8 @@ class SnapshotReceiver:
         """Reset the wait between transfers: the node lacks nothing, or has installed a transfer."""
         self._memory_wait_us = _MEMORY_WAIT_US
         self.lacked_memory = self._is_outrun = False
+        if self._incoming is not None and self._incoming.is_broken:
+            self._incoming = None
 
     def memory_returned(self, now_us: int) -> None:
         """Note that memory is available again, so that the next transfer may begin at once.
@@ -139,6 +181,8 @@ class SnapshotReceiver:
 
     def may_request(self, now_us: int) -> bool:
         """Return whether no transfer is in progress, and the last one did not just fail."""
+        if self._incoming is not None and self._incoming.is_broken and not self.awaited():
+            return True
         if self._incoming is None and now_us < self._wait_until_us:
             self.next_us = self._wait_until_us
         return self._incoming is None and now_us >= self._wait_until_us
@@ -156,7 +200,8 @@ class SnapshotReceiver:
         base, staged = state.vector.copy(), state.beside()
         incoming = _IncomingTransfer(session, transfer, base, now_us, staged, Packer(staged))
         incoming.began_short_of_memory = self.is_memory_short
-        self._incoming, self.next_us = incoming, now_us + self._config.transfer_us
+        incoming.began_us = now_us
+        self._incoming, self.next_us = incoming, now_us + self._config.keep_alive_us
         request = session.send(SnapshotRequest(transfer, entries, base))
         if entries < self._config.reconcile_from:
             return [request]
@@ -178,7 +223,7 @@ class SnapshotReceiver:
         """Reset the stage: a whole snapshot begins, or begins again."""
         incoming = self._expected(session, message.transfer)
         if incoming is not None:
-            incoming.moved_us = now_us
+            incoming.note(0, now_us)
             incoming.staged = self._host.state.beside()
             incoming.staged.packing.expected_bytes = estimated_bytes(message.entries, 0)
             incoming.packer = Packer(incoming.staged)
@@ -194,7 +239,7 @@ class SnapshotReceiver:
         session.return_credit(size)
         incoming = self._expected(session, message.transfer)
         if incoming is not None:
-            incoming.moved_us = now_us
+            incoming.note(size, now_us)
             incoming.size += size
             if incoming.size > _CHUNK_LIMIT_BYTES:
                 raise MalformedFrame(f"a chunk of over {_CHUNK_LIMIT_BYTES} bytes")
@@ -206,7 +251,7 @@ class SnapshotReceiver:
                 incoming.size = 0
                 if self._exceeds_memory(incoming):
                     return self.abandon_for_memory(now_us)
-        return session.granted()
+        return _granted(session, incoming)
 
     def batches(self, session: PeerSession, message: SnapshotBatches, now_us: int) -> list[Effect]:
         """Stage batches that the peer published during the capture; raises ``MalformedFrame``."""
@@ -216,6 +261,8 @@ class SnapshotReceiver:
         incoming = self._expected(session, message.transfer)
         if incoming is not None:
             incoming.moved_us = now_us
+            if message.batches:
+                incoming.note(size, now_us)
             for data in message.batches:
                 batch = self._host.decode(data)
                 if incoming.difference is None:
@@ -227,7 +274,7 @@ class SnapshotReceiver:
                     refusal = SnapshotRefuse(incoming.transfer, TOO_FAST)
                     self.refused(session, refusal, now_us)
                     return [session.send(refusal), *session.granted()]
-        return session.granted()
+        return _granted(session, incoming)
 
     def compare(self, session: PeerSession, message: ComparisonAnswer, now_us: int) -> list[Effect]:
         """Continue the comparison with a message of the peer; raises ``MalformedFrame``."""
@@ -243,7 +290,7 @@ class SnapshotReceiver:
         requester = incoming.requester
         assert requester is not None
         incoming.moved_us = now_us
-        self.next_us = now_us + (1 if requester.is_sorting else self._config.transfer_us)
+        self.next_us = now_us + (1 if requester.is_sorting else self._config.keep_alive_us)
         if requester.result is None:
             return effects
         incoming.requester = None
@@ -274,6 +321,7 @@ class SnapshotReceiver:
             self.abandon(now_us)
             reason = "more of ours than we have"
             return self._host.identity_questioned(session.replica, known, reason)
+        incoming.note(0, now_us)
         incoming.header = header
         incoming.staged.vector = header.vector.copy()
         incoming.requester = None
@@ -286,7 +334,7 @@ class SnapshotReceiver:
         effects = self._check(incoming, now_us)
         if effects is None:
             raise MalformedFrame(_WRONG_DIGEST)
-        return effects
+        return [*incoming.progress(), *effects]
 
     def _check(self, incoming: _IncomingTransfer, now_us: int) -> list[Effect] | None:
         """Check the next slice; install after the last. Returns ``None`` for a wrong digest."""
@@ -347,9 +395,8 @@ class SnapshotReceiver:
             self.abandon(now_us)
             self.lacked_memory |= not incoming.began_short_of_memory
             self._memory_wait_us = min(2 * wait_us, _LONGEST_MEMORY_WAIT_US)
-            effects.append(
-                incoming.session.send(SnapshotRefuse(incoming.transfer, "no memory for it"))
-            )
+            refusal = SnapshotRefuse(incoming.transfer, "no memory for it")
+            effects += [] if incoming.session.closed else [incoming.session.send(refusal)]
         self._wait_until_us = self.next_us = now_us + wait_us
         return effects
 
@@ -361,11 +408,36 @@ class SnapshotReceiver:
                 self._incoming = None
                 self.caught_up()
 
-    def closed(self, session: PeerSession, now_us: int) -> None:
-        """Abandon an incomplete transfer of a closed connection."""
+    def closed(self, session: PeerSession, now_us: int, *, is_faulty: bool = False) -> None:
+        """Keep the incomplete transfer of a closed connection if it can go on, else abandon it."""
         incoming = self._incoming
-        if incoming is not None and incoming.session is session and incoming.header is None:
+        if incoming is None or incoming.session is not session or incoming.header is not None:
+            return
+        if is_faulty or session.lane is None or not incoming.messages:
             self.abandon(now_us)
+            return
+        spent_us = min(now_us - incoming.began_us, self._config.resume_us // 2)
+        incoming.moved_us = now_us
+        self.next_us = incoming.awaited_until_us = now_us + max(spent_us, 1)
+
+    def greeted(self, session: PeerSession, now_us: int, *, is_accepted: bool) -> list[Effect]:
+        """Resume a broken transfer if its sender has returned, and ``is_accepted`` as a source."""
+        incoming = self._incoming
+        if (
+            incoming is None
+            or not incoming.is_broken
+            or incoming.session.replica != session.replica
+        ):
+            return []
+        before, hello = incoming.session.hello, session.hello
+        assert before is not None
+        assert hello is not None
+        if not is_accepted or before.boot != hello.boot:
+            self._incoming = None
+            return []
+        incoming.session, incoming.moved_us, incoming.awaited_until_us = session, now_us, 0
+        self.next_us = now_us + self._config.keep_alive_us
+        return incoming.progress(resumes=True)
 
     def handle_timeout(self, now_us: int) -> list[Effect]:
         """Continue sorting or checking, and give up a transfer without progress."""
@@ -383,14 +455,25 @@ class SnapshotReceiver:
                 incoming.session.failures += 1
                 effects = [Alarm("snapshot refused", _WRONG_DIGEST, {})]
             return effects
-        due_us = incoming.moved_us + self._config.transfer_us
-        if now_us < due_us:
-            self.next_us = due_us
+        config, session, transfer = self._config, incoming.session, incoming.transfer
+        if incoming.is_broken:
+            incoming.awaited_until_us, self.next_us = 0, incoming.moved_us + config.resume_us
+            if now_us >= self.next_us:
+                self.abandon(now_us)
             return []
-        session, transfer = incoming.session, incoming.transfer
+        due_us = session.patient(incoming.moved_us + config.transfer_us, config.transfer_us)
+        if now_us < due_us:
+            self.next_us = min(due_us, now_us + config.keep_alive_us)
+            return [*incoming.progress(), *session.granted(at_once=True)]
         session.failures += 1
         self.abandon(now_us)
         return [session.send(SnapshotRefuse(transfer, "no progress"))]
+
+
+def _granted(session: PeerSession, incoming: _IncomingTransfer | None) -> list[Effect]:
+    """Return the credit that is due; with it the sender learns which messages it need not keep."""
+    effects = session.granted()
+    return [*incoming.progress(), *effects] if effects and incoming is not None else effects
 
 
 def _join(incoming: _IncomingTransfer, batch: Batch) -> None:

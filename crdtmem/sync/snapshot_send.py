@@ -11,6 +11,9 @@ the entries beyond the receiver's vector.
 
 The chunks of a packed table are copied as they are, so sending unpacks nothing.
 
+The sender keeps the messages that the receiver has not confirmed, at most its credit. After a
+connection broke, the transfer goes on with them if the receiver returns within ``resume_us``.
+
 The number of outgoing transfers is limited, and so is the lag of each. An abandoned transfer leaves
 nothing behind.
 """
@@ -43,6 +46,7 @@ from crdtmem.sync.messages import (
     SnapshotChunk,
     SnapshotEnd,
     SnapshotOffer,
+    SnapshotProgress,
     SnapshotRefuse,
     SnapshotRequest,
 )
@@ -88,6 +92,24 @@ class _Capture:
     since: deque[bytes] = field(default_factory=deque)
     since_bytes: int = 0
     restarts: int = 0
+    # The messages after the first ``confirmed``, each with the credit that it takes: those that
+    # were sent, and those that are to be sent again on a new connection.
+    confirmed: int = 0
+    unconfirmed: deque[tuple[Message, int]] = field(default_factory=deque)
+    repeated: deque[tuple[Message, int]] = field(default_factory=deque)
+    has_ended: bool = False
+
+    def send(self, message: Message, size: int = 0) -> Effect:
+        """Return the effect that sends a message which ``SnapshotProgress`` counts."""
+        self.session.credit_out -= size
+        if self.session.lane is not None:
+            self.unconfirmed.append((message, size))
+        return self.session.send(message)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it takes one of the places among the transfers."""
+        return not (self.has_ended or self.session.closed)
 
 
 class SnapshotSender:
@@ -102,7 +124,18 @@ class SnapshotSender:
         self.next_us: int | None = None
 
     def __len__(self) -> int:
-        return len(self._captures)
+        return sum(capture.is_running for capture in self._captures.values())
+
+    def _forget(self, session: PeerSession) -> None:
+        if self._captures.pop(session, None) is not None:
+            session.is_sent_state = False
+
+    def _forget_earlier(self, session: PeerSession) -> None:
+        """Forget the transfer to a replica that begins another, and broken ones beyond a limit."""
+        broken = [one for one in self._captures if one.closed]
+        surplus = broken[: -self._config.transfers]
+        for one in (session, *surplus, *[old for old in broken if old.replica == session.replica]):
+            self._forget(one)
 
     def buckets(self, session: PeerSession, message: ReconcileBuckets, _: int) -> list[Effect]:
         """Keep the sums of a peer's buckets for the request that follows."""
@@ -115,12 +148,12 @@ class SnapshotSender:
 
     def request(self, session: PeerSession, message: SnapshotRequest, now_us: int) -> list[Effect]:
         """Begin a transfer to a peer, in place of an earlier one to the same peer."""
-        self._captures.pop(session, None)
-        if len(self._captures) >= self._config.transfers:
+        self._forget_earlier(session)
+        if len(self) >= self._config.transfers:
             return [session.send(SnapshotRefuse(message.transfer, "busy with other transfers"))]
         state = self._host.state
         capture = _Capture(session, message.transfer, message.vector, state.vector.copy(), now_us)
-        self._captures[session] = capture
+        self._captures[session], session.is_sent_state = capture, True
         much = self._config.reconcile_from
         self.next_us = now_us + self._config.transfer_us if self.next_us is None else self.next_us
         if message.entries >= much and keys_held(state) >= much:
@@ -130,7 +163,7 @@ class SnapshotSender:
 
     def compare(self, session: PeerSession, transfer: int, now_us: int) -> list[Effect]:
         """Prepare a comparison at the published vector for a repair, which transfers no entries."""
-        self._captures.pop(session, None)
+        self._forget(session)
         vector = self._host.state.vector.copy()
         capture = _Capture(session, transfer, vector, vector.copy(), now_us, Kind.CORRECTION)
         self._captures[session] = capture
@@ -144,7 +177,7 @@ class SnapshotSender:
         capture.pieces.clear()
         capture.since.clear()
         capture.since_bytes = 0
-        return capture.session.send(SnapshotOffer(capture.transfer, keys_held(state)))
+        return capture.send(SnapshotOffer(capture.transfer, keys_held(state)))
 
     def _pin(self, capture: _Capture, now_us: int) -> list[Effect]:
         """Pin the live dots; ``_compare`` offers the comparison once they are sorted."""
@@ -211,7 +244,7 @@ class SnapshotSender:
         """Add published batches to every outgoing transfer."""
         effects: list[Effect] = []
         for capture in list(self._captures.values()):
-            if capture.kind is Kind.CORRECTION:
+            if capture.kind is Kind.CORRECTION or capture.has_ended:
                 continue
             for batch in batches:
                 capture.since.append(batch.data)
@@ -231,15 +264,57 @@ class SnapshotSender:
         """
         session = capture.session
         capture.restarts += 1
-        if capture.kind is not Kind.WHOLE or capture.restarts > 3:
-            del self._captures[session]
-            return [session.send(SnapshotRefuse(capture.transfer, TOO_FAST))]
+        if capture.kind is not Kind.WHOLE or capture.restarts > 3 or session.closed:
+            return self._give_up(capture, TOO_FAST)
+        capture.repeated.clear()
         return [self._begin(capture), *self.pump(session, now_us)]
+
+    def _give_up(self, capture: _Capture, reason: str) -> list[Effect]:
+        session = capture.session
+        self._forget(session)
+        return [] if session.closed else [session.send(SnapshotRefuse(capture.transfer, reason))]
+
+    def progress(
+        self, session: PeerSession, message: SnapshotProgress, now_us: int
+    ) -> list[Effect]:
+        """Drop the messages that have arrived; resume a broken transfer with the others."""
+        capture = self._broken(session) if message.resumes else self._captures.get(session)
+        arrived = -1 if capture is None else message.messages - capture.confirmed
+        if (
+            capture is None
+            or capture.transfer != message.transfer
+            or not 0 <= arrived <= len(capture.unconfirmed)
+        ):
+            refusal = SnapshotRefuse(message.transfer, "no such transfer")
+            return [session.send(refusal)] if message.resumes else []
+        capture.confirmed, capture.moved_us = message.messages, now_us
+        for _ in range(arrived):
+            capture.unconfirmed.popleft()
+        if message.resumes:
+            self._forget(capture.session)
+            capture.repeated.extendleft(reversed(capture.unconfirmed))
+            capture.unconfirmed.clear()
+            capture.session, self._captures[session], session.is_sent_state = session, capture, True
+            return self.pump(session, now_us)
+        if capture.has_ended and not (capture.unconfirmed or capture.repeated):
+            self._forget(session)
+        return []
+
+    def _broken(self, session: PeerSession) -> _Capture | None:
+        """Return the transfer of an earlier connection to the same process."""
+        boot = session.hello and session.hello.boot
+        for old, capture in self._captures.items():
+            if old.closed and (old.replica, old.hello and old.hello.boot) == (
+                session.replica,
+                boot,
+            ):
+                return capture
+        return None
 
     def pump(self, session: PeerSession, now_us: int) -> list[Effect]:
         """Send what the credit allows, at most ``turn_bytes`` before other work gets a turn."""
         capture = self._captures.get(session)
-        if capture is None or capture.chunks is None:
+        if capture is None or capture.chunks is None or not session.is_sent_state:
             return []
         effects: list[Effect] = []
         sent = stretches = 0
@@ -250,17 +325,25 @@ class SnapshotSender:
             if message is None:
                 stretches += 1
                 continue
-            effects.append(session.send(message))
-            session.credit_out -= size
+            effects.append(capture.send(message, size))
             sent += size
             capture.moved_us = now_us
             if isinstance(message, SnapshotEnd):
-                del self._captures[session]
+                self._end(capture)
                 return effects
         else:
             # The timer continues the transfer after other work.
             self.next_us = now_us + 1
         return effects
+
+    def _end(self, capture: _Capture) -> None:
+        """Let the log serve the peer again, from the vector at the end of its transfer on."""
+        session, own = capture.session, self._host.replica_id
+        capture.has_ended, session.is_sent_state = True, False
+        session.own_sent = max(session.own_sent, capture.vector.get(own, 0))
+        session.serving.clear()
+        if session.lane is None:
+            self._forget(session)
 
     def _next(self, capture: _Capture) -> tuple[Message | None, int]:
         """Return the next message and the credit that it takes.
@@ -268,6 +351,9 @@ class SnapshotSender:
         Without enough credit, the message is ``None``. If both are empty, call again.
         """
         credit = capture.session.credit_out
+        if capture.repeated:
+            size = capture.repeated[0][1]
+            return capture.repeated.popleft() if size <= credit else (None, size)
         if not capture.pieces and not capture.since:
             assert capture.chunks is not None
             chunk = next(capture.chunks, None)
@@ -294,12 +380,17 @@ class SnapshotSender:
         """Forget a transfer that the peer gave up."""
         capture = self._captures.get(session)
         if capture is not None and capture.transfer == transfer:
-            del self._captures[session]
+            self._forget(session)
 
-    def closed(self, session: PeerSession) -> None:
-        """Forget the transfer of a closed connection."""
+    def closed(self, session: PeerSession, now_us: int) -> None:
+        """Keep the transfer of a closed connection if it can go on, else forget it."""
         self._buckets.pop(session, None)
-        self._captures.pop(session, None)
+        capture = self._captures.get(session)
+        session.is_sent_state = False
+        if capture is None or capture.chunks is None or session.lane is None:
+            self._forget(session)
+        else:
+            capture.moved_us = now_us
 
     def handle_timeout(self, now_us: int) -> list[Effect]:
         """Continue transfers, and give up those without progress for ``transfer_us``."""
@@ -308,9 +399,11 @@ class SnapshotSender:
         self.next_us = None
         effects: list[Effect] = []
         for session, capture in list(self._captures.items()):
-            if now_us >= capture.moved_us + self._config.transfer_us:
-                del self._captures[session]
-                effects.append(session.send(SnapshotRefuse(capture.transfer, "no progress")))
+            # A peer without a lane shows its progress only by credit, for each megabyte.
+            is_mute = session.closed or (session.lane is None and capture.chunks is not None)
+            limit_us = self._config.resume_us if is_mute else self._config.transfer_us
+            if now_us >= capture.moved_us + limit_us:
+                effects += self._give_up(capture, "no progress")
             elif capture.pinned is not None:
                 effects += self._compare(capture, now_us)
             else:

@@ -68,10 +68,13 @@ class EventGaps:
         for position, pending in self._requests.items():
             if active >= _MOST_ACTIVE_GAPS:
                 break
-            if not pending.is_stored or (pending.session is not None and now_us < pending.due_us):
+            asked, due_us = pending.session, pending.due_us
+            if asked is not None and due_us:
+                due_us = asked.patient(due_us, self._config.request_us)
+            if not pending.is_stored or (asked is not None and now_us < due_us):
                 active += 1
                 if pending.is_stored:
-                    self._wake(pending.due_us)
+                    self._wake(due_us)
                 continue
             session = self._peer_for(pending.gap, now_us, pending.session)
             pending.session = session

@@ -17,10 +17,12 @@ only probes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.features import PACED_CONNECTIONS
 from crdtmem.crdt.streams.event import EventGap, EventPage
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError, MalformedFrame, RemoteError
@@ -40,7 +42,9 @@ from crdtmem.sync.handshake import (
     keeps_older,
 )
 from crdtmem.sync.intake import Intake, Room
+from crdtmem.sync.lanes import BrokenFrames, bytes_of
 from crdtmem.sync.messages import (
+    BULK,
     Acknowledge,
     Batches,
     ComparisonAnswer,
@@ -54,6 +58,7 @@ from crdtmem.sync.messages import (
     Hello,
     Hurry,
     Message,
+    Piece,
     Ping,
     Pong,
     Prune,
@@ -70,10 +75,12 @@ from crdtmem.sync.messages import (
     RepairSettle,
     RepairStart,
     Request,
+    Resume,
     SnapshotBatches,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotOffer,
+    SnapshotProgress,
     SnapshotRefuse,
     SnapshotRequest,
 )
@@ -96,7 +103,8 @@ from crdtmem.sync.stream_gaps import EventGaps
 _HELLO_FRAME_BYTES: Final = 1 << 20
 _CREDIT_BYTES: Final = 1 << 40
 _RANGES_AT_ONCE: Final = 5_000
-_SLOWEST_US_PER_BYTE: Final = 64
+_SLOWEST_US_PER_BYTE: Final = 256
+"""A large frame that does not come in pieces has to arrive at 32 kbit/s at least."""
 
 
 class Sync:
@@ -113,16 +121,19 @@ class Sync:
         self._never_connected = True
         self.broadcast_tree = BroadcastTree(host, self.by_replica)
         self.requests = Requests(config, self.broadcast_tree.source, host.limits)
-        self.state_source = StateSource(host)
-        self.receiver = BatchReceiver(host, self.requests, self.state_source, self.broadcast_tree)
+        numbers = count(1)
+        self.inbound = SnapshotReceiver(host, config, numbers)
+        self.state_source = StateSource(host, self.inbound.awaited)
+        self.receiver = BatchReceiver(
+            host, self.requests, self.state_source, self.broadcast_tree, self.inbound
+        )
         self.sender = BatchSender(host, config)
         self.acknowledger = Acknowledger(host, config, self.by_replica)
         self.probes = ConnectionProbes(
             config, self.sessions, self._close, self.acknowledger.acknowledge, self._compare
         )
-        numbers = count(1)
         self.outbound = SnapshotSender(host, config)
-        self.inbound = SnapshotReceiver(host, config, numbers)
+        self._broken_frames = BrokenFrames()
         self.intake = Intake(self.sessions, self.receiver, self.inbound)
         self.repair = Repair(host, config, self.outbound, numbers)
         self.events = EventGaps(config, self.by_replica)
@@ -130,6 +141,8 @@ class Sync:
         self._cluster_check = ClusterCheck(host)
         self._handlers: dict[type[Message], Callable[[PeerSession, Any, int], list[Effect]]] = {
             Batches: self._batches,
+            Piece: self._piece,
+            Resume: self._resume,
             Acknowledge: self._acknowledge,
             Request: self._request,
             Gap: self._gap,
@@ -146,11 +159,12 @@ class Sync:
             SnapshotChunk: self.inbound.chunk,
             SnapshotBatches: self._transfer_batches,
             SnapshotEnd: self.inbound.ended,
+            SnapshotProgress: self._transfer_progress,
             SnapshotRefuse: self._transfer_refused,
             ReconcileBuckets: self.outbound.buckets,
             ReconcileOnly: self._compared,
             ReconcileOffer: self._compared,
-            ReconcileExpand: self.outbound.expand,
+            ReconcileExpand: self._expand,
             ReconcileRanges: self._compared,
             ReconcileFetch: self.outbound.fetch,
             RepairStart: self.repair.start,
@@ -177,7 +191,17 @@ class Sync:
             peer, initiator, FrameReader(_HELLO_FRAME_BYTES), now_us, credit, credit
         )
         self.probes.connected(session, now_us)
-        mine = self.host.hello(credit)
+        if self.host.newcomer:
+            # Only the peer that it takes its state from gets credit.
+            session.credit_in, session.owed, self.receiver.withholds_credit = 0, credit, True
+        # The peer may have given up a connection that still seems open here.
+        lanes = [one.lane for one in self.sessions.values() if one.lane is not None]
+        self._broken_frames.keep([lane.unfinished() for lane in lanes], now_us)
+        mine = replace(
+            self.host.hello(session.credit_in),
+            beginnings=self._broken_frames.named(),
+            requested=self.requests.goals(),
+        )
         session.acknowledged = mine.vector.copy()
         self.sessions[peer] = session
         return [session.send(mine)]
@@ -189,25 +213,68 @@ class Sync:
             return []
         return [*self._drop(session, now_us), *self._plan(now_us)]
 
-    def receive(self, peer: Any, data: bytes, now_us: int) -> list[Effect]:
-        """Handle bytes from a connection. Malformed ones close it and change nothing."""
+    def receive(self, peer: Any, data: bytes, now_us: int, unopened: int = 0) -> list[Effect]:
+        """Handle bytes from a connection. Malformed ones close it and change nothing.
+
+        ``unopened`` counts further bytes that have arrived, of a sealed record that is unfinished.
+        """
         session = self.sessions.get(peer)
         if session is None:
             return []
         # Part of a frame extends the deadline only by the time that its bytes may take. Otherwise
         # a corrupted length would absorb all later frames while the connection seems alive.
-        heard_us = session.received_us + _SLOWEST_US_PER_BYTE * len(data)
-        session.received_us = min(now_us, heard_us) if len(session.reader) else now_us
+        heard_us = session.received_us + _SLOWEST_US_PER_BYTE * (len(data) + unopened)
+        is_continued = session.unfinished_since_us is not None
+        session.received_us = min(now_us, heard_us) if is_continued else now_us
+        session.received_bytes += len(data)
         effects: list[Effect] = []
         try:
             for message in session.reader.feed(data):
-                session.received_us = now_us
+                session.received_us, session.unfinished_since_us = now_us, None
                 effects += self._handle(session, message, now_us)
                 if self.sessions.get(peer) is not session:
                     break
         except RemoteError as error:
-            effects += self._close(session, error, now_us)
+            effects += self._close_faulty(session, error, now_us)
+        if unopened or len(session.reader):
+            session.backlog_us = session.received_us
+            if session.unfinished_since_us is None:
+                session.unfinished_since_us = now_us
         return effects + self._plan(now_us)
+
+    def _piece(self, session: PeerSession, message: Piece, now_us: int) -> list[Effect]:
+        """Handle the frames of the bulk lane that a piece completes."""
+        session.queued_since_us = now_us - message.waited_us if message.waited_us else None
+        if message.waited_us:
+            session.backlog_us = now_us
+        return self._from_lane(session, bytes_of(message), now_us)
+
+    def _resume(self, session: PeerSession, message: Resume, now_us: int) -> list[Effect]:
+        if session.lane is not None and len(session.lane):
+            raise MalformedFrame("a frame that begins within another")
+        return self._from_lane(session, self._broken_frames.resumed(message), now_us)
+
+    def _from_lane(self, session: PeerSession, data: bytes, now_us: int) -> list[Effect]:
+        if session.lane is None:
+            raise MalformedFrame("a piece from a peer that has announced no lanes")
+        effects: list[Effect] = []
+        try:
+            for message in session.lane.feed(data):
+                if type(message) not in BULK:
+                    raise MalformedFrame(f"a {type(message).__name__} in the bulk lane")
+                effects += self._handle(session, message, now_us)
+                if session.closed:
+                    break
+        except RemoteError as error:
+            # The effects of the frames before it must not be lost.
+            effects += self._close_faulty(session, error, now_us)
+        return effects
+
+    def _close_faulty(self, session: PeerSession, error: RemoteError, now_us: int) -> list[Effect]:
+        """Close a connection that brought something wrong; nothing unfinished of it is kept."""
+        self.inbound.closed(session, now_us, is_faulty=True)
+        session.lane = None
+        return self._close(session, error, now_us)
 
     def info(self) -> list[SessionInfo]:
         """Return the state of every open session."""
@@ -282,7 +349,12 @@ class Sync:
         session.reader.limit_bytes = host.limits.frame_bytes
         session.credit_out = hello.credit_bytes
         session.vector = hello.vector.copy()
-        session.own_sent = hello.vector.get(host.replica_id, 0)
+        own = host.replica_id
+        requested = min(hello.requested.get(own, 0), host.state.vector.get(own, 0))
+        session.own_sent = max(hello.vector.get(own, 0), requested)
+        if PACED_CONNECTIONS in hello.features:
+            session.lane = FrameReader(host.limits.frame_bytes)
+            session.beginnings = [*hello.beginnings]
         self.by_replica[hello.replica] = session
         self._connections_changed()
         effects += host.acknowledge(hello.replica, hello.vector, now_us)
@@ -290,6 +362,9 @@ class Sync:
         self.requests.notice(hello.vector, self.receiver.arriving, now_us)
         effects += self.acknowledger.acknowledge(session, now_us)
         effects.append(session.send(Ping(now_us)))
+        if self.inbound.active:
+            is_accepted = self.state_source.accepts_from(session)
+            effects += self.inbound.greeted(session, now_us, is_accepted=is_accepted)
         return effects + self.sender.push(session, [])
 
     def _close(self, session: PeerSession, error: RemoteError, now_us: int) -> list[Effect]:
@@ -307,7 +382,9 @@ class Sync:
             self._connections_changed()
         self.broadcast_tree.closed(session)
         self.requests.cancel(session)
-        self.outbound.closed(session)
+        self.outbound.closed(session, now_us)
+        if session.lane is not None:
+            self._broken_frames.keep([session.lane.unfinished()], now_us)
         self.repair.closed(session)
         self.inbound.closed(session, now_us)
         self.events.closed(session)
@@ -323,10 +400,6 @@ class Sync:
 
     def _batches(self, session: PeerSession, message: Batches, now_us: int) -> list[Effect]:
         effects = self.receiver.batches(session, message, now_us)
-        if self.inbound.receives_from(session):
-            # Batches and transfers share one credit. Return it even for dropped batches, or the
-            # transfer would stall.
-            effects += session.granted()
         forked, self.receiver.forked = self.receiver.forked, None
         return effects if forked is None else effects + self._close(session, forked, now_us)
 
@@ -400,7 +473,16 @@ class Sync:
         if session.credit_out + message.granted_bytes > _CREDIT_BYTES:
             raise MalformedFrame("more credit than there can be")
         session.credit_out += message.granted_bytes
-        return [*self.sender.push(session, []), *self.outbound.pump(session, now_us)]
+        return [*self.outbound.pump(session, now_us), *self.sender.push(session, [])]
+
+    def _expand(self, session: PeerSession, message: ReconcileExpand, now_us: int) -> list[Effect]:
+        self.repair.expanded(session, message.transfer, now_us)
+        return self.outbound.expand(session, message, now_us)
+
+    def _transfer_progress(
+        self, session: PeerSession, message: SnapshotProgress, now_us: int
+    ) -> list[Effect]:
+        return [*self.outbound.progress(session, message, now_us), *self.sender.pump(session)]
 
     def _transfer_batches(
         self, session: PeerSession, message: SnapshotBatches, now_us: int
@@ -415,7 +497,7 @@ class Sync:
         self.outbound.refused(session, message.transfer)
         self.inbound.refused(session, message, now_us)
         self.repair.refused(session, message.transfer)
-        return []
+        return self.sender.pump(session)
 
     def _compared(
         self, session: PeerSession, message: ComparisonAnswer, now_us: int
@@ -444,6 +526,10 @@ class Sync:
         host = self.host
         heard = self.state_source.request_targets(self.sessions.values())
         effects = self.receiver.grant_withheld_credit(heard)
+        if self.inbound.is_arriving or self.inbound.awaited():
+            # The snapshot brings what requests would.
+            self.requests.next_us = None
+            return effects
         plan = self.requests.plan(
             heard,
             self.receiver.arriving,
@@ -540,7 +626,12 @@ class Sync:
         """Do what is due: acknowledgements, probes, comparisons, transfers and requests."""
         effects = self.receiver.return_credit()
         effects += self.inbound.handle_timeout(now_us)
-        effects += self.outbound.handle_timeout(now_us)
+        if self.outbound.next_us is not None and now_us >= self.outbound.next_us:
+            effects += self.outbound.handle_timeout(now_us)
+            # The log serves a peer again whose transfer has ended.
+            effects += [one for peer in self.by_replica.values() for one in self.sender.pump(peer)]
+        if self._broken_frames.next_us is not None and now_us >= self._broken_frames.next_us:
+            self._broken_frames.handle_timeout(now_us)
         effects += self.repair.handle_timeout(now_us)
         if self.events.next_us is not None and now_us >= self.events.next_us:
             effects += self.events.plan(now_us)
@@ -557,7 +648,8 @@ class Sync:
         if self._never_connected:
             return None
         next_us = min(self.probes.next_us, self.acknowledger.next_us)
-        for part in (self.requests, self.inbound, self.outbound, self.repair, self.events):
+        timed = self.requests, self.inbound, self.outbound, self.repair, self.events
+        for part in (*timed, self._broken_frames):
             if part.next_us is not None and part.next_us < next_us:
                 next_us = part.next_us
         return None if next_us == NEVER_US else next_us

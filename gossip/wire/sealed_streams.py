@@ -181,6 +181,11 @@ class StreamSeal:
         """Whether the other side has proven that it holds the key (the label, in plain mode)."""
         return self._taken > 0
 
+    @property
+    def unfinished_bytes(self) -> int:
+        """The received bytes of a record whose rest has not arrived."""
+        return len(self._buffer)
+
     def seal(self, frame: bytes) -> bytes:
         """Return the bytes to send for a frame; the proof precedes the first one.
 

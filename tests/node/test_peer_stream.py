@@ -12,6 +12,8 @@ import pytest
 
 from crdtmem.node.peers import connections as streams
 from crdtmem.node.peers.connections import PeerConnection
+from crdtmem.node.peers.sealed_connection import SealedConnection
+from crdtmem.replica.effects import Send
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import EMBEDDER, MESH, SALT_BYTES, StreamSeal
 from tests.waiting import eventually
@@ -45,6 +47,9 @@ class Owner:
         salt = secrets.token_bytes(SALT_BYTES)
         return StreamSeal(self.label, self.ring, salt, initiator=initiator, purpose=EMBEDDER)
 
+    def sealed(self, *, initiator: bool) -> SealedConnection:
+        return SealedConnection(self.seal(initiator=initiator))
+
     def admits(self, stream: PeerConnection) -> bool:
         if len(self.counted) >= self.most:
             return False
@@ -55,7 +60,7 @@ class Owner:
         self.announced.append(stream)
         return True
 
-    def received(self, stream: PeerConnection, data: bytes) -> None:
+    def received(self, stream: PeerConnection, data: bytes, unopened: int) -> None:
         self.bytes[stream] = self.bytes.get(stream, b"") + data
 
     def lost(self, stream: PeerConnection) -> None:
@@ -111,6 +116,10 @@ async def dial(owner: Owner, port: int) -> PeerConnection:
     return stream
 
 
+def send(stream: PeerConnection, data: bytes) -> None:
+    stream.send(Send(None, data))
+
+
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
     async def bounded() -> None:
         async with asyncio.timeout(LIMIT_S):
@@ -130,8 +139,8 @@ def test_two_nodes_of_one_cluster_exchange_bytes_in_both_directions(ring: Keyrin
             data = secrets.token_bytes(300_000)
             here.buffer_bytes = there.buffer_bytes = 1 << 20
             for start in range(0, len(data), 10_000):
-                stream.send(data[start : start + 10_000])
-                accepted.send(data[start : start + 10_000])
+                send(stream, data[start : start + 10_000])
+                send(accepted, data[start : start + 10_000])
                 await asyncio.sleep(0)
             await eventually(lambda: here.bytes.get(accepted) == data, "all of it there")
             await eventually(lambda: there.bytes.get(stream) == data, "all of it here")
@@ -151,10 +160,10 @@ def test_connection_gives_other_work_a_turn_after_each_large_read(
             stream = await dial(there, port)
             await eventually(lambda: here.announced and there.announced, "proof on both sides")
             (accepted,) = here.announced
-            assert stream._seal is not None
-            accepted.data_received(stream._seal.seal(b"a" * 1_000))
+            assert stream._sealed is not None
+            accepted.data_received(stream._sealed.seal.seal(b"a" * 1_000))
             assert not accepted._transport.is_reading()
-            stream.send(b"b")
+            send(stream, b"b")
             await eventually(lambda: here.bytes[accepted] == b"a" * 1_000 + b"b", "the next read")
 
     run(play)
@@ -284,7 +293,7 @@ def test_connection_beyond_limit_is_refused_and_others_stay() -> None:
             third = await dial(other, port)
             await third.ended.wait()
             assert len(owner.announced) == 2
-            streams[0].send(b"still here")
+            send(streams[0], b"still here")
             await eventually(lambda: owner.bytes.get(owner.announced[0]) == b"still here", "word")
 
     run(play)
@@ -352,7 +361,7 @@ def test_replayed_stream_is_refused() -> None:
             async with on_the_path(port) as (entry, recorder):
                 stream = await dial(other, entry)
                 await eventually(lambda: other.announced and owner.announced, "proof")
-                stream.send(b"pay 10")
+                send(stream, b"pay 10")
                 await eventually(lambda: owner.bytes.get(owner.announced[0]) == b"pay 10", "word")
                 stream._transport.close()
                 await stream.ended.wait()
@@ -381,10 +390,10 @@ def test_altered_byte_ends_stream(place: str) -> None:
             stream = await dial(other, entry)
             if place in ("length", "frame"):
                 await eventually(lambda: other.announced and owner.announced, "proof")
-                stream.send(b"pay 10" * 100)
+                send(stream, b"pay 10" * 100)
                 if place == "length":
                     # One byte more or less than there is: the next record shows it.
-                    stream.send(b"pay 20" * 100)
+                    send(stream, b"pay 20" * 100)
             await stream.ended.wait()
             await eventually(lambda: owner.lost_ones, "its end")
             assert owner.bytes == {}
@@ -402,7 +411,7 @@ def test_peer_that_does_not_read_is_disconnected_at_limit() -> None:
             accepted.pause_reading()
             sent = 0
             while not stream._transport.is_closing():
-                stream.send(b"x" * 65_536)
+                send(stream, b"x" * 65_536)
                 sent += 1
                 assert sent < 10_000, "unread bytes are not bounded"
                 await asyncio.sleep(0)

@@ -102,8 +102,9 @@ def test_stopping_node_sends_its_last_writes(
                 await space.put(f"key-{number}", secrets.token_bytes(_VALUE_BYTES))
             context = await one.memory.joined()
             (stream,) = one.peers._connections.values()
-            await eventually(lambda: stream.sent_bytes > _VALUES * _VALUE_BYTES, "sending")
-            assert stream._transport.get_write_buffer_size() > 0, "all of it is in the kernel"
+            total = _VALUES * _VALUE_BYTES
+            await eventually(lambda: stream.sent_bytes + stream.queued_bytes > total, "sending")
+            assert stream.queued_bytes > 0, "all of it is in the kernel"
             stopping = asyncio.get_running_loop().create_task(one.stop())
             # Only when it has nothing left to do but to end its streams is the rest taken.
             await eventually(lambda: stream.error, "end of the stream")

@@ -14,6 +14,8 @@ from functools import cache
 from random import Random
 from zlib import crc32
 
+import zstandard
+
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.effects import Alarm, Disconnect, Persist, ReadEvents, ReadLog, Reply, Send
@@ -24,9 +26,11 @@ from crdtmem.sync.messages import (
     EventsRequest,
     Evicted,
     Gap,
+    Piece,
     Ping,
     Prune,
     Refuse,
+    Resume,
     SnapshotBatches,
     SnapshotRefuse,
 )
@@ -78,6 +82,9 @@ def corpus() -> tuple[bytes, ...]:
             EventsRequest(1, ("s",), "calls", VersionVector(), VersionVector({1: 9})),
             EventsPart(1, ((1, 7, b"event"),), True, False),
             Gap(1, 500),
+            Piece(0, 0, encode_frame(Gap(1, 500))),
+            Piece(7, 50, zstandard.compress(bytes(50))),
+            Resume(bytes(8), 40_000),
             SnapshotRefuse(1, "busy"),
             SnapshotBatches(1, (batch,)),
         )

@@ -6,7 +6,7 @@ that dials it, and dials again after a doubling, jittered pause. Targets are the
 settings, and the members that ``topology`` chooses. If two nodes dial each other, ``sync`` keeps
 one of the connections, and the other dialler waits until a connection ends.
 
-Both sides of a connection begin with a hello (``gossip.wire.sealed_streams``). A connection is
+Both sides of a connection begin with a hello (``sealed_connection``). A connection is
 announced to the engine only after the peer has proven that it holds a key of the cluster. The first
 bytes name the purpose of a connection: connections for the mesh are handed over to it, so that a
 node needs one port.
@@ -30,12 +30,13 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
 from crdtmem.errors import ConfigError, CrdtmemError, Overloaded, Unreachable
+from crdtmem.node.peers.sealed_connection import RECORD_BYTES, SealedConnection
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.session import SessionInfo
-from crdtmem.wall_clock import now_us
+from crdtmem.wall_clock import elapsed_us, now_us
 from gossip.errors import GossipError
 from gossip.transport.tcp import connect, stop_accepting
 from gossip.wire.keyring import Keyring
@@ -59,6 +60,7 @@ _STABLE_S: Final = 10.0
 _FLUSH_S: Final = 2.0
 _MOST_CONNECTIONS: Final = 2_000
 _RECORD_BYTES: Final = 1 << 20
+_ANY_UNSENT_BYTES: Final = 1 << 30
 _TURN_BYTES: Final = 128 << 10
 """After a read of this size, other work gets a turn. Otherwise uvloop reads up to 8 MB in a row."""
 
@@ -94,7 +96,9 @@ class PeerConnection(asyncio.Protocol):
         self.open = False
         self.greeted = False
         self.ended = asyncio.Event()
-        self._seal: StreamSeal | None = None
+        self._sealed: SealedConnection | None = None
+        self._unsent_bytes = 0
+        self._is_ending = False
         self._prefix = b""
         self._handed_over = False
         self._silence_timer: asyncio.TimerHandle | None = None
@@ -109,7 +113,7 @@ class PeerConnection(asyncio.Protocol):
             transport.abort()
             return
         _set_socket_options(transport.get_extra_info("socket"))
-        transport.set_write_buffer_limits(high=self._owner.buffer_bytes)
+        transport.set_write_buffer_limits(high=RECORD_BYTES, low=0)
         name = transport.get_extra_info("peername")
         if self.dialled is None and name:
             self.address = f"{name[0]}:{name[1]}"
@@ -120,33 +124,33 @@ class PeerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Decrypt received bytes, and pass them to the owner."""
         self.received_bytes += len(data)
-        if self._seal is None:
+        if self._sealed is None:
             data = self._prefix + data
             self._prefix = b""
             if not self._read_purpose(data):
                 return
-        assert self._seal is not None
-        was_ready = self._seal.ready
+        assert self._sealed is not None
+        seal = self._sealed.seal
+        was_ready = seal.ready
         try:
-            frames = self._seal.receive(data)
+            plain, unopened = self._sealed.receive(data)
         except GossipError as error:
             self.drop(Unreachable(f"no stream of this cluster: {error.args[0]}", hint=_HINT))
             return
-        if self._seal.ready and not was_ready:
-            self._transport.write(self._seal.prove())
-        if self._seal.proven and not self.open:
+        if seal.ready and not was_ready:
+            self._transport.write(seal.prove())
+        if seal.proven and not self.open:
             # Set before the announcement, upon which the engine sends at once.
             self.open = True
             if not self._owner.opened(self):
                 self.open = False
                 self._transport.abort()
                 return
-        if frames:
-            if self._silence_timer is not None:
-                self._silence_timer.cancel()
-                self._silence_timer = None
-            if self.open:
-                self._owner.received(self, frames[0] if len(frames) == 1 else b"".join(frames))
+        if plain and self._silence_timer is not None and not self._transport.is_closing():
+            self._silence_timer.cancel()
+            self._silence_timer = None
+        if self.open and (plain or unopened):
+            self._owner.received(self, plain, unopened)
         if len(data) >= _TURN_BYTES and not self._transport.is_closing():
             self._transport.pause_reading()
             asyncio.get_running_loop().call_soon(self._resume_reading)
@@ -156,13 +160,16 @@ class PeerConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def pause_writing(self) -> None:
-        """Drop a peer that does not read, although it granted credit."""
-        self.drop(
-            Overloaded(
-                f"the peer left over {self._owner.buffer_bytes} bytes unread",
-                hint="it will connect again and request the changes that it lacks",
-            )
-        )
+        """Let bulk frames wait in their lane, so that urgent ones can overtake them."""
+        if self._sealed is not None:
+            self._sealed.filled(elapsed_us())
+
+    def resume_writing(self) -> None:
+        """Go on with the bulk lane."""
+        if self._sealed is not None:
+            self._sealed.drained(elapsed_us())
+            # Not at once: uvloop calls this within a write of its own.
+            asyncio.get_running_loop().call_soon(self._write_queued)
 
     def connection_lost(self, error: Exception | None) -> None:
         """Announce the end to the owner."""
@@ -180,14 +187,54 @@ class PeerConnection(asyncio.Protocol):
     @property
     def key(self) -> int | None:
         """The id of the ring key that seals the connection; ``None`` before it is negotiated."""
-        return None if self._seal is None else self._seal.key
+        return None if self._sealed is None else self._sealed.seal.key
 
-    def send(self, data: bytes) -> None:
-        """Seal and write bytes."""
-        assert self._seal is not None
-        sealed = self._seal.seal(data)
+    @property
+    def queued_bytes(self) -> int:
+        """The bytes that wait for room in the socket."""
+        if self._sealed is None or self._transport.is_closing():
+            return 0
+        return self._sealed.queued_bytes + self._transport.get_write_buffer_size()
+
+    def send(self, effect: Send) -> None:
+        """Write a frame or queue it; drop a peer that does not read, although it granted credit."""
+        assert self._sealed is not None
+        if self._is_ending or self._transport.is_closing():
+            return
+        if sealed := self._sealed.send(effect, elapsed_us()):
+            self._write(sealed)
+        else:
+            self._write_queued()
+        if self._sealed.is_full and self.queued_bytes > self._owner.buffer_bytes:
+            self.drop(
+                Overloaded(
+                    f"the peer left over {self._owner.buffer_bytes} bytes unread",
+                    hint="it will connect again and request the changes that it lacks",
+                )
+            )
+
+    def _write(self, sealed: bytes) -> None:
         self.sent_bytes += len(sealed)
         self._transport.write(sealed)
+
+    def _write_queued(self) -> None:
+        """Write pieces of the bulk lane while the socket has room; all if the connection ends."""
+        sealed = self._sealed
+        if sealed is None or self._transport.is_closing():
+            return
+        unsent_bytes = _ANY_UNSENT_BYTES if self._is_ending else sealed.unsent_bytes
+        if unsent_bytes != self._unsent_bytes:
+            self._unsent_bytes = unsent_bytes
+            _limit_unsent(self._transport.get_extra_info("socket"), unsent_bytes)
+        while sealed.queued_bytes and (self._is_ending or not sealed.is_full):
+            if self._transport.is_closing():
+                return
+            self._write(sealed.take(elapsed_us()))
+
+    def _write_last(self) -> None:
+        """Hand all that is queued to the operating system, which delivers it after the close."""
+        self._is_ending = True
+        self._write_queued()
 
     def drop(self, error: CrdtmemError) -> None:
         """End the connection at once, and keep the reason in ``error``."""
@@ -196,14 +243,23 @@ class PeerConnection(asyncio.Protocol):
             _log.info("connection to %s dropped: %s", self.address, error)
         self._transport.abort()
 
-    def finish(self, error: CrdtmemError) -> None:
-        """End the connection after all written bytes, which may contain the reason."""
+    def finish(self, error: CrdtmemError, *, drops_queued: bool = False) -> None:
+        """End the connection after all written bytes, which may contain the reason.
+
+        If the socket does not take them soon, it ends without them, and a new one is dialled.
+        """
         if self.error is None:
             self.error = str(error)
             self.duplicate = error.details.get("reason") == DUPLICATE
             level = logging.DEBUG if self.duplicate else logging.INFO
             _log.log(level, "connection to %s ended: %s", self.address, error)
+        if drops_queued and self._sealed is not None:
+            self._sealed.drop_queued()
+        self._write_last()
         self._transport.close()
+        if self._silence_timer is not None:
+            self._silence_timer.cancel()
+        self._silence_timer = asyncio.get_running_loop().call_later(_FLUSH_S, self._transport.abort)
 
     def close_sending_side(self, error: CrdtmemError) -> None:
         """Close only the sending side; the peer ends the connection once it has read everything.
@@ -214,6 +270,7 @@ class PeerConnection(asyncio.Protocol):
         if self.error is None:
             self.error = str(error)
         if self.open and self._transport.can_write_eof():
+            self._write_last()
             self._transport.write_eof()
         else:
             self._transport.abort()
@@ -221,8 +278,8 @@ class PeerConnection(asyncio.Protocol):
     # ------------------------------------------------------------------ handshake
 
     def _send_hello(self, *, initiator: bool) -> None:
-        self._seal = self._owner.seal(initiator=initiator)
-        self._transport.write(self._seal.hello())
+        self._sealed = self._owner.sealed(initiator=initiator)
+        self._transport.write(self._sealed.seal.hello())
 
     def _read_purpose(self, data: bytes) -> bool:
         """Read the purpose of an accepted connection; return whether it is for the engine."""
@@ -262,6 +319,13 @@ def _set_socket_options(sock: Any) -> None:
     for option, seconds in (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3)):
         if hasattr(socket, option):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), seconds)
+
+
+def _limit_unsent(sock: Any, size: int) -> None:
+    """Let a socket hold about so many bytes that it has not sent, where the system offers that."""
+    if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
 
 
 class PeerConnections:
@@ -445,9 +509,9 @@ class PeerConnections:
 
     # ------------------------------------------------------------------ connections
 
-    def seal(self, *, initiator: bool) -> StreamSeal:
-        """Return a new seal for one connection."""
-        return StreamSeal(
+    def sealed(self, *, initiator: bool) -> SealedConnection:
+        """Return the state of a new connection, with a seal of its own."""
+        seal = StreamSeal(
             self._settings.cluster,
             self._ring,
             secrets.token_bytes(SALT_BYTES),
@@ -456,6 +520,7 @@ class PeerConnections:
             frame_bytes=self._settings.limits.frame_bytes + _RECORD_BYTES,
             wall_us=now_us(),
         )
+        return SealedConnection(seal, compresses=self._settings.streams.compress)
 
     def admits(self, connection: PeerConnection) -> bool:
         """Count a connection; return ``False`` at the limit, or if the node stops."""
@@ -522,12 +587,12 @@ class PeerConnections:
         )
         return True
 
-    def received(self, connection: PeerConnection, data: bytes) -> None:
-        """Pass bytes to the engine."""
+    def received(self, connection: PeerConnection, data: bytes, unopened: int) -> None:
+        """Pass bytes to the engine, and the number of those that cannot be opened yet."""
         runtime, engine = self._runtime, self._runtime.engine
         if runtime.closed:
             return
-        runtime.attempt(lambda: engine.receive(connection.number, data, runtime.now_us()))
+        runtime.attempt(lambda: engine.receive(connection.number, data, runtime.now_us(), unopened))
         self.on_received(len(data))
         if not connection.greeted:
             session = engine.sync.sessions.get(connection.number)
@@ -556,12 +621,12 @@ class PeerConnections:
     def _send(self, effect: Send) -> None:
         connection = self._connections.get(effect.peer)
         if connection is not None and connection.open:
-            connection.send(effect.frame)
+            connection.send(effect)
 
     def _disconnect(self, effect: Disconnect) -> None:
         connection = self._connections.get(effect.peer)
         if connection is not None:
-            connection.finish(effect.error)
+            connection.finish(effect.error, drops_queued=True)
 
 
 def _describe(
@@ -579,7 +644,8 @@ def _describe(
         "node": "" if info is None else f"{info.region}/{info.node}",
         "round_trip_us": None if info is None else info.round_trip_us,
         "clock_offset_us": None if info is None else info.clock_offset_us,
-        "queued_bytes": 0 if info is None else info.queued_bytes,
+        "queued_bytes": (0 if info is None else info.queued_bytes)
+        + (0 if connection is None else connection.queued_bytes),
         "received_bytes": 0 if connection is None else connection.received_bytes,
         "sent_bytes": 0 if connection is None else connection.sent_bytes,
     }
