@@ -8,6 +8,7 @@ region is back.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import signal
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -35,6 +36,7 @@ QUESTION: Final = TOPICS["budget"][0]
 _AFTER_REVOCATION_S: Final = 10
 """How long a request may outlast the revocation of its key."""
 
+_SCAN_BYTES: Final = 1_000_000
 _PATIENCE_MS: Final = int(PATIENCE_S * 1_000)
 
 
@@ -48,7 +50,7 @@ class Scene:
     chance: Random
     region: str
     down_s: float
-    """How long a killed or suspended node stays away."""
+    """How long a killed or suspended node stays away, or a scan takes on thin links."""
 
     @property
     def healthy_regions(self) -> list[str]:
@@ -96,6 +98,33 @@ async def _publish_notice(desk: Desk, name: str) -> None:
         await desk.track("event", publish(), user="", claim=name, kind="notice")
 
 
+async def narrow(scene: Scene) -> None:
+    """Send a scan to a region whose links are thin for a while, and break them halfway."""
+    regions, scan = scene.regions, scene.chance.randbytes(_SCAN_BYTES)
+    links = [link.streams for pair, link in regions.links.items() if scene.region in pair]
+    shapes, bytes_per_s = [link.shape for link in links], int(_SCAN_BYTES / scene.down_s)
+    async with (
+        scene.staff.desk("admin", scene.healthy_regions[:1], _PATIENCE_MS) as desk,
+        scene.staff.desk("admin", [scene.region], _PATIENCE_MS) as far,
+    ):
+        sent, received = (one.session.space(SPACE, "scans").blob("scan") for one in (desk, far))
+        try:
+            for link in links:
+                thin = {"bandwidth_bytes_per_s": bytes_per_s, "buffer_bytes": bytes_per_s // 2}
+                link.reshape(dataclasses.replace(link.shape, **thin))
+            await desk.track("scan", sent.write(scan))
+            await asyncio.sleep(scene.down_s / 2)
+            for link in links:
+                link.reset()
+            await _catch_up(far, desk)
+        finally:
+            for link, shape in zip(links, shapes, strict=True):
+                link.reshape(shape)
+        if await far.track("scan", received.read()) != scan:
+            raise SafetyViolation("links", "a scan has not arrived whole over thin links")
+        await desk.track("scan", sent.delete())
+
+
 async def replace(scene: Scene) -> None:
     """Lose a node with its disk, evict it, and start a successor on an empty one."""
     regions, region, other = scene.regions, scene.region, scene.healthy_regions[0]
@@ -124,6 +153,7 @@ async def restore(scene: Scene) -> None:
 NODE_ACCIDENTS: Final[Mapping[str, Callable[[Scene], Awaitable[None]]]] = {
     "kill": kill,
     "suspend": suspend,
+    "narrow": narrow,
     "replace": replace,
     "restore": restore,
 }

@@ -23,6 +23,7 @@ EXPLAINED: Final[Mapping[str, frozenset[str]]] = {
     # A call that has waited for the node may have too little time left to wait for its peers.
     "kill": _LOST | {"not_covered", "durability_timeout"},
     "suspend": _LOST | {"not_covered", "durability_timeout"},
+    "narrow": frozenset({"not_covered", "durability_timeout", _CANCELLED}),
     "replace": _LOST | _JOINING,
     "restore": _LOST | _JOINING | {"closed"},
     "split": _LOST | _JOINING | {"wrong_shard"},
@@ -33,6 +34,7 @@ ALARMS: Final[Mapping[str, frozenset[str]]] = {
     "open": frozenset({"not_admitted"}),
     "kill": frozenset({"member_dead"}),
     "suspend": frozenset({"member_dead"}),
+    "narrow": frozenset(),
     "replace": frozenset({"member_dead", "not_admitted"}),
     "restore": frozenset({"member_dead", "not_admitted"}),
     "split": frozenset({"not_admitted"}),

@@ -1,7 +1,7 @@
 """Runs the desk for some minutes through rounds of accidents, closes it, and judges it.
 
 A round has every kind of accident, and the first round is always finished. One node, which the seed
-chooses, is only ever suspended, so that its memory can be watched through the whole run. A run goes
+chooses, is never killed, so that its memory can be watched through the whole run. A run goes
 on after a fault as long as it has three nodes, and reports all faults at its end.
 """
 
@@ -62,6 +62,7 @@ _IN_EVENTS: Final = "claim"
 _ERASING_SHARE: Final = 0.8
 """Erasures happen only in this first share of a long run: erasing a long log takes minutes."""
 
+_KEEP_PROCESS: Final = ("suspend", "narrow")
 _SAMPLE_S: Final = 5.0
 _PACKING_S: Final = 20.0
 _JUDGE_RESTS_S: Final = 3.0
@@ -230,7 +231,7 @@ class DeskRun:
                     await asyncio.sleep(self._seconds - self._now_s)
                     return
                 await asyncio.sleep(due_s - self._now_s)
-                region = self._chance.choice(REGIONS if kind == "suspend" else self._others)
+                region = self._chance.choice(REGIONS if kind in _KEEP_PROCESS else self._others)
                 down_s = self._chance.uniform(0.2, 0.65) * slot_s
                 scene = Scene(regions, self._staff, self._ledger, self._chance, region, down_s)
                 work = next(office)

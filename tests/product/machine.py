@@ -16,6 +16,7 @@ from tests.product.product import Product, Record
 from tests.product.rules import (  # noqa: F401 - they import the rest
     console,
     keeping,
+    links,
     scheduling,
     sessions,
     shards,
