@@ -34,6 +34,7 @@ SUITES = (
     "access",
     "console",
     "replacement",
+    "wan",
 )
 
 
@@ -70,10 +71,10 @@ def main() -> int:
         choices=("beside", "turns"),
         help="one part of the suite service alone",
     )
-    parser.add_argument("--against", default="", help="a release's wheel, for kernel and tenants")
+    parser.add_argument("--against", default="", help="a release's wheel, for kernel, tenants, wan")
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
-        "--only", default="", help="parts of streams or tenants, such as batches,redis"
+        "--only", default="", help="parts of streams, tenants or wan, such as batches,redis"
     )
     given = parser.parse_args()
     rows, about = measure(given)
