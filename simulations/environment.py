@@ -152,6 +152,7 @@ class WorldConfig:
     the sync log is cut to ``sync_log_bytes``. ``buffer_bytes`` limits the unsent bytes on one
     stream. Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
+    ``traffic_percent`` limits the bytes that a node may receive: see ``checkers.traffic``.
     """
 
     sync_us: int = 1_000
@@ -162,6 +163,7 @@ class WorldConfig:
     unpacked_bytes: int | None = None
     packing_percent: int = 0
     overshoot_bytes: int = OVERSHOOT_BYTES
+    traffic_percent: int = 0
     limits: Limits = SMALL_LIMITS
     sync: SyncConfig = field(default_factory=lambda: SyncConfig(credit_bytes=1 << 20))
 

@@ -66,7 +66,8 @@ class Exchange:
     def begin(self, frame: bytes, timeout_us: int) -> None:
         """Connect and send the question."""
         self._network.kernel.after(timeout_us, self._end, None)
-        if self.there in self._network.endpoints:
+        network = self._network
+        if self.there in network.endpoints and network.link(self.here, self.there).inward:
             self._send_there(bytes(_HANDSHAKE_BYTES), lambda _: self._reached(frame))
 
     def answer(self, frame: bytes) -> None:

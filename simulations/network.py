@@ -15,7 +15,7 @@ segment is TCP's minimal retransmission timeout (RFC 6298).
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import count
 from operator import itemgetter
@@ -28,7 +28,12 @@ from simulations.trace import Trace
 _RETRANSMIT_US: Final = 200_000
 _RETRANSMISSIONS: Final = 15
 _PIECE_BYTES: Final = 64 * 1024
+_SEGMENT_BYTES: Final = 1_400
 _REMEMBERED: Final = 8
+_WINDOW_BYTES: Final = 4 << 20
+_ROUTER_QUEUE_US: Final = 200_000
+_MAPPING_US: Final = 30_000_000
+"""How long a router that translates addresses lets datagrams in, after one went out."""
 
 
 def _everywhere(_here: str, _there: str) -> int:
@@ -62,13 +67,14 @@ class Link:
     probabilities per piece or datagram. ``bytes_per_s`` 0 is unlimited. A burst begins with
     probability ``burst`` and ends with one in ten. ``cut`` blocks everything, ``clogged_until_us``
     delays everything until then, and without ``streams`` or ``datagrams`` that kind of traffic is
-    blocked.
+    blocked. A link without ``inward`` leads to a machine behind a router: it opens no stream, and
+    carries only datagrams that answer. Links with the same ``shared`` link share its bandwidth.
     """
 
     __slots__ = (
         "burst", "burst_loss", "bursting", "bytes_per_s", "clogged_until_us", "corrupt", "cut",
         "datagrams", "duplicate", "free_at_us", "jitter_us", "latency_us", "loss", "mtu_bytes",
-        "random", "reorder", "replay", "streams",
+        "random", "reorder", "replay", "streams", "inward", "shared", "datagram_us",
     )  # fmt: skip
 
     def __init__(self, kernel: Kernel, name: str, latency_us: int) -> None:
@@ -84,6 +90,16 @@ class Link:
         self.streams = self.datagrams = True
         self.mtu_bytes = 1_500
         self.free_at_us = 0
+        self.inward = True
+        self.shared: Link | None = None
+        self.datagram_us = 0
+
+    @property
+    def window_bytes(self) -> int:
+        """The bytes that TCP has under way at most: for a round trip, and in a router's queue."""
+        if not self.bytes_per_s:
+            return _WINDOW_BYTES
+        return self.bytes_per_s * (2 * self.latency_us + _ROUTER_QUEUE_US) // 1_000_000
 
     def is_lost(self) -> bool:
         """Draw whether one piece or datagram is lost."""
@@ -100,9 +116,9 @@ class Link:
         """Return the time until ``size`` bytes arrive, queueing included."""
         waits_us = 0
         if self.bytes_per_s:
-            begins_us = max(now_us, self.free_at_us)
-            self.free_at_us = begins_us + size * 1_000_000 // self.bytes_per_s
-            waits_us = self.free_at_us - now_us
+            wire = self.shared or self
+            wire.free_at_us = max(now_us, wire.free_at_us) + size * 1_000_000 // self.bytes_per_s
+            waits_us = wire.free_at_us - now_us
         if self.jitter_us:
             waits_us += int(self.random.random() * self.jitter_us)
         if now_us < self.clogged_until_us:
@@ -119,6 +135,7 @@ class _Pipe:
 
     __slots__ = (
         "arrived_us", "early", "held", "link", "next_in", "next_out", "recent", "unread_bytes",
+        "drained", "delivered_us", "was_harmed",
     )  # fmt: skip
 
     def __init__(self, link: Link) -> None:
@@ -129,6 +146,9 @@ class _Pipe:
         self.held: dict[int, bytes | None] = {}
         self.early: dict[int, bytes | None] = {}
         self.recent: deque[bytes] = deque(maxlen=_REMEMBERED)
+        self.drained: tuple[int, Callable[[], None]] | None = None
+        self.delivered_us = 0
+        self.was_harmed = False
 
 
 class Stream:
@@ -158,6 +178,25 @@ class Stream:
         """The number of bytes that were sent from here and have not arrived."""
         return self._pipe.unread_bytes
 
+    @property
+    def unsent_bytes(self) -> int:
+        """The part of ``unread_bytes`` that a socket would still hold."""
+        return self._pipe.unread_bytes - self._pipe.link.window_bytes
+
+    @property
+    def arrived_us(self) -> int:
+        """When bytes last arrived here."""
+        return self.other._pipe.delivered_us
+
+    @property
+    def was_harmed(self) -> bool:
+        """Whether the bytes that arrive here went over a link that alters or repeats them."""
+        return self.other._pipe.was_harmed
+
+    def when_drained(self, unsent_bytes: int, then: Callable[[], None]) -> None:
+        """Call ``then`` once, when at most so many bytes are unsent."""
+        self._pipe.drained = unsent_bytes, then
+
     def send(self, data: bytes) -> None:
         """Send bytes. Does nothing after the stream has ended."""
         if self.open:
@@ -186,6 +225,8 @@ class Network:
         self.streams: dict[int, Stream] = {}
         self._holding: dict[int, Stream] = {}
         self.sent_bytes = 0
+        self.received_bytes: Counter[str] = Counter()
+        """The bytes that have arrived on streams, by machine."""
         self.messages = 0
         self._numbers = count(1)
         self._latency_of: Callable[[str, str], int] = _everywhere
@@ -275,7 +316,7 @@ class Network:
     def _connected(self, here: str, there: str, refused: Callable[[], None]) -> None:
         out, back = self.link(here, there), self.link(there, here)
         ours, theirs = self.endpoints[here], self.endpoints[there]
-        passes = not (out.cut or back.cut) and out.streams and back.streams
+        passes = not (out.cut or back.cut) and out.streams and back.streams and out.inward
         if not passes or not ours.accepts or not theirs.accepts or out.is_lost() or back.is_lost():
             refused()
             return
@@ -292,11 +333,14 @@ class Network:
         self.sent_bytes += len(data)
         self.messages += 1
         stream._pipe.unread_bytes += len(data)
-        if len(data) <= _PIECE_BYTES:
+        # A thin link delivers something at least ten times a second, or each segment.
+        rate = stream._pipe.link.bytes_per_s
+        size = min(max(rate // 10, _SEGMENT_BYTES), _PIECE_BYTES) if rate else _PIECE_BYTES
+        if len(data) <= size:
             self._enqueue(stream, data)
             return
-        for begin in range(0, len(data), _PIECE_BYTES):
-            self._enqueue(stream, data[begin : begin + _PIECE_BYTES])
+        for begin in range(0, len(data), size):
+            self._enqueue(stream, data[begin : begin + size])
 
     def _enqueue(self, stream: Stream, data: bytes | None) -> None:
         pipe, link = stream._pipe, stream._pipe.link
@@ -349,12 +393,18 @@ class Network:
                     other.owner.lost(other)
             return
         pipe.unread_bytes -= len(data)
+        pipe.delivered_us = self.kernel.now_us
+        if pipe.drained is not None and stream.unsent_bytes <= pipe.drained[0]:
+            self.kernel.after(0, pipe.drained[1])
+            pipe.drained = None
         if not other.open or not other.owner.accepts:
             return
+        self.received_bytes[other.owner_name] += len(data)
         self.trace.note(
             self.kernel.now_us, "bytes", other.owner_name, stream.owner_name, crc32(data)
         )
         if link.corrupt or link.duplicate or link.replay:
+            pipe.was_harmed = True
             for piece in self._harmed(link, pipe, data):
                 if other.open:
                     other.owner.received(other, piece)
@@ -386,6 +436,9 @@ class Network:
         link, now_us = self.link(here, there), self.kernel.now_us
         self.sent_bytes += len(data)
         self.messages += 1
+        link.datagram_us = now_us
+        if not link.inward and now_us > self.link(there, here).datagram_us + _MAPPING_US:
+            return
         if link.cut or not link.datagrams or len(data) > link.mtu_bytes or link.is_lost():
             return
         chance = link.random

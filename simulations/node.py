@@ -31,7 +31,9 @@ from crdtmem.runtime.recovery import open_engine
 from crdtmem.store.memory import MemoryStore
 from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.intake import Room
+from gossip.errors import GossipError
 from gossip.wire.sealed_streams import StreamSeal
+from simulations.connections import VirtualConnection
 from simulations.environment import MESHES, Computer, Crashed, Environment
 from simulations.executor import Ticket, VirtualExecutor
 from simulations.mesh import VirtualMesh
@@ -116,6 +118,7 @@ class MachineMemory:
 
 
 _REDIAL_US: Final = (250_000, 10_000_000)
+_PROOF_US: Final = 10_000_000
 _RESTART_US: Final = 200_000
 
 
@@ -135,8 +138,7 @@ class Machine(Computer):
         # Whether the next start founds a new cluster; the protocol versions: see ``protocol_v2``.
         self.founds = False
         self.protocol_versions = (1, 1)
-        self._translators: dict[int, ProtocolTranslator] = {}
-        self._streams: dict[int, Stream] = {}
+        self._connections: dict[int, VirtualConnection] = {}
         self._dialling: set[str] = set()
         self._dialled: set[str] = set()
         self._pauses_us: dict[str, int] = {}
@@ -294,8 +296,7 @@ class Machine(Computer):
         self.dark = silent
         self.crash_after_effects = None
         self.paused = False
-        self._streams.clear()
-        self._translators.clear()
+        self._connections.clear()
         self._dialling.clear()
         self._dialled.clear()
         self._waiting.clear()
@@ -399,7 +400,7 @@ class Machine(Computer):
         return peer in self.peers or (self.mesh is not None and self.mesh.seeks(peer))
 
     def _has_stream(self, peer: str) -> bool:
-        return any(stream.peer_name == peer for stream in self._streams.values())
+        return any(one.stream.peer_name == peer for one in self._connections.values())
 
     def _refused(self, peer: str) -> None:
         self._dialling.discard(peer)
@@ -414,23 +415,22 @@ class Machine(Computer):
         executor.after(int(pause_us * self.random.uniform(0.5, 1.0)), partial(self.dial, peer))
 
     def opened(self, stream: Stream, *, initiator: bool) -> None:
-        """Pass a new stream to the engine."""
+        """Begin the handshake on a new stream."""
         if initiator:
             self._dialling.discard(stream.peer_name)
             self._dialled.add(stream.peer_name)
         self._pauses_us.pop(stream.peer_name, None)
-        self._streams[stream.number] = stream
+        translator = None
         if self.protocol_versions != (1, 1):
-            self._translators[stream.number] = ProtocolTranslator(self.protocol_versions[0])
-        executor = self.executor
-        assert executor is not None
-        self.enter(
-            lambda: executor.attempt(
-                lambda: executor.engine.connected(
-                    stream.number, executor.now_us(), initiator=initiator
-                )
-            )
-        )
+            translator = ProtocolTranslator(self.protocol_versions[0])
+        connection = VirtualConnection(self, stream, translator, initiator=initiator)
+        self._connections[stream.number] = connection
+        assert self.executor is not None
+        self.executor.after(_PROOF_US, partial(self._expect_proof, connection))
+
+    def _expect_proof(self, connection: VirtualConnection) -> None:
+        if not connection.is_announced and connection.stream.open:
+            self._close(connection)
 
     def received(self, stream: Stream, data: bytes) -> None:
         """Pass received bytes to the engine."""
@@ -440,14 +440,27 @@ class Machine(Computer):
             self.enter(partial(self._receive, stream.number, data))
 
     def _receive(self, number: int, data: bytes) -> None:
-        executor = self.executor
-        interpreter = self._translators.get(number)
-        if interpreter is not None:
-            data = interpreter.incoming(data)
-        if executor is not None and data:
-            engine = executor.engine
-            met = len(engine.sync.by_replica)
-            executor.attempt(lambda: engine.receive(number, data, executor.now_us()))
+        executor, connection = self.executor, self._connections.get(number)
+        if executor is None or connection is None:
+            return
+        try:
+            plain, unopened = connection.receive(data)
+        except GossipError:
+            self.world.sometimes("a damaged record")
+            self._close(connection)
+            return
+        engine = executor.engine
+        if connection.is_proven and not connection.is_announced:
+            connection.is_announced, initiator = True, connection.initiator
+            executor.attempt(
+                lambda: engine.connected(number, executor.now_us(), initiator=initiator)
+            )
+        if connection.is_announced and (plain or unopened):
+            met, inbound = len(engine.sync.by_replica), engine.sync.inbound
+            broken_bytes = 0 if inbound.is_arriving else inbound.received_bytes
+            executor.attempt(lambda: engine.receive(number, plain, executor.now_us(), unopened))
+            if inbound.is_arriving and 0 < broken_bytes <= inbound.received_bytes:
+                self.world.sometimes("a snapshot resumed")
             if self.mesh is not None and len(engine.sync.by_replica) != met:
                 self._streams_changed()
 
@@ -456,9 +469,10 @@ class Machine(Computer):
         self.enter(partial(self._lost, stream))
 
     def _lost(self, stream: Stream) -> None:
-        if self._streams.pop(stream.number, None) is None:
+        connection = self._connections.pop(stream.number, None)
+        if connection is None:
             return
-        interpreter = self._translators.pop(stream.number, None)
+        interpreter = connection.translator
         if interpreter is not None and interpreter.agreed:
             self.world.sometimes(f"a stream of version {interpreter.agreed}, of two programs")
         executor = self.executor
@@ -479,9 +493,9 @@ class Machine(Computer):
         """Close the streams with these replicas."""
         for replica in replicas:
             session = self.engine.sync.by_replica.get(replica)
-            stream = None if session is None else self._streams.get(session.peer)
-            if stream is not None:
-                self._close(stream)
+            connection = None if session is None else self._connections.get(session.peer)
+            if connection is not None:
+                self._close(connection, drops_queued=False)
 
     def datagram(self, source: str, data: bytes) -> None:
         """Pass a datagram to the mesh, if there is one."""
@@ -499,32 +513,34 @@ class Machine(Computer):
         return self.mesh.stream_seal(initiator=False)
 
     def _send(self, effect: Send) -> None:
-        stream = self._streams.get(effect.peer)
-        if stream is None:
+        connection = self._connections.get(effect.peer)
+        if connection is None or not connection.stream.open:
             return
-        interpreter = self._translators.get(effect.peer)
-        stream.send(effect.frame if interpreter is None else interpreter.outgoing(effect.frame))
-        if stream.unread_bytes > self.world.config.buffer_bytes:
+        if effect.skipped:
+            self.world.sometimes("a large frame resumed")
+        connection.send(effect)
+        if connection.queued_bytes > self.world.config.buffer_bytes:
             self.world.sometimes("a stream dropped for its unread bytes")
-            self._close(stream)
+            self._close(connection)
 
     def _disconnect(self, effect: Disconnect) -> None:
-        stream = self._streams.get(effect.peer)
-        if stream is not None:
+        connection = self._connections.get(effect.peer)
+        if connection is not None:
             self.world.report("disconnected", self, effect.error)
+            self.world.report("closed", self, connection.stream, effect.error)
             if effect.error.details.get("reason") == DUPLICATE:
                 self.world.sometimes("two streams crossed")
-            self._close(stream)
+            self._close(connection)
 
-    def _close(self, stream: Stream) -> None:
-        stream.close()
+    def _close(self, connection: VirtualConnection, *, drops_queued: bool = True) -> None:
+        connection.close(drops_queued=drops_queued)
         executor = self.executor
         assert executor is not None
-        executor.after(0, partial(self._lost, stream))
+        executor.after(0, partial(self._lost, connection.stream))
 
     def _drop_streams(self) -> None:
-        for stream in list(self._streams.values()):
-            self._close(stream)
+        for connection in list(self._connections.values()):
+            self._close(connection)
 
     def _id_changed(self) -> None:
         """Continue after the replica id has changed within the process."""

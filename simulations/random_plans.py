@@ -26,11 +26,13 @@ from simulations.client_steps import Step
 from simulations.environment import MESHES
 from simulations.faults import FAULTS, Fault, Shape
 from simulations.faults.mesh import MESH
+from simulations.faults.network import ACCESS_LINES
 from simulations.faults.shelf import SHELF
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
 from simulations.region_latency import REGIONS
 from simulations.workloads import WORKLOADS
+from simulations.workloads.bulky import LARGE_VALUES, bulky
 from simulations.workloads.tenants import tenants
 
 _SECOND: Final = 1_000_000
@@ -40,6 +42,9 @@ _STEPS: Final = 300
 
 _ALONE: Final = 1 / 16
 """The share of plans whose only workload is one that cannot be mixed with others."""
+
+_THIN: Final = 1 / 12
+"""The share of plans with large values on thin lines."""
 
 _RECORDED: Final = 1 / 8
 _ADDED_STEPS: Final = 60
@@ -92,6 +97,8 @@ def draw_plan(seed: int) -> Plan:
     """Return the plan of a seed."""
     # This kernel only provides random streams. No event runs in it.
     chance = Kernel(seed).random
+    if chance("swarm/thin").random() < _THIN:
+        return draw_thin_plan(seed)
     machines = _machines(chance("swarm/machines"))
     safety_us = int(chance("swarm/time").choice((3, 6, 6, 12, 12, 25)) * _SECOND)
     regions = {place.name: place.region for place in machines}
@@ -115,6 +122,33 @@ def draw_plan(seed: int) -> Plan:
         injections=tuple(sorted(injections, key=lambda injection: injection.at_us)),
         safety_us=safety_us,
         steady_per_s=chance("swarm/steady").choice((0, 0, 20)),
+    )
+
+
+def draw_thin_plan(seed: int) -> Plan:
+    """Return a plan with large values, a thin line, and perhaps routers and a broken connection.
+
+    It has no other fault, so that the checker ``traffic`` can count bytes.
+    """
+    chance = Kernel(seed).random
+    machines, random = _machines(chance("swarm/machines"))[:4], chance("swarm/lines")
+    regions, safety_us = {place.name: place.region for place in machines}, 90 * _SECOND
+    shape = Shape(tuple(regions), regions, safety_us)
+    names = ["thin", *["routers"] * (random.random() < 0.5)]
+    lasting = [(name, FAULTS[name].draw(random, shape) | {"for_us": safety_us}) for name in names]
+    injections = [Injection(0, name, arguments) for name, arguments in lasting]
+    if random.random() < 0.6:
+        at_us = random.randrange(30 * _SECOND)
+        injections.append(Injection(at_us, "reset", FAULTS["reset"].draw(random, shape)))
+    return Plan(
+        seed=seed,
+        machines=machines,
+        config=LARGE_VALUES | {"traffic_percent": 125},
+        mesh=random.choice(("", "", "lan")),
+        workloads=(bulky.name,),
+        steps=tuple(bulky.steps(random, 3, len(machines), 15 * _SECOND, 1.0)),
+        injections=tuple(injections),
+        safety_us=safety_us,
     )
 
 
@@ -179,7 +213,7 @@ def _alone(
     if random.random() >= _ALONE:
         return None
     unmixed = {name for name, load in WORKLOADS.items() if not (load.is_mixed or load.needs)}
-    name = random.choice(sorted(unmixed - {tenants.name}))
+    name = random.choice(sorted(unmixed - {tenants.name, bulky.name}))
     rate_per_s = _STEPS * _SECOND / safety_us
     steps = WORKLOADS[name].steps(random, random.randint(2, 6), machines, safety_us, rate_per_s)
     return (name,), tuple(sorted(steps[:_STEPS], key=lambda step: step.at_us))
@@ -232,7 +266,9 @@ def _merged(steps: tuple[Step, ...], more: Mapping[str, list[Step]]) -> tuple[St
 
 def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
     """Draw the kinds, number and times of faults. Some plans have none."""
-    ordinary = sorted(name for name, fault in FAULTS.items() if fault not in MESH + SHELF)
+    ordinary = sorted(
+        name for name, fault in FAULTS.items() if fault not in MESH + SHELF + ACCESS_LINES
+    )
     enabled = [name for name in ordinary if random.random() < random.choice((0.1, 0.3, 0.6))]
     count = random.choice((0, 1, 2, 3, 5, 8, 13, 20)) if enabled else 0
     drawn: list[tuple[int, str, dict[str, Any]]] = []

@@ -379,6 +379,13 @@ class SimulatedStage(Stage):
         """See ``Stage``."""
         return self._running(machine).engine.replica_id
 
+    def is_acknowledged(self, machine: str) -> bool:
+        """See ``Stage``."""
+        engine = self._running(machine).engine
+        own = {engine.replica_id: engine.state.vector.get(engine.replica_id, 0)}
+        is_idle = engine.replica.flight is None and not engine.replica.has_work
+        return is_idle and engine.epoch.acknowledged_by(own) == engine.epoch.members
+
     def shown(self, machine: str) -> list[str]:
         """See ``Stage``."""
         virtual_mesh = self._running(machine).mesh

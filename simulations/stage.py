@@ -333,6 +333,10 @@ class Stage(ABC):
     def replica_id(self, machine: str) -> int:
         """Return the current replica id of a running machine."""
 
+    def is_acknowledged(self, machine: str) -> bool:
+        """Return whether a machine knows that all members hold all of its writes."""
+        self._refuse("looking at acknowledgements")
+
     def shown(self, machine: str) -> list[str]:
         """Return the machines that a running machine's mesh considers alive."""
         self._refuse("a mesh")

@@ -17,6 +17,7 @@ from crdtmem.replica.effects import Alarm
 from gossip.effects import Deliver, MemberChanged
 from simulations.environment import Environment, WorldConfig
 from simulations.errors import LivenessViolation
+from simulations.network import Stream
 from simulations.node import Machine
 from simulations.region_latency import one_way_us
 
@@ -43,6 +44,9 @@ class Watcher:
 
     def disconnected(self, machine: Machine, error: CrdtmemError) -> None:
         """A node closes a connection because of an error."""
+
+    def closed(self, machine: Machine, stream: Stream, error: CrdtmemError) -> None:
+        """As ``disconnected``, with the stream."""
 
     def gave_up(self, machine: Machine, cuts: Mapping[int, int]) -> None:
         """A node retires its id, and will quarantine everything beyond the cuts."""

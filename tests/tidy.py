@@ -46,7 +46,7 @@ _EDGE = frozenset({
     "__main__", "cli", "client", "memory", "node", "runtime.asyncio_runtime",
     "runtime.memory_pressure", "synchronous", "wall_clock",
 })  # fmt: skip
-_PURE_BY_EXCEPTION = frozenset({"node.peers.topology"})
+_PURE_BY_EXCEPTION = frozenset({"node.peers.sealed_connection", "node.peers.topology"})
 
 # What a pure module may not import: the world, and libraries that only the edge needs.
 _WORLD = frozenset({

@@ -24,6 +24,7 @@ from simulations.checkers import (
     states,
     streams,
     tasks,
+    traffic,
 )
 from simulations.checkers.base import Checker
 from simulations.ground_truth import History
@@ -72,6 +73,7 @@ _ALL: Final[tuple[type[Checker], ...]] = (
     queries.Past,
     bounds.Bounds,
     bounds.MemoryLimits,
+    traffic.Traffic,
     mesh.MeshConvergence,
     mesh.Incarnations,
     mesh.Departures,

@@ -12,19 +12,19 @@ from simulations.faults.base import Fault, Lasting, Shape
 from simulations.faults.disk import DISKS, mend_disk
 from simulations.faults.machines import MACHINES, MEMORY
 from simulations.faults.mesh import MESH
-from simulations.faults.network import NETWORK, clean_links
+from simulations.faults.network import ACCESS_LINES, NETWORK, clean_links
 from simulations.faults.shelf import SHELF
 from simulations.faults.system import SYSTEM, replace_disk
 from simulations.world import World
 
 __all__ = ["FAULTS", "Fault", "Lasting", "Shape", "clean_links", "heal_all"]
 
-FAULTS: Final[dict[str, Fault]] = {
-    fault.name: fault for fault in (*NETWORK, *MACHINES, *DISKS, *MEMORY, *SYSTEM, *MESH, *SHELF)
-}
+_ALL: Final = (*NETWORK, *MACHINES, *DISKS, *MEMORY, *SYSTEM, *MESH, *SHELF, *ACCESS_LINES)
+
+FAULTS: Final[dict[str, Fault]] = {fault.name: fault for fault in _ALL}
 """Every fault by name."""
 
-assert len(FAULTS) == sum(map(len, (NETWORK, MACHINES, DISKS, MEMORY, SYSTEM, MESH, SHELF)))
+assert len(FAULTS) == len(_ALL)
 
 
 def heal_all(world: World) -> None:

@@ -201,6 +201,33 @@ class Clog(Impaired):
         super().strike(world, {**arguments, "clogged_until_us": until_us})
 
 
+class Thin(Impaired):
+    """All links to a machine share one thin line, and so do all links from it."""
+
+    def draw(self, random: Random, shape: Shape) -> dict[str, Any]:
+        """Draw the machine, the rate and the duration."""
+        pairs = _between([shape.one(random)], shape.machines)
+        return {**super().draw(random, shape), "pairs": pairs}
+
+    def strike(self, world: World, arguments: Arguments) -> None:
+        """Narrow the links; the first pair begins at the machine."""
+        super().strike(world, arguments)
+        lines: dict[bool, Link] = {}
+        for a, b in _pairs(world, arguments):
+            link = world.network.link(a, b)
+            link.shared = lines.setdefault(a == arguments["pairs"][0][0], link)
+
+
+class Routers(Impaired):
+    """Machines that can only dial out. The first machine stays reachable."""
+
+    def draw(self, random: Random, shape: Shape) -> dict[str, Any]:
+        """Draw the machines and the duration."""
+        hidden = [name for name in shape.machines[1:] if random.random() < 0.6]
+        pairs = _between(shape.machines, hidden, both=False)
+        return {"pairs": pairs, "for_us": shape.duration_us(random)}
+
+
 def _draw_log_uniform(random: Random, low: float, high: float) -> float:
     """Draw from a log-uniform distribution; the result is an integer if ``low`` is one."""
     drawn = low * (high / low) ** random.random()
@@ -238,6 +265,15 @@ NETWORK: Final[tuple[Fault, ...]] = (
     Impaired("mtu", "datagrams over a few hundred bytes vanish", mtu_bytes=(100, 1_200)),
 )
 
+ACCESS_LINES: Final[tuple[Fault, ...]] = (
+    Thin(
+        "thin", "a machine has one thin line for all its links",
+        bytes_per_s=(16_000, 250_000), shared=False,
+    ),
+    Routers("routers", "machines behind routers can only dial out", inward=False),
+)  # fmt: skip
+"""Faults of the plans with large values."""
+
 
 def _clean(world: World, here: str, there: str) -> dict[str, Any]:
     """Return the attributes of a link without faults."""
@@ -251,7 +287,7 @@ def clean_links(world: World) -> None:
     """End all faults of all links."""
     for (here, there), link in world.network.links.items():
         for name, value in _clean(world, here, there).items():
-            if name not in {"random", "free_at_us", "bursting"}:
+            if name not in {"random", "free_at_us", "bursting", "datagram_us"}:
                 setattr(link, name, value)
         link.free_at_us = min(link.free_at_us, world.kernel.now_us)
     world.network.flush()

@@ -13,14 +13,24 @@ from types import ModuleType
 from typing import Final
 
 from simulations.errors import BadPlan
-from simulations.scenarios import agents, devices, groups, members, mesh, networks, outages, scale
+from simulations.scenarios import (
+    agents,
+    devices,
+    groups,
+    members,
+    mesh,
+    networks,
+    outages,
+    scale,
+    thin_links,
+)
 from simulations.stage import Scenario
 
 __all__ = ["SCENARIOS", "load_scenario"]
 
 SCENARIOS: Final = {
     item.name: item
-    for module in (outages, networks, members, devices, agents, groups, mesh, scale)
+    for module in (outages, networks, thin_links, members, devices, agents, groups, mesh, scale)
     for item in vars(module).values()
     if isinstance(item, Scenario)
 }

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulations.workloads import agents, datatypes, groups, replays, subjects, tenants
+from simulations.workloads import agents, bulky, datatypes, groups, replays, subjects, tenants
 from simulations.workloads.base import Workload
 
 __all__ = ["WORKLOADS", "Workload"]
@@ -34,6 +34,7 @@ _ALL: Final[tuple[Workload, ...]] = (
     subjects.erasure,
     groups.Groups(),
     tenants.tenants,
+    bulky.bulky,
     replays.Conversations(),
     replays.AgentRuns(),
     replays.Editing(),

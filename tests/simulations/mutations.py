@@ -91,6 +91,9 @@ _ALL: Final = (
     _plant(sync.hash_chain_is_not_checked, "forks", "delivery", seed=1),
     _plant(sync.difference_ignores_what_came_since, "differences", "oracle", seed=1),
     _plant(sync.takes_absence_for_evidence, "forgetting", "repair", seed=2),
+    _plant(sync.only_whole_frames_end_a_silence, "thin", "traffic", seed=1),
+    _plant(sync.requests_ignore_arriving_bytes, "thin", "traffic", seed=1),
+    _plant(sync.broken_frames_begin_again, "thin", "traffic", seed=2, seeds=40),
     # ---------------------------------------------------------------- packed tables
     _plant(packing.stale_chunks_are_sent, "packed_transfers", "snapshots", seed=1),
     _plant(packing.unpacked_tables_keep_their_chunks, "shelves", "oracle", seed=2),

@@ -78,7 +78,7 @@ def test_lifted_network_fault_leaves_links_as_they_were() -> None:
 
 
 def _links(played: Run) -> dict[Any, Any]:
-    passing = {"random", "free_at_us", "bursting"}
+    passing = {"random", "free_at_us", "bursting", "datagram_us"}
     attributes = [name for name in Link.__slots__ if name not in passing]
     links = played.world.network.links
     return {pair: [getattr(link, name) for name in attributes] for pair, link in links.items()}
@@ -157,7 +157,8 @@ def test_two_versions_share_a_cluster_and_use_the_newest_common_one() -> None:
     agreed = {
         (machine.name, played.world.network.streams[number].peer_name): interpreter
         for machine in played.world.machines.values()
-        for number, interpreter in machine._translators.items()
+        for number, connection in machine._connections.items()
+        if (interpreter := connection.translator)
     }
     assert agreed["a", "b"].agreed == agreed["b", "a"].agreed == 2
     assert agreed["a", "b"].packed_out

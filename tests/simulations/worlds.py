@@ -19,6 +19,7 @@ from simulations.client_steps import Step
 from simulations.faults import FAULTS, Shape
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
+from simulations.random_plans import draw_thin_plan
 from simulations.region_latency import REGIONS
 from simulations.workloads import WORKLOADS
 
@@ -336,6 +337,7 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
         steady_per_s=10,
         config={"sync_us": 10_000},
     ),
+    "thin": draw_thin_plan,
     "crowd": Recipe(
         ("registers",),
         rate_per_s=200.0,

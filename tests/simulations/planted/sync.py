@@ -10,12 +10,14 @@ from crdtmem.crdt import chunks, merge_states
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica import install_snapshot, replica
 from crdtmem.replica.causal_delivery import Inbox, OfferResult
 from crdtmem.replica.effects import Effect
 from crdtmem.sync import framing, snapshot_send
 from crdtmem.sync.anti_entropy import Repair
 from crdtmem.sync.broadcast_tree import BroadcastTree
+from crdtmem.sync.lanes import BrokenFrames
 from crdtmem.sync.messages import Acknowledge, Gap
 from crdtmem.sync.receive import BatchReceiver
 from crdtmem.sync.requests import Requests
@@ -267,3 +269,23 @@ def takes_absence_for_evidence(patches: Patches) -> None:
             return found(self, session, message, now_us)
 
     patches.replace(Repair, "found", credulous)
+
+
+# ------------------------------------------------------------------ thin links
+
+
+def only_whole_frames_end_a_silence(patches: Patches) -> None:
+    """A frame is one sealed record, and its bytes count only when the last one has arrived."""
+    receive = SealedConnection.receive
+    patches.replace(SealedConnection, "send", lambda self, send, _: self.seal.seal(send.frame))
+    patches.replace(SealedConnection, "receive", lambda self, data: (receive(self, data)[0], 0))
+
+
+def requests_ignore_arriving_bytes(patches: Patches) -> None:
+    """A gap is requested from another peer while its batches are crossing the link."""
+    patches.replace(PeerSession, "patient", lambda self, deadline_us, silence_us: deadline_us)
+
+
+def broken_frames_begin_again(patches: Patches) -> None:
+    """The beginning of a large frame is dropped with its connection."""
+    patches.replace(BrokenFrames, "named", lambda self: ())

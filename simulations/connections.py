@@ -1,0 +1,96 @@
+"""A connection between two simulated nodes: the production ``SealedConnection`` on a ``Stream``.
+
+It stands for ``node.peers.connections.PeerConnection``: the same handshake, records and lanes, and
+a socket that is full while its stream holds more than the link and ``unsent_bytes`` take. Records
+carry the checksums of a cluster without keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdtmem.node.peers.sealed_connection import SealedConnection
+from crdtmem.replica.effects import Send
+from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
+from simulations.environment import Computer
+from simulations.network import Stream
+from simulations.protocol_v2 import ProtocolTranslator
+
+
+class VirtualConnection:
+    """One end of a connection. ``translator`` makes it speak the next protocol version."""
+
+    def __init__(
+        self,
+        machine: Computer,
+        stream: Stream,
+        translator: ProtocolTranslator | None,
+        *,
+        initiator: bool,
+    ) -> None:
+        self.stream = stream
+        self.translator = translator
+        self.initiator = initiator
+        self.is_announced = False
+        """Whether the engine was told of it, which needs the peer's proof."""
+        self._machine = machine
+        salt = stream.number.to_bytes(SALT_BYTES, "big")
+        frame_bytes = 2 * machine.world.config.limits.frame_bytes
+        self._sealed = SealedConnection(
+            StreamSeal(
+                "simulated", None, salt, initiator=initiator, purpose=EMBEDDER,
+                frame_bytes=frame_bytes,
+            )
+        )  # fmt: skip
+        stream.send(self._sealed.seal.hello())
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether the peer's proof has arrived."""
+        return self._sealed.seal.proven
+
+    @property
+    def queued_bytes(self) -> int:
+        """The bytes that were sent from here and have not arrived."""
+        return self._sealed.queued_bytes + self.stream.unread_bytes
+
+    def receive(self, data: bytes) -> tuple[bytes, int]:
+        """Return the arguments for ``Engine.receive``; raises ``GossipError``."""
+        seal = self._sealed.seal
+        was_ready = seal.ready
+        plain, unopened = self._sealed.receive(data)
+        if seal.ready and not was_ready:
+            self.stream.send(seal.prove())
+        return plain if self.translator is None else self.translator.incoming(plain), unopened
+
+    def send(self, effect: Send) -> None:
+        """Write a frame, or queue it in its lane."""
+        if self.translator is not None:
+            effect = Send(effect.peer, self.translator.outgoing(effect.frame))
+        if sealed := self._sealed.send(effect, self._machine.world.kernel.now_us):
+            self._write(sealed)
+        self._write_queued()
+
+    def close(self, *, drops_queued: bool) -> None:
+        """End the stream after the written bytes."""
+        while self._sealed.queued_bytes and not drops_queued:
+            self.stream.send(self._sealed.take(self._machine.world.kernel.now_us))
+        self._sealed.drop_queued()
+        self.stream.close()
+
+    def _write(self, sealed: bytes) -> None:
+        self.stream.send(sealed)
+        if not self._sealed.is_full and self.stream.unsent_bytes > self._sealed.unsent_bytes:
+            self._sealed.filled(self._machine.world.kernel.now_us)
+            self.stream.when_drained(self._sealed.unsent_bytes // 2, self._later(self._drained))
+
+    def _later(self, work: Callable[[], None]) -> Callable[[], None]:
+        return lambda: self._machine.enter(work) if self.stream.open else None
+
+    def _drained(self) -> None:
+        self._sealed.drained(self._machine.world.kernel.now_us)
+        self._write_queued()
+
+    def _write_queued(self) -> None:
+        while self._sealed.queued_bytes and not self._sealed.is_full:
+            self._write(self._sealed.take(self._machine.world.kernel.now_us))
