@@ -69,6 +69,14 @@ class Annotated:
 
 
 @hashable_dataclass(slots=True)
+class Echoed:
+    """``member`` has answered the datagram that ``Mesh.echo`` sent with this ``sequence``."""
+
+    sequence: int
+    member: int
+
+
+@hashable_dataclass(slots=True)
 class Deliver:
     """A payload that ``origin`` broadcast; delivered at most once per member.
 
@@ -124,6 +132,7 @@ Effect = (
     | MemberChanged
     | Outlived
     | Annotated
+    | Echoed
     | Deliver
     | Remember
     | KeyringChanged

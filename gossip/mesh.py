@@ -25,6 +25,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from gossip.config import Config
+from gossip.echo import ECHO, echo_frame, echo_request, handle_echo
 from gossip.effects import (
     Annotated,
     Answer,
@@ -47,7 +48,7 @@ from gossip.regions.region_table import Regions
 from gossip.regions.topology import Standing, gateways, peers_to_stream, standing_of, standing_of_me
 from gossip.regions.view_exchange import ViewExchange
 from gossip.wire.frame_codec import decode_frame, encode_frame
-from gossip.wire.frames import Frame, ViewRequest
+from gossip.wire.frames import Body, Frame, ViewRequest
 from gossip.wire.keyring import parts_of_change
 from gossip.wire.sealed_datagrams import Seal
 
@@ -131,6 +132,8 @@ class Mesh:
         except Rejected as error:
             self.counters[f"datagrams refused: {type(error).__name__}"] += 1
             return []
+        if packet.pool == ECHO:
+            return handle_echo(packet, source, self.me.stamp, self._seal)
         swim = self._pool(packet.pool)
         if swim is None:
             return [*self._gateway_lookup.refer(packet, source, now_us)]
@@ -153,6 +156,8 @@ class Mesh:
         except Rejected as error:
             self.counters[f"frames refused: {type(error).__name__}"] += 1
             return []
+        if asked.pool == ECHO:
+            return [self._answer(stream, ECHO, asked.body)]
         if isinstance(asked.body, ViewRequest):
             return self._view_exchange.answer(stream, asked, asked.body)
         swim = self._pool(asked.pool)
@@ -254,6 +259,14 @@ class Mesh:
         return self._finish_input(
             self._process_effects(_LOCAL, effects, now_us, wall_us), now_us, wall_us
         )
+
+    def echo(self, address: str, sequence: int) -> list[Effect]:
+        """Send a datagram to an address; the answer of a member there causes ``Echoed``."""
+        return [echo_request(address, sequence, self.me.stamp, self._seal)]
+
+    def echo_frame(self, filler_bytes: int) -> bytes:
+        """Return a frame with so many bytes of filler, which a member sends back on its stream."""
+        return echo_frame(filler_bytes, self.me.stamp, self._config)
 
     def annotate(self, annotation: bytes) -> None:
         """Set the annotation, which is sent with every probe and answer. Raises ``TooLarge``."""
@@ -546,5 +559,5 @@ class Mesh:
     def _kind(self, swim: Swim) -> int:
         return _LOCAL if swim is self._local else _FAR
 
-    def _answer(self, stream: Any, pool: str, body: Referral) -> Answer:
+    def _answer(self, stream: Any, pool: str, body: Body) -> Answer:
         return Answer(stream, encode_frame(Frame(pool, self.me.stamp, body), self._config))

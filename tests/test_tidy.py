@@ -182,8 +182,8 @@ LAYERS = {
         "wall_clock version"
     ),
     "gossip": (
-        "__main__ driver mesh transport key_delivery key_rotation regions pool wire effects config "
-        "messages errors"
+        "__main__ driver mesh transport echo key_delivery key_rotation regions pool wire effects "
+        "config messages errors"
     ),
 }
 

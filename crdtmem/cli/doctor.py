@@ -1,8 +1,9 @@
 """``crdtmem doctor``: lists the problems of a node, with their remedies.
 
 A running node reports its alarms, the reasons for which it is not ready, and its members. Some
-alarms begin only after a while; the rest shows problems at once. If no node answers, this process
-checks the node's settings and files for the reason (see ``stopped_node``).
+alarms begin only after a while; the rest shows problems at once. The node also tries its link to
+each member. If no node answers, this process checks the node's settings and files for the reason
+(see ``stopped_node``).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from crdtmem.cli.check import Check
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.status import host_text
 from crdtmem.cli.terminal import one_line
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.errors import (
     ConfigError,
     Forbidden,
@@ -45,6 +46,7 @@ CHECKS: Final = MappingProxyType({
         "member_dead", "member_stopped", "member_replaced", "name_twice", "member_lagging",
         "eviction",
     ),
+    "links": ("cut_off", "writes_missing"),
     "budgets": ("budget_stranded",),
     "erasures": ("erasure_pending",),
     "judge": ("judge",),
@@ -55,7 +57,7 @@ CHECKS: Final = MappingProxyType({
 })  # fmt: skip
 """The checks of a running node, each with the alarms that make it fail.
 
-Readiness fails by the reasons that the node gives.
+Readiness fails by the reasons that the node gives, and links also by what their trial finds.
 """
 
 HOST_CHECKS: Final = MappingProxyType(
@@ -66,22 +68,28 @@ HOST_CHECKS: Final = MappingProxyType(
 KEY_CHECKS: Final = MappingProxyType({"readiness": CHECKS["readiness"]})
 """The checks for an API key without the role admin, which learns neither alarms nor members."""
 
+_TRIAL_MS: Final = 60_000
+"""More than the longest trial of a link."""
+
 
 @click.command("doctor")
 @node_options
 def doctor_command(as_json: bool, **where: Any) -> None:
     """Check a node, and show each problem with its remedy.
 
-    Prints one line per check. If no node answers, the settings, the key ring, the store and the
-    addresses are checked here: run the command with the settings of the node, and as its user.
-    Exits with 6 if any check fails.
+    Prints one line per check. The node tries its link to each member, by TCP and UDP, which takes
+    some seconds if one does not answer. If no node answers, the settings, the key ring, the store
+    and the addresses are checked here: run the command with the settings of the node, and as its
+    user. Exits with 6 if any check fails.
     """
     notes: list[str] = []
-    checks, host = _examine(where, notes)
+    links: list[dict[str, Any]] = []
+    checks, host = _examine(where, notes, links)
     is_ok = not any(check.problem for check in checks)
     if as_json:
         listed = [{"ok": not check.problem, **check._asdict()} for check in checks]
-        more = {name: said for name, said in (("host", host), ("notes", notes)) if said}
+        parts = ("host", host), ("notes", notes), ("links", links)
+        more = {name: said for name, said in parts if said}
         print_json({"ok": is_ok, "checks": listed, **more})
     else:
         if host:
@@ -89,16 +97,18 @@ def doctor_command(as_json: bool, **where: Any) -> None:
         for check in checks:
             _show(check)
         for note in notes:
-            click.echo(f"note     {note}")
+            click.echo(f"note     {one_line(note)}")
     if not is_ok:
         sys.exit(EXIT_FOUND)
 
 
-def _examine(where: dict[str, Any], notes: list[str]) -> tuple[list[Check], dict[str, Any] | None]:
+def _examine(
+    where: dict[str, Any], notes: list[str], links: list[dict[str, Any]]
+) -> tuple[list[Check], dict[str, Any] | None]:
     """Return the checks of a running node, or those of its files if no node answers.
 
     For a store without a node, also return which process has it open. Adds to ``notes`` what
-    needs a person's attention, and is no problem of the node.
+    needs a person's attention, and is no problem of the node, and to ``links`` their trials.
     """
 
     async def read(client: Client) -> tuple[dict[str, Any], list[dict[str, Any]] | None]:
@@ -110,6 +120,12 @@ def _examine(where: dict[str, Any], notes: list[str]) -> tuple[list[Check], dict
             members = await client.call("members", ())
         except Forbidden:
             return health, None
+        if "receiving" in health:
+            notes.append(f"the node is catching up: {receiving_text(health['receiving'])}")
+        try:
+            links[:] = await client.call("links", (), wait_ms=_TRIAL_MS)
+        except UnknownName:
+            notes.append("the links were not tried: the node runs an older version")
         if client.nodes.shard is not None:
             health |= {"shards": await _problems_of_shards(client, where)}
         return health, members
@@ -122,6 +138,12 @@ def _examine(where: dict[str, Any], notes: list[str]) -> tuple[list[Check], dict
         found = [*_reasons(health), *health["alarms"]]
         if members is None:
             return checks_of(found, KEY_CHECKS), None
+        for cause in (cause for link in links for cause in link["causes"]):
+            if cause["is_problem"]:
+                found.append({**cause, "name": "links"})
+            else:
+                remedy = f" ({cause['remedy']})" if cause["remedy"] else ""
+                notes.append(cause["message"] + remedy)
         checks = checks_of([*found, *_deaths(health, members), *health.get("shards", ())])
         return [one for one in checks if one.name != "shards" or "shards" in health], None
     except ConfigError as error:

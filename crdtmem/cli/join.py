@@ -41,7 +41,7 @@ from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json, print_result
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.errors import ConfigError, NotCaughtUp, Unreachable
 
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
 _SETTINGS_MARK: Final = 'Written by "crdtmem join"; "crdtmem leave" undoes it.'
 _PORT: Final = 7420
 _POLL_S: Final = 0.1
+_PROGRESS_S: Final = 3.0
 _STORE_FILE_SUFFIXES: Final = ("-wal", "-shm", "-mark", "-recall", "-index", ".keys")
 """The suffixes of the files that move with a store; its lock and the node's key pair stay."""
 
@@ -141,8 +142,8 @@ def invite_command(addresses: tuple[str, ...], valid_ms: int, as_json: bool, **w
     type=Duration(1, 86_400_000),
     default=60_000,
     show_default=True,
-    help="How long to wait until the node has caught up with the cluster: milliseconds, or "
-    "a duration such as 5min.",
+    help="How long to wait for the node to catch up while nothing of the memory arrives: "
+    "milliseconds, or a duration such as 5min.",
 )
 @config_option
 @json_option
@@ -462,13 +463,17 @@ class _StartedNode:
         }
 
     async def _ready(self, timeout_ms: int) -> Client:
-        """Return a client of the node, once it has what its cluster has written."""
+        """Return a client of the node, once it has what its cluster has written.
+
+        ``timeout_ms`` counts from the last moment at which the memory was arriving.
+        """
         from crdtmem.client.client import connect
         from crdtmem.node.rpc.socket_path import control_path
 
         socket_path, reason = control_path(self._settings), "it has not started yet"
-        ends_s = asyncio.get_running_loop().time() + timeout_ms / 1_000
-        while asyncio.get_running_loop().time() < ends_s:
+        clock = asyncio.get_running_loop().time
+        ends_s, shown_s = clock() + timeout_ms / 1_000, clock()
+        while clock() < ends_s:
             if self._child is not None and self._child.poll() is not None:
                 raise ConfigError("the node has ended", hint="its log, above, says why")
             # A node that takes in a large memory may answer late; that does not end the wait.
@@ -480,15 +485,20 @@ class _StartedNode:
                         unless_ready.pop_all()
                         return client
                 reason = "; ".join(health["reasons"])
+                if "receiving" in health:
+                    ends_s = clock() + timeout_ms / 1_000
+                    if clock() >= shown_s + _PROGRESS_S:
+                        shown_s = clock()
+                        click.echo(f"joining: {receiving_text(health['receiving'])}", err=True)
             except (Unreachable, NotCaughtUp) as error:
                 reason = error.message
             await asyncio.sleep(_POLL_S)
         listen = self._settings.listen.rpartition(":")[2]
         raise Unreachable(
-            f"the node is not in step after {timeout_ms / 1_000:.0f} s: {reason}",
-            hint=f"UDP has to pass to {', '.join(self._settings.join)}, and answers back to port "
-            f"{listen}; `crdtmem doctor` says more, and `{self._command}` tries again; "
-            "a large memory needs a longer --timeout-ms",
+            f"the node is not in step after {timeout_ms / 1_000:.0f} s without progress: {reason}",
+            hint=f"TCP and UDP have to pass to {', '.join(self._settings.join)}, and answers back "
+            f"to port {listen}; `{self._command}` tries again, and `crdtmem doctor` then names "
+            "the cause",
         )
 
     def wait(self) -> int:

@@ -43,7 +43,8 @@ def members_command(
 ) -> None:
     """Show the state, round-trip time, clock offset and lag of every member that a node knows.
 
-    The state is alive, suspect, dead or left, or unknown for a member that the mesh has not met.
+    The state is alive, suspect, dead or left, or unknown for a member that was not heard yet. A
+    member that fails the probes is alive while its writes or acknowledgements arrive by any way.
     LAG is the number of changes that this node does not know to be acknowledged by the member.
     With --json, --watch prints one object per refresh, and --follow one per change.
     """
@@ -58,6 +59,8 @@ def members_command(
             print_json({"members": rows})
             return
         wide_console().print(_table(rows))
+        if any(row["degraded"] for row in rows):
+            click.echo("degraded: probes by UDP get no answer; `crdtmem doctor` names the cause")
         for row in rows:
             if row.get("replaced_by"):
                 node = one_line(row["node"])
@@ -128,6 +131,8 @@ def _table(rows: Sequence[dict[str, Any]]) -> Table:
 
 def _state_text(row: dict[str, Any]) -> str:
     marks = [mark for mark in ("degraded", "damped") if row[mark]]
+    if row["state"] == "alive" and row.get("heard_by") in ("relay", "acknowledgements"):
+        marks.append("by relay")
     if not row["member"]:
         marks.append("no member")
     return f"{row['state']}, {', '.join(marks)}" if marks else str(row["state"])
@@ -140,7 +145,7 @@ def _ms_text(time_us: int | None, *, signed: bool) -> str:
 
 
 def is_alive(row: dict[str, Any]) -> bool:
-    """Return whether a member is alive or suspect in the mesh, or has an open connection."""
+    """Return whether a member is alive or suspect, or has an open connection."""
     return bool(row.get("stream")) or row.get("state") in ("alive", "suspect")
 
 

@@ -16,7 +16,7 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted, size_text
+from crdtmem.crdt.counted import counted, receiving_text, size_text
 from crdtmem.errors import MalformedFrame, StoreLocked
 
 _QUEUES: Final = {
@@ -72,6 +72,8 @@ def _check(health: dict[str, Any], *, as_json: bool) -> None:
         click.echo("ready" if health["ready"] else "not ready")
         for reason in health["reasons"]:
             click.echo(f"  {one_line(reason)}")
+        if "receiving" in health:
+            click.echo(f"  catching up: {receiving_text(health['receiving'])}")
         _show_alarms(health["alarms"])
     if not health["ready"]:
         sys.exit(EXIT_FOUND)
@@ -140,6 +142,8 @@ def _rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     else:
         ready = "ready" if status["ready"] else f"not ready: {'; '.join(status['reasons'])}"
         yield "node", f"{status['region']}/{status['node']} of {status['cluster']}, {ready}"
+    if "receiving" in status:
+        yield "catching up", receiving_text(status["receiving"])
     yield "replica", status["replica"]
     yield "version", f"{status['version']}, up {status['uptime_s']:.0f} s, pid {status['pid']}"
     for name in ("listen", "control", "http", "probes"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 
 def counted(count: int, noun: str) -> str:
     """Return a count with its noun, which is given in the singular."""
@@ -19,3 +21,17 @@ def size_text(size_bytes: int) -> str:
             return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
         size /= 1024
     return f"{size:.1f} TiB"
+
+
+def span_text(microseconds: int) -> str:
+    """Return a duration in whole seconds, from two minutes on in minutes."""
+    seconds = microseconds // 1_000_000
+    return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min"
+
+
+def receiving_text(progress: Mapping[str, int]) -> str:
+    """Return the field ``receiving`` of a node's health in words."""
+    return (
+        f"{size_text(progress['bytes'])} received at {size_text(progress['bytes_per_s'])}/s, "
+        f"{counted(progress['changes'], 'change')} to go"
+    )

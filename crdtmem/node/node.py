@@ -45,6 +45,7 @@ from crdtmem.node.handlers.shards import shard_verbs
 from crdtmem.node.handlers.state_gate import StateGate
 from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.health.findings import find_problems, not_ready
+from crdtmem.node.health.links import LinkWatch
 from crdtmem.node.health.watch import HealthWatch
 from crdtmem.node.judges import NodeJudges
 from crdtmem.node.logs import keeping_crash_dump
@@ -141,6 +142,7 @@ class Node:
         self.health = HealthWatch(
             memory,
             settings,
+            LinkWatch(memory.runtime, self.peers, self.meshing),
             find_problems=lambda: find_problems(self),
             not_ready=lambda: not_ready(self),
         )

@@ -14,7 +14,7 @@ error, and callers are answered by their deadline. An exception in the engine st
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -301,6 +301,8 @@ class Executor(ABC):
         # How long a commit waits for further writes to share its fsync.
         self.linger_us = 0
         self.commit_times = Histogram()
+        # The bytes of the batches that this run has published, by the replica that wrote them.
+        self.written_bytes: Counter[int] = Counter()
         self._pace = CommitPace()
         self._persisted_at_us = 0
         self.steady = engine.sync.probes.clock = SteadyClock()
@@ -566,6 +568,8 @@ class Executor(ABC):
                 self.mender.succeeded()
             # A hold is granted only after publication, when log and state agree.
             self.landed()
+            for batch in flight.batches:
+                self.written_bytes[batch.header.replica] += len(batch.data)
             if self.checkpointer is not None:
                 self.checkpointer.note_written(flight.batches)
             return

@@ -314,6 +314,8 @@ class PeerSession:
     compared: tuple[bytes, bytes, bytes] | None = None
     round_trip_us: int | None = None
     clock_offset_us: int | None = None
+    # The round trip of the probe that measured the offset.
+    offset_trip_us: int = 0
     failures: int = 0
     closed: bool = False
     # Whether the peer was notified of its eviction.
@@ -373,6 +375,7 @@ class PeerSession:
             measured_us if before_us is None else (7 * before_us + measured_us) // 8
         )
         self.clock_offset_us = clock_us - sent_us - measured_us // 2
+        self.offset_trip_us = measured_us
 
     # ------------------------------------------------------------------ receiving
 
@@ -472,10 +475,19 @@ class PeerSession:
         )
 
 
+def certain_offset_us(offset_us: int, round_trip_us: int) -> int:
+    """Return the part of a clock's measured offset that the queue of a full link cannot explain.
+
+    A probe that waits in one direction only makes the clock seem off by half of that time.
+    """
+    doubt_us = max(0, round_trip_us - 400 * _MS) // 2
+    return max(0, offset_us - doubt_us) if offset_us > 0 else min(0, offset_us + doubt_us)
+
+
 def clock_offsets_us(sessions: Iterable[PeerSession]) -> dict[int, int]:
     """Return by how much each peer's clock is ahead of ours, where it was measured."""
     return {
-        session.replica: session.clock_offset_us
+        session.replica: certain_offset_us(session.clock_offset_us, session.offset_trip_us)
         for session in sessions
         if session.hello is not None and session.clock_offset_us is not None
     }

@@ -135,6 +135,11 @@ class SnapshotReceiver:
         self.next_us: int | None = None
 
     @property
+    def is_installing(self) -> bool:
+        """Whether a transfer has arrived whole, and is being checked or installed."""
+        return self._incoming is not None and self._incoming.header is not None
+
+    @property
     def active(self) -> bool:
         """Whether a transfer is being received or installed."""
         return self._incoming is not None

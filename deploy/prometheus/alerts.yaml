@@ -54,6 +54,14 @@ groups:
           summary: "{{ $labels.subject }} does not answer the other members"
           runbook_url: deploy/runbook.md#replace-a-lost-node
 
+      - alert: CrdtmemCutOff
+        expr: max by (job, instance) (crdtmem_alarm{name="cut_off"}) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to other members, and gets none of their writes"
+          runbook_url: deploy/runbook.md#alerts
+
       - alert: CrdtmemDiskFull
         expr: |
           1 - crdtmem_disk_free_bytes / crdtmem_disk_total_bytes
@@ -193,6 +201,14 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $labels.subject }} has lacked changes of other members for over a minute"
+          runbook_url: deploy/runbook.md#alerts
+
+      - alert: CrdtmemWritesMissing
+        expr: crdtmem_alarm{name="writes_missing"} == 1
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} serves old data: changes of other members do not arrive in time"
           runbook_url: deploy/runbook.md#alerts
 
       - alert: CrdtmemClockSkew

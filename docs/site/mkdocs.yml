@@ -102,6 +102,7 @@ nav:
           - kafka.md
   - Operation:
       - operation.md
+      - networks.md
       - console.md
       - access.md
       - scale.md

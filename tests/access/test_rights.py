@@ -26,7 +26,7 @@ from tests.server.verb_asking import Case, by_client, outcome
 from tests.waiting import eventually_answered
 
 _WRITES: Final = {"commit"}
-_ADMINS: Final = {"status", "members", "member_changes", "peers"}
+_ADMINS: Final = {"status", "members", "member_changes", "peers", "links"}
 _OPERATORS: Final = {
     "verify", "backup", "checkpoint", "rescue_list", "rescue", "evict", "exclude", "rejoin",
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",

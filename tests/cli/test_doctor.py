@@ -187,6 +187,9 @@ def test_older_node_is_named_from_both_sides(run: Run, tmp_path: Path) -> None:
     ):
         found = wait_until(lambda: problems(run, f"--node={new.url}").get("versions"), "alarm")
         assert "old/node-1 runs an older version" in found[0]
+        (link,) = run("doctor", "--json", f"--node={new.url}").json["links"]
+        assert (link["udp"], link["tcp"], link["large_packets"]) == (None, True, True)
+        assert [cause["name"] for cause in link["causes"]] == ["udp_untried"]
         assert "of another version" in problems(run, f"--node={old.url}")["versions"][0]
 
 

@@ -78,6 +78,8 @@ tests:
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="member_lagging", subject="ap/node-1"}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="name_twice", subject="eu/node-1"}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="certificate", subject=""}', values: "1x600"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="cut_off", subject=""}', values: "1x600"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="writes_missing", subject=""}', values: "1x600"}
       # Two nodes have the alarm, and it is one alert.
       - {series: 'crdtmem_alarm{job="crdtmem", instance="ap", name="member_dead", subject="us-east/node-1"}', values: "1x600"}
       - {series: 'crdtmem_disk_free_bytes{job="crdtmem", instance="eu"}', values: "19x600"}
@@ -93,6 +95,7 @@ tests:
           - {labels: '{alertname="CrdtmemMeshStopped", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemDiskFull", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemReplicationLag", severity="warn"}', value: 1}
+          - {labels: '{alertname="CrdtmemWritesMissing", severity="warn"}', value: 1}
       - expr: *by_severity
         eval_time: 5h
         exp_samples:
@@ -102,6 +105,7 @@ tests:
           - {labels: '{alertname="CrdtmemNotAdmitted", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemReplicationPaused", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemMemberDead", severity="page"}', value: 1}
+          - {labels: '{alertname="CrdtmemCutOff", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemDiskFull", severity="page"}', value: 1}
           - {labels: '{alertname="CrdtmemMemberStopped", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemMemberReplaced", severity="warn"}', value: 1}
@@ -110,6 +114,7 @@ tests:
           - {labels: '{alertname="CrdtmemEvictionDisputed", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemIsolated", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemReplicationLag", severity="warn"}', value: 1}
+          - {labels: '{alertname="CrdtmemWritesMissing", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemClockSkew", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemShelfFails", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemQuotaNearlyUsed", severity="warn"}', value: 1}

@@ -109,8 +109,9 @@ def test_static_peer_is_dead_only_some_time_after_its_stream_has_ended(
     async def play() -> None:
         async with started(settings_of(tmp_path, "n0", mesh__plain_text=True)) as one:
             second = settings_of(tmp_path, "n1", mesh__plain_text=True, peers=one.peers.address)
-            async with started(second) as two:
-                await eventually(lambda: two.memory.replica_id in one.health.connected_us, "look")
+            async with started(second):
+                await eventually(lambda: members_of(one)[1:], "member")
+                assert members_of(one)[1]["state"] == "alive"
             await eventually(lambda: not members_of(one)[1]["stream"], "end of the stream")
             assert members_of(one)[1]["state"] == "unknown"
             monkeypatch.setattr(one, "started_at_us", one.started_at_us - 3_600_000_000)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.node import Node
 from crdtmem.node.peers import own_address
 from crdtmem.node.settings import Settings, parse_address
@@ -69,10 +70,12 @@ def test_member_that_answers_on_a_stream_but_not_at_its_address_is_degraded(
                 await eventually(lambda: _addresses(desk) == [address], "first address")
                 await laptop.meshing.close()
                 await eventually(lambda: desk.meshing.views()[0].state is State.DEAD, "silence")
-                shown = desk.meshing.views_with_connections
-                await eventually(lambda: shown()[0].state is State.ALIVE, "answer on the stream")
-                assert shown()[0].degraded
+                await eventually(lambda: members_of(desk)[1]["state"] == "alive", "answer")
+                assert members_of(desk)[1]["degraded"]
+                assert members_of(desk)[1]["heard_by"] == "connection"
                 await laptop.peers.close()
-                await eventually(lambda: shown()[0].state is State.DEAD, "end of the stream")
+                await eventually(
+                    lambda: members_of(desk)[1]["state"] == "dead", "end of the stream"
+                )
 
     run(play)

@@ -453,6 +453,7 @@ def _cases_of_nodes(folder: Path) -> list[Case]:
         Case("status", (True,), _asks("GET", "/v1/status?brief=true"), _names),
         Case("health", (), _asks("GET", "/v1/health"), _names),
         Case("members", (), _asks("GET", "/v1/members", part="members"), _lists),
+        Case("links", (), _asks("GET", "/v1/links", part="links"), _lists),
         Case("peers", (), _asks("GET", "/v1/peers", part="peers"), _lists),
         Case("keyring", (), _asks("GET", "/v1/admin/keyring"), _result),
         Case("rotate", ("install", _KEY, 10_000),

@@ -401,6 +401,8 @@ _DECLARED: Final = (
     Verb("member_changes", Access.ADMIN, answer="events: lists of membership changes"),
     Verb("peers", Access.ADMIN, answer="a list of maps",
          route="GET peers", about="List the connections to other nodes."),
+    Verb("links", Access.ADMIN, answer="a list of maps",
+         route="GET links", about="Try the link to each member, and name what is wrong with it."),
     Verb("keyring", Access.OPERATOR, answer="a map",
          route="GET admin/keyring", about="List the keys of the ring by id."),
     Verb("rescue_list", Access.OPERATOR, answer="events [quarantined write, …], then their number"),

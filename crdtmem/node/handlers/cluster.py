@@ -1,9 +1,9 @@
 """Handlers of the verbs about members, the key ring, and a node's departure.
 
-Three components know about a member: the mesh whether it is alive, the membership view what it has
-acknowledged, and replication whether there is a connection. These handlers combine them. Verbs that
-depend on other nodes wait for them, up to ``timeout_ms``, so a script can run the steps of a key
-rotation one after the other.
+Three components know about a member: ``liveness`` whether it is alive, the membership view what it
+has acknowledged, and replication whether there is a connection. These handlers combine them. Verbs
+that depend on other nodes wait for them, up to ``timeout_ms``, so a script can run the steps of a
+key rotation one after the other.
 
 The actions of ``rotate``: ``install`` a key (bytes, or nil for a new one); ``use``, ``remove``,
 ``remove_compromised`` or ``revoke`` a key (by its id); ``exchange`` all keys (nil) for a new one,
@@ -89,7 +89,7 @@ class _MeshVerbs:
             raise InvalidValue(str(error), hint="name this node's port, too") from error
 
         def admit(region: str, name: str) -> NewNode:
-            taken = {row["node"] for row in members_of(node) if row["here"] or _is_alive(row)}
+            taken = {row["node"] for row in members_of(node) if row["here"] or is_alive(row)}
             ends = ("" if number == 1 else f"-{number}" for number in count(1))
             named = (name[: 32 - len(end)] + end for end in ends)
             name = next(one for one in named if f"{region}/{one}" not in taken)
@@ -332,7 +332,8 @@ def _sealing_key_ids(node: NodeParts) -> list[int]:
 
 def _reachable_members(node: NodeParts) -> frozenset[int]:
     """Return the other members that are alive, or have a connection with this node."""
-    alive = {view.record.member for view in _live(node)}
+    living = node.meshing.liveness().items()
+    alive = {member for member, one in living if one.state in (State.ALIVE, State.SUSPECT)}
     engine = node.memory.engine
     return (engine.epoch.members & (alive | engine.sync.by_replica.keys())) - {engine.replica_id}
 
@@ -355,23 +356,30 @@ def _name(node: NodeParts) -> str:
 def members_of(node: NodeParts) -> list[dict[str, Any]]:
     """Return one plain map per member, this node first.
 
-    ``state`` is alive, suspect, dead or left, as the mesh sees it, or unknown. ``member`` tells
-    whether it is in the membership view (see ``crdtmem evict``). ``lag`` counts the deltas that it
-    has not acknowledged, as far as this node knows, and ``lag_us`` is how long it has lacked the
-    oldest of them. ``equal`` compares its live entries with those of this node at the same version
-    vector. ``coordinate`` is the network coordinate of another region's gateway, in seconds. Times
-    are microseconds; what is not known is nil.
+    ``state`` is alive, suspect, dead or left, or unknown without any sign of the member, and
+    ``since_us`` the time in it. ``heard_by`` is the way of its last sign of life (see
+    ``liveness``), and ``relay`` the peer that has a connection to it if that is the way. ``member``
+    tells whether it is in the membership view (see ``crdtmem evict``). ``lag`` counts the deltas
+    that it has not acknowledged, as far as this node knows, and ``lag_us`` is how long it has
+    lacked the oldest of them. ``equal`` compares its live entries with those of this node at the
+    same version vector. ``coordinate`` is the network coordinate of another region's gateway, in
+    seconds. Times are microseconds; what is not known is nil.
     """
     engine, mesh = node.memory.engine, node.meshing.mesh
     own, epoch = engine.replica_id, engine.epoch
     sessions = {info.replica: info for info in engine.sync.info() if info.replica}
     vector, equal = VersionVector(engine.state.vector), engine.sync.equal_states()
-    views = {view.record.member: view for view in node.meshing.views_with_connections()}
+    views = {view.record.member: view for view in node.meshing.views()}
+    living = node.meshing.liveness()
     rows = [_own_row(node, mesh)]
     known = epoch.members | views.keys()
     for replica in sorted(known - {own}, key=lambda one: _order(one, views, epoch.region_of)):
         view, connection = views.get(replica), sessions.get(replica)
         row = _row_of(replica, view, mesh)
+        state, row["since_us"], heard_by, relay = living[replica]
+        row["state"] = "unknown" if state is None else state.name.lower()
+        row["heard_by"], row["relay"] = heard_by or None, f"{relay:016x}" if relay else None
+        row["degraded"] |= view is not None and view.state != state
         if view is None:
             row["region"] = epoch.region_of(replica) if replica in epoch.members else ""
             row["node"] = epoch.name_of(replica)
@@ -399,9 +407,9 @@ def _mark_replaced(rows: list[dict[str, Any]], epoch: Epoch) -> None:
     A node that starts on an empty disk is a new member, and its former member remains. The former
     is ``replaced_by`` the live member, which ``replaces`` all of its name, also evicted ones.
     """
-    living = {row["node"]: row for row in rows if row["member"] and _is_alive(row)}
+    living = {row["node"]: row for row in rows if row["member"] and is_alive(row)}
     for row in rows:
-        if row["member"] and not _is_alive(row) and row["node"] in living:
+        if row["member"] and not is_alive(row) and row["node"] in living:
             row["replaced_by"] = living[row["node"]]["replica"]
     for replica in epoch.records:
         successor = living.get(epoch.name_of(replica))
@@ -409,8 +417,8 @@ def _mark_replaced(rows: list[dict[str, Any]], epoch: Epoch) -> None:
             successor["replaces"].append(f"{replica:016x}")
 
 
-def _is_alive(row: dict[str, Any]) -> bool:
-    # Where a network blocks datagrams, only the connection shows that a member is alive.
+def is_alive(row: dict[str, Any]) -> bool:
+    """Return whether the member of a row of ``members_of`` may still answer."""
     return row["stream"] or row["state"] in ("alive", "suspect")
 
 
@@ -460,6 +468,8 @@ def _row_of(replica: int, view: MemberView | None, mesh: Mesh | None) -> dict[st
         "clock_offset_us": None,
         "since_us": None,
         "heard_us": None,
+        "heard_by": None,
+        "relay": None,
         "degraded": False,
         "damped": False,
         "coordinate": None,
@@ -474,13 +484,11 @@ def _row_of(replica: int, view: MemberView | None, mesh: Mesh | None) -> dict[st
         row |= {
             "node": profile.name,
             "region": profile.region,
-            "state": view.state.name.lower(),
             "gateway": _gateway(mesh, profile.region, replica),
             "address": profile.stream_address,
             "version": profile.software,
             "round_trip_us": view.round_trip_us,
             "clock_offset_us": view.clock_offset_us,
-            "since_us": max(0, now_us - view.since_us),
             "heard_us": None if heard_us is None else max(0, now_us - heard_us),
             "degraded": view.degraded,
             "damped": view.damped,
@@ -535,8 +543,8 @@ def ring_of(node: NodeParts) -> dict[str, Any]:
 def mesh_status(node: NodeParts) -> dict[str, Any]:
     """Return the state of the mesh: the field ``mesh`` of ``crdtmem status --json``."""
     mesh, driver = node.meshing.mesh, node.meshing.driver
-    views = node.meshing.views()
-    states = [view.state.name.lower() for view in views]
+    living = node.meshing.liveness().values()
+    states = [one.state.name.lower() for one in living if one.state is not None]
     status: dict[str, Any] = {
         "sealed": node.meshing.ring is not None,
         "running": driver is not None and not driver.closed,

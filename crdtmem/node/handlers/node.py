@@ -7,11 +7,13 @@ in ``handlers.cluster``.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.cluster import mesh_status, mesh_verbs
+from crdtmem.node.handlers.links import links_of
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.version import __version__
@@ -31,6 +33,7 @@ class _NodeVerbs:
 
     def __init__(self, node: NodeParts) -> None:
         self._node = node
+        self._trying = asyncio.Lock()
 
     async def status(self, request: VerbRequest, brief: bool) -> dict[str, Any]:
         return await node_status(self._node, request.grant, brief=brief)
@@ -47,6 +50,11 @@ class _NodeVerbs:
 
     def peers(self, request: VerbRequest) -> None:
         request.set_result(self._node.peers.status())
+
+    async def links(self, _: VerbRequest) -> list[dict[str, Any]]:
+        # One trial at a time bounds its sockets, and keeps it from slowing down another.
+        async with self._trying:
+            return await links_of(self._node)
 
     def stop(self, request: VerbRequest) -> None:
         request.set_result(True)

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.counted import span_text
 from crdtmem.crdt.features import FEATURES
 from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
@@ -26,16 +26,18 @@ from crdtmem.node.health.machine import (
 from crdtmem.node.health.shards import shard_findings
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.node.peers.keyring import node_key_path
+from crdtmem.node.peers.liveness import CONNECTION, PROBES
 from crdtmem.wall_clock import elapsed_us, now_us
+from gossip.messages import State
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
-_LAG_US: Final = 60_000_000
 _DEAD_US: Final = 30_000_000
 _STOPPED_US: Final = 600_000_000
 """How long a member may be stopped without an alarm: longer than an upgrade takes."""
 
+_START_US: Final = 5_000_000
 _ADMISSION_US: Final = 5_000_000
 _MEMORY_WARNING: Final = 0.7
 """The share of the memory limit that raises the alarm. It is lower than the share at which a node
@@ -56,7 +58,9 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "member_older": "a member runs an older version than this node",
     "member_replaced": "a node started on an empty disk, and its former member still counts",
     "name_twice": "two members that run now have one name",
-    "member_lagging": "a member has lacked changes of this node for over a minute",
+    "member_lagging": "a member has lacked changes for over a minute, and is not catching up",
+    "cut_off": "the node has no connection to any member, or no way to one that is alive",
+    "writes_missing": "the node knows of changes of other members that do not arrive",
     "clock_skew": "a clock is further off the median than clock.skew_alarm_ms",
     "eviction": "members disagree about an eviction",
     "budget_stranded": "rights of budgets are stranded with a former member",
@@ -161,10 +165,12 @@ def _membership_findings(node: NodeParts) -> Iterator[Finding]:
             "the members have evicted this node, and exchanged the key ring since",
             "if it may come back, start it with a copy of the present key ring",
         )  # fmt: skip
-    elif not engine.epoch.is_member and elapsed_us() - node.started_at_us > _ADMISSION_US:
+    elif not engine.epoch.is_member and _is_admission_overdue(node):
         cause, remedy = node.meshing.admission_diagnosis()
         words = f"no member has admitted this node yet: {cause}"
-        yield Finding("not_admitted", CRITICAL, words, remedy)
+        # Behind a router, or without UDP, the first contact takes several time-outs.
+        is_late = elapsed_us() - node.started_at_us > _DEAD_US
+        yield Finding("not_admitted", CRITICAL if is_late else WARNING, words, remedy)
     if driver is not None and driver.closed and not node.stopping.is_set():
         yield Finding("mesh", CRITICAL, "the mesh has stopped", "start the node again")
     for alarm in engine.membership.evictions.disputes:
@@ -181,12 +187,22 @@ def _membership_findings(node: NodeParts) -> Iterator[Finding]:
         )  # fmt: skip
 
 
+def _is_admission_overdue(node: NodeParts) -> bool:
+    """Return whether a node has waited too long; the memory that arrives holds its admission."""
+    if elapsed_us() - node.started_at_us <= _ADMISSION_US or node.health.links.is_receiving():
+        return False
+    met_us = [one.since_us for one in node.meshing.liveness().values() if one.state is State.ALIVE]
+    return not met_us or max(met_us) > 2 * _ADMISSION_US
+
+
 def _member_findings(node: NodeParts) -> Iterator[Finding]:
     if node.meshing.is_excluded or node.meshing.is_evicted:
         return  # The members refuse this node, so their silence is no sign of a failure.
     runs_for_us = elapsed_us() - node.started_at_us
     rows = members_of(node)
     yield from _duplicate_name_findings(rows)
+    if not node.settings.isolated:
+        yield from node.health.links.findings(rows)
     for row in rows:
         if row["here"] or not row["member"]:
             continue
@@ -199,44 +215,33 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
                 f"if the former disk is gone for good: crdtmem evict {name}", row["replica"],
             )  # fmt: skip
             continue
-        is_unheard = row["state"] == "unknown" and not row["stream"]
-        silent_us = (row["since_us"] or 0) if row["state"] == "dead" else 0
-        # Without a mesh, only its connections show for how long a member has been away.
-        connected_us = node.health.connected_us.get(int(row["replica"], 16))
-        if is_unheard and connected_us is not None:
-            is_unheard, silent_us = False, elapsed_us() - connected_us
+        is_silent = row["state"] in ("dead", "unknown") and not node.settings.isolated
+        silent_us = row["since_us"] if is_silent else 0
+        is_unheard = row["state"] == "unknown" and not row["heard_by"]
+        if silent_us > _DEAD_US and is_unheard and runs_for_us - silent_us < _START_US:
+            yield Finding(
+                "member_dead", CRITICAL,
+                f"{name} has not answered since this node started, {span_text(runs_for_us)} ago",
+                "start it, or correct the address, the key ring or the cluster name of this node; "
+                f"if it is lost for good: crdtmem evict {name}", name,
+            )  # fmt: skip
+            continue
         if silent_us > _DEAD_US:
             yield Finding(
                 "member_dead", CRITICAL,
-                f"{name} has not answered for {_span(silent_us)}",
+                f"{name} has not answered for {span_text(silent_us)}",
                 f"start it again; if it is lost for good: crdtmem evict {name}", name,
-            )  # fmt: skip
-            continue
-        if is_unheard and runs_for_us > _DEAD_US and not node.settings.isolated:
-            yield Finding(
-                "member_dead", CRITICAL,
-                f"{name} has not answered since this node started, {_span(runs_for_us)} ago",
-                "start it, or correct the address, the key ring or the cluster name of this node; "
-                f"if it is lost for good: crdtmem evict {name}", name,
             )  # fmt: skip
             continue
         if row["state"] == "left" and (row["since_us"] or 0) > _STOPPED_US:
             yield Finding(
                 "member_stopped", WARNING,
-                f"{name} was stopped {_span(row['since_us'])} ago, and still counts in every "
+                f"{name} was stopped {span_text(row['since_us'])} ago, and still counts in every "
                 "majority",
                 f"start it again; if it is not to come back: crdtmem evict {name}", name,
             )  # fmt: skip
             continue
-        lag_us = row["lag_us"]
-        if lag_us > _LAG_US:
-            yield Finding(
-                "member_lagging", WARNING,
-                f"{name} lacks {counted(row['lag'], 'change')} of this node, the oldest for "
-                f"{_span(lag_us)}",
-                "it was stopped: start it again" if row["state"] == "left"
-                else f"check the link to it, the load of both, and the alarms of {name}", name,
-            )  # fmt: skip
+        yield from node.health.links.lag_finding(row)
 
 
 def _duplicate_name_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
@@ -246,8 +251,8 @@ def _duplicate_name_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
     """
     found: dict[str, dict[str, str]] = {}
     for row in rows:
-        runs = row["state"] == "alive" or (row["stream"] and row["state"] == "unknown")
-        if runs and row["member"] and row["node"]:
+        is_near = row["here"] or row["heard_by"] in (PROBES, CONNECTION)
+        if row["state"] == "alive" and is_near and row["member"] and row["node"]:
             address = row["address"] or "an unknown address"
             found.setdefault(row["node"], {})[address] = row["replica"]
     for name, namesakes in found.items():
@@ -316,8 +321,3 @@ def _machine_findings(node: NodeParts) -> Iterator[Finding]:
             "give the node more memory and raise admission.memory_bytes, or delete values that are "
             "not needed, on any member",
         )  # fmt: skip
-
-
-def _span(microseconds: int) -> str:
-    seconds = microseconds // 1_000_000
-    return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min"

@@ -2,10 +2,6 @@
 
 That is: since when an alarm stands, for how long each member has lagged, whether the node has
 caught up since its start, and how full its disk is.
-
-A version vector tells how many changes a member lacks, but not for how long. ``LagClock`` samples
-the node's own vector over time; the lag of a member is the age of the oldest sample that the member
-has not acknowledged. Older samples are kept further apart, so the lag is exact to about a tenth.
 """
 
 from __future__ import annotations
@@ -16,10 +12,13 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.crdt.counted import receiving_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
 from crdtmem.memory import Memory
 from crdtmem.node.health.alarms import CRITICAL, AlarmBoard, Finding
+from crdtmem.node.health.lag_clock import LagClock
+from crdtmem.node.health.links import LinkWatch
 from crdtmem.node.health.load import LoadHistory
 from crdtmem.node.health.machine import CertificateLifetime, DiskUsage, measure_disk
 from crdtmem.node.settings import Settings
@@ -29,41 +28,9 @@ from crdtmem.wall_clock import elapsed_us, now_us
 _CHECK_S: Final = 1.0
 _CHECKS_PER_DISK_CHECK: Final = 15
 _SQLITE: Final = "sqlite:///"
-_SAMPLES: Final = 128
 _ALONE_US: Final = 10_000_000
+_PROGRESS_US: Final = 10_000_000
 _log = logging.getLogger("crdtmem.node")
-
-
-class LagClock:
-    """Samples of the node's own version vector, each with the time of its first sight."""
-
-    def __init__(self) -> None:
-        self._samples: list[tuple[int, VersionVector]] = []
-
-    def note(self, vector: Mapping[int, int], now_us: int) -> None:
-        """Add a sample; call this about once a second."""
-        if self._samples and self._samples[-1][1] == vector:
-            return
-        self._samples.append((now_us, VersionVector(vector)))
-        if len(self._samples) > _SAMPLES:
-            times = [at_us for at_us, _ in self._samples]
-            # Drop the sample whose loss adds the least error relative to its age.
-            dropped = min(
-                range(1, len(times) - 1),
-                key=lambda i: (times[i + 1] - times[i - 1]) / (now_us - times[i] + 1),
-            )
-            del self._samples[dropped]
-
-    def lag_us(self, acknowledged: VersionVector, now_us: int) -> int:
-        """Return for how long a member with the vector ``acknowledged`` has lacked a change."""
-        low, high = 0, len(self._samples)
-        while low < high:
-            middle = (low + high) // 2
-            if acknowledged.dominates(self._samples[middle][1]):
-                low = middle + 1
-            else:
-                high = middle
-        return 0 if low == len(self._samples) else max(0, now_us - self._samples[low][0])
 
 
 class CatchUp:
@@ -108,6 +75,7 @@ class HealthWatch:
         self,
         memory: Memory,
         settings: Settings,
+        links: LinkWatch,
         *,
         find_problems: Callable[[], Iterable[Finding]],
         not_ready: Callable[[], list[str]],
@@ -120,9 +88,8 @@ class HealthWatch:
         self.lag_clock = LagClock()
         self.load = LoadHistory()
         self.catch_up = CatchUp(elapsed_us())
-        self.connected_us: dict[int, int] = {}
-        """By member, the elapsed time at which it joined, or a connection to it was last seen."""
-        self._members: frozenset[int] | None = None
+        self.links = links
+        self._progress_due_us = 0
         self.disk: DiskUsage | None = None
         self.store_bytes: int | None = None
         # The lifetime of the certificate in use; its file may hold a newer one that failed to load.
@@ -174,13 +141,8 @@ class HealthWatch:
         others = engine.epoch.members - {engine.replica_id}
         if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):
             self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
-        met = {info.replica for info in engine.sync.info()} & engine.epoch.members
-        if engine.epoch.is_member:
-            # Count a new member's silence from when it joined, not from this node's start.
-            members = frozenset(engine.epoch.members)
-            met |= members - (self._members or members)
-            self._members = members
-        self.connected_us |= dict.fromkeys(met, passed_us)
+        self.links.check(self.lag_clock, passed_us)
+        self._log_progress(passed_us)
         if not self.catch_up.done:
             peers = [info.vector for info in engine.sync.info() if info.replica]
             alone = len(engine.epoch.members) < 2 and not self._joins
@@ -198,6 +160,13 @@ class HealthWatch:
             words = "alarm %s: %s (%s)"
             _log.log(level, words, finding.id, finding.message, finding.remedy, extra=fields)
 
+    def _log_progress(self, now_us: int) -> None:
+        """Log every ten seconds how far a backlog has come that takes longer than that."""
+        progress = self.links.receiving()
+        if progress and progress["lag_us"] > _PROGRESS_US and now_us >= self._progress_due_us:
+            self._progress_due_us = now_us + _PROGRESS_US
+            _log.info("catching up: %s", receiving_text(progress), extra=progress)
+
     def lag_us(self, replica: int) -> int:
         """Return for how long a member has lacked a change that this node holds."""
         acknowledged = self._memory.engine.epoch.acknowledged(replica)
@@ -208,6 +177,13 @@ class HealthWatch:
         self.backup_us = now_us()
 
     def as_value(self) -> Mapping[str, Any]:
-        """Return readiness and alarms, for ``/readyz`` and ``crdtmem status --check``."""
+        """Return readiness and alarms, for ``/readyz`` and ``crdtmem status --check``.
+
+        ``receiving`` is there while a backlog arrives that is some seconds old or delays readiness.
+        """
         reasons = self._not_ready()
-        return {"ready": not reasons, "reasons": reasons, "alarms": self.board.as_value()}
+        value = {"ready": not reasons, "reasons": reasons, "alarms": self.board.as_value()}
+        progress = self.links.receiving()
+        if progress and (reasons or progress["lag_us"] > _PROGRESS_US // 2):
+            value["receiving"] = progress
+        return value

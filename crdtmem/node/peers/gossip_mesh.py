@@ -18,7 +18,7 @@ import contextlib
 import errno
 import logging
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -28,19 +28,23 @@ from crdtmem.errors import ConditionFailed, ConfigError
 from crdtmem.node.peers.incarnation import OwnIncarnation
 from crdtmem.node.peers.key_connections import KeyConnections
 from crdtmem.node.peers.keyring import load_ring, read_ring, save_ring
+from crdtmem.node.peers.link_trial import FILLER_BYTES, Trial, try_link
+from crdtmem.node.peers.liveness import Liveness, LivenessJudge, Signs
 from crdtmem.node.peers.own_address import OwnAddress
+from crdtmem.node.peers.signs import signs_of
 from crdtmem.node.peers.topology import MESH_MEMORY, ConnectionPlanner
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Alarm
 from crdtmem.sync.anti_entropy import vector_hash
-from crdtmem.sync.session import PROTOCOL_VERSIONS
+from crdtmem.sync.session import PROTOCOL_VERSIONS, certain_offset_us
 from crdtmem.version import __version__
 from crdtmem.wall_clock import now_us
 from gossip.config import Config
 from gossip.driver import Driver, steady_us
 from gossip.effects import (
     Annotated,
+    Echoed,
     Effect,
     KeyringChanged,
     MemberChanged,
@@ -122,11 +126,14 @@ class MeshMember:
         self._unsaved_members: bytes | None = None
         self._keep_us = 0
         self._watchers: set[asyncio.Queue[dict[str, Any]]] = set()
+        self._judge = LivenessJudge(runtime.engine.sync.config)
+        self._reported: dict[int, State] = {}
+        self._echoes: dict[int, asyncio.Future[int]] = {}
+        self._routes = dict(route.split("=", 1) for route in settings.mesh.routes)
         self.key_connections: KeyConnections | None = None
         if ring is not None and key is not None:
-            routes = dict(route.split("=", 1) for route in settings.mesh.routes)
             self.key_connections = KeyConnections(
-                settings.cluster, key, ring, routes, self._adopt_ring
+                settings.cluster, key, ring, self._routes, self._adopt_ring
             )
         self._saved_addresses: dict[int, str] = {}
         peers.adopter = self._adopt
@@ -154,9 +161,7 @@ class MeshMember:
             return
 
     async def _open_datagrams(self, address: str) -> None:
-        settings = self._settings
-        routes = dict(route.split("=", 1) for route in settings.mesh.routes)
-        self._sockets = Sockets(self._connection_seal, routes=routes, listen_streams=False)
+        self._sockets = Sockets(self._connection_seal, routes=self._routes, listen_streams=False)
         self.driver = Driver(self._sockets, on_effect=self._happened, events=0)
         await self.driver.open(address)
 
@@ -180,6 +185,7 @@ class MeshMember:
         )
         self._refused, self._announced_vector = 0, None
         self._forgotten.clear()
+        self._reported.clear()
         self._started_us, self._awaits_answer = steady_us(), bool(settings.join)
         driver.start(self.mesh, settings.join)
         self._update_connections()
@@ -190,7 +196,7 @@ class MeshMember:
         The known members are saved now, while the store still writes: no other node will look for
         this one after its departure.
         """
-        if not self._closing and self._is_running():
+        if not self._closing and self.is_running:
             try:
                 self.command(lambda mesh, now, wall: mesh.remember(now, wall))
             except Exception:  # noqa: BLE001 - whatever it is, the node ends
@@ -251,7 +257,7 @@ class MeshMember:
     def _start_next_incarnation(self, mesh: Mesh, generation: int) -> None:
         """Start the next incarnation, whose generation is durable now."""
         again = self._restarting is not None and not self._restarting.done()
-        if self.mesh is not mesh or again or not self._is_running():
+        if self.mesh is not mesh or again or not self.is_running:
             return
         if self._has_new_address():
             _log.info("this node has a new address: %s", self._own_address.at(self._peers.address))
@@ -339,6 +345,10 @@ class MeshMember:
                 self._members_changed(effect)
             case Annotated(member, annotation):
                 self._links.heard(member, annotation, steady_us())
+            case Echoed(sequence, member):
+                awaited = self._echoes.get(sequence)
+                if awaited is not None and not awaited.done():
+                    awaited.set_result(member)
             case Outlived(generation, over):
                 self._incarnation.outlived(generation, over=over)
             case Remember(peers):
@@ -355,27 +365,44 @@ class MeshMember:
 
     def _members_changed(self, change: MemberChanged) -> None:
         """Log and publish a member's new state, and schedule an update of the connections."""
-        record, previous = change.record, change.previous
-        if change.state is State.ALIVE:
+        record, state, member = change.record, change.state, change.record.member
+        if state is State.ALIVE:
             self._awaits_answer = False
-        if previous is None or previous != change.state or change.gone:
-            state = "forgotten" if change.gone else change.state.name.lower()
-            level = logging.WARNING if change.state is State.DEAD else logging.INFO
-            fields = {"member": record.profile.name, "state": state}
-            words = "%s (%016x) is %s"
-            _log.log(level, words, record.profile.name, record.member, state, extra=fields)
-            self._tell_watchers(
-                {
-                    "node": record.profile.name,
-                    "replica": f"{record.member:016x}",
-                    "region": record.profile.region,
-                    "state": state,
-                    "previous": None if previous is None else previous.name.lower(),
-                    "generation": record.generation,
-                    "time_us": now_us(),
-                }
+        if change.gone:
+            self._report(record, None)
+        elif state in (State.ALIVE, State.LEFT):
+            self._judge.judge(member, Signs(state), steady_us())
+            self._report(record, state)
+        else:
+            views = {view.record.member: view for view in self.views()}
+            is_present = member in views and views[member].state is state
+            self._report(
+                record, self._judged([member], views)[member].state if is_present else state
             )
         self._schedule_update()
+
+    def _report(self, record: Record, state: State | None) -> None:
+        """Log and publish a member's state if it has changed; ``None`` for a forgotten member."""
+        previous = self._reported.pop(record.member, None)
+        if state is not None:
+            self._reported[record.member] = state
+        if state == previous:
+            return
+        name, word = record.profile.name, "forgotten" if state is None else state.name.lower()
+        level = logging.WARNING if state is State.DEAD else logging.INFO
+        fields = {"member": name, "state": word}
+        _log.log(level, "%s (%016x) is %s", name, record.member, word, extra=fields)
+        self._tell_watchers(
+            {
+                "node": name,
+                "replica": f"{record.member:016x}",
+                "region": record.profile.region,
+                "state": word,
+                "previous": None if previous is None else previous.name.lower(),
+                "generation": record.generation,
+                "time_us": now_us(),
+            }
+        )
 
     def _schedule_update(self) -> None:
         """Update the connections in the next turn of the loop, once for all changes until then."""
@@ -514,7 +541,7 @@ class MeshMember:
         self.command(lambda mesh, now, wall: mesh.update(self._profile(), now, wall))
 
     def _adopt_ring(self, state: bytes) -> None:
-        if self._is_running():
+        if self.is_running:
             self.command(lambda mesh, now, wall: mesh.adopt_ring(state, now, wall))
 
     def _request_ring(self, views: Sequence[MemberView]) -> None:
@@ -566,7 +593,7 @@ class MeshMember:
             self._has_changes = False
             views = self.mesh.members()
             self._update_links(self.mesh, views, at_us)
-            if due and self._is_running():
+            if due and self.is_running:
                 self._maintenance_due_us = at_us + _MAINTENANCE_US
                 self._maintain(self.mesh, views, at_us)
         actions = self._links.due_actions(at_us, self._runtime.engine.epoch.leaving)
@@ -581,7 +608,9 @@ class MeshMember:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(_UPDATE_S, self._update_connections)
 
-    def _is_running(self) -> bool:
+    @property
+    def is_running(self) -> bool:
+        """Whether the mesh was started, and has not ended."""
         return self.mesh is not None and self.driver is not None and not self.driver.closed
 
     def _has_defect(self) -> bool:
@@ -600,7 +629,7 @@ class MeshMember:
         """
         engine = self._runtime.engine
         engine.skew.probed_us = {
-            view.record.member: view.clock_offset_us
+            view.record.member: certain_offset_us(view.clock_offset_us, view.round_trip_us or 0)
             for view in views
             if view.state is State.ALIVE and view.clock_offset_us is not None
         }
@@ -679,10 +708,11 @@ class MeshMember:
                 "the settings of this node name no member",
                 f"name a running member with --join HOST:PORT, and copy its key ring; {_FOUNDING}",
             )
-        if self._runtime.engine.sync.inbound.active:
+        engine = self._runtime.engine
+        if not all(engine.state.vector.dominates(one.vector) for one in engine.sync.info()):
             return (
-                "it is receiving a snapshot of the memory, which holds its admission",
-                "wait: a million facts take about half a minute",
+                "a node is connected, but its memory, which holds the admission, does not arrive",
+                "crdtmem doctor tries the link, and names the cause",
             )
         alive = [one.record.profile for one in self.views() if one.state is State.ALIVE]
         if {profile.gossip_address for profile in alive}.issuperset(seeds):
@@ -723,21 +753,54 @@ class MeshMember:
         """Return every other member that the mesh knows."""
         return [] if self.mesh is None else self.mesh.members()
 
-    def views_with_connections(self) -> list[MemberView]:
-        """Return ``views``, but show a dead member as alive and degraded if it still sends.
+    def liveness(self) -> dict[int, Liveness]:
+        """Return the state of every other member, and of every other node that the mesh knows.
 
-        Probes can fail while the connection works: they go to the member's announced address, which
-        may be outdated or behind a router.
+        All that shows or acts on a death reads it here, not from ``views``. The health check calls
+        this every second, which also publishes the changes that no probe has caused.
         """
-        sessions, shown = self._runtime.engine.sync.by_replica, []
-        for view in self.views():
-            session = sessions.get(view.record.member) if view.state is State.DEAD else None
-            # The connection of a suspended member stays open for a while, but is silent.
-            answers = session is not None and self._runtime.now_us() - session.received_us < max(
-                steady_us() - view.since_us, self._runtime.engine.sync.config.ping_us
-            )
-            shown.append(replace(view, state=State.ALIVE, degraded=True) if answers else view)
-        return shown
+        engine, views = self._runtime.engine, {view.record.member: view for view in self.views()}
+        members = (engine.epoch.members | views.keys()) - {engine.replica_id}
+        self._judge.keep(members)
+        judged = self._judged(sorted(members), views)
+        for member in judged.keys() & views.keys() & self._reported.keys():
+            self._report(views[member].record, judged[member].state)
+        return judged
+
+    def _judged(self, members: list[int], views: Mapping[int, MemberView]) -> dict[int, Liveness]:
+        at_us, found = steady_us(), signs_of(members, views, self._runtime)
+        return {member: self._judge.judge(member, signs, at_us) for member, signs in found}
+
+    def wanted_peers(self) -> set[int]:
+        """Return the members to which the mesh asks for a connection."""
+        return set() if self.mesh is None else self.mesh.peers_to_stream()
+
+    def saved_address(self, member: int) -> str:
+        """Return a member's address as an earlier run knew it; empty if it knew none."""
+        return self._saved_addresses.get(member, "")
+
+    async def try_link(self, member: int, address: str, patience_s: float) -> Trial:
+        """Try the path to a member; raises ``ConditionFailed`` if the mesh does not run."""
+
+        async def echo() -> int:
+            sequence = secrets.randbits(64)
+            answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+            self._echoes[sequence] = answer
+            try:
+                self.command(lambda mesh, _now, _wall: mesh.echo(address, sequence))
+                return await answer
+            finally:
+                del self._echoes[sequence]
+
+        assert self.mesh is not None, "start comes first"
+        return await try_link(
+            member,
+            self._routes.get(address, address),
+            patience_s,
+            frame=self.mesh.echo_frame(FILLER_BYTES),
+            seal=partial(self._connection_seal, True),
+            echo=echo,
+        )
 
     def watch(self) -> asyncio.Queue[dict[str, Any]]:
         """Return a queue of future state changes of members; end it with ``unwatch``.

@@ -78,7 +78,7 @@ def rotate_key_ring(step: Step) -> None:
 def inspect_node(step: Step) -> None:
     """Ask what operators ask of a sound node."""
     step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
-    for verb in ("status", "health", "members", "peers"):
+    for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
     step.write(MEMORY.call("checkpoint", ()))
     step.write(within(MEMORY.events("member_changes", ()), items(IT, 1)))

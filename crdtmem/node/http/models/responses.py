@@ -227,6 +227,12 @@ class Peers(AnswerModel):
     peers: list[Open]
 
 
+class Links(AnswerModel):
+    """The outcome of a trial of the link to each other member."""
+
+    links: list[Open]
+
+
 class Keyring(AnswerModel):
     """The ids of the ring's keys, never the keys themselves."""
 
