@@ -26,6 +26,7 @@ from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
 NEVER_US: Final = 1 << 62
 """A time later than every deadline: nothing is due."""
 
+_UNTOLD_DELTAS: Final = 16
 _CONNECTIONS_LIMIT: Final = 100_000
 _FORWARDED_NUMBERS: Final = 4_096
 """Vector components that one acknowledgement forwards: enough for all vectors of 64 members."""
@@ -74,7 +75,7 @@ class Acknowledger:
         )
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
-        if changed or to_forward:
+        if changed or to_forward or self._hides_backlog(session, now_us):
             if session.owes_own:
                 # It may overtake our batches, and counts for stability only once those are joined.
                 own, session.owes_own = self.host.replica_id, False
@@ -84,6 +85,16 @@ class Acknowledger:
         if effects:
             session.acknowledged_us = now_us
         return effects
+
+    def _hides_backlog(self, session: PeerSession, now_us: int) -> bool:
+        """Return whether a peer is due to hear of many own deltas that are still on their way.
+
+        Batches tell of themselves only when they arrive, so the peer could not report its backlog.
+        """
+        if not session.owes_own or now_us < session.acknowledged_us + self.config.relayed_us:
+            return False
+        own = self.host.replica_id
+        return self.host.state.vector.get(own, 0) > session.vector.get(own, 0) + _UNTOLD_DELTAS
 
     def handle_timeout(self, now_us: int) -> list[Effect]:
         """Return the acknowledgements that are due, and those that are due soon."""
