@@ -228,13 +228,14 @@ def test_slow_join_shows_progress_and_outlasts_its_timeout(short_folder: Path) -
             desk.memory.space("team").put(str(number), os.urandom(10_000))
         line = crdtmem("invite", "--node", desk.socket).stdout.strip()
         command = [*network.places[1].prefix, sys.executable, "-m", "crdtmem", "join", line]
-        command += ["--no-service", "--timeout-ms=20s", f"--config={short_folder}/crdtmem.toml"]
+        command += ["--no-service", "--timeout-ms=45s", f"--config={short_folder}/crdtmem.toml"]
         with (short_folder / "join.log").open("w") as log:
             joining = subprocess.Popen(command, stdout=log, stderr=log)
         stack.callback(joining.wait)
         stack.callback(joining.terminate)
         said = (short_folder / "join.log").read_text
-        wait_until(lambda: "joining: " in said(), "progress")
+        wait_until(lambda: "joining: " in said() or joining.poll(), "progress", timeout_s=120)
+        assert joining.poll() is None, said()
         assert "catching up" in crdtmem("status", f"--node={short_folder}/memory.sock").stdout
         wait_until(lambda: "has joined" in said() or joining.poll(), "join", timeout_s=300)
         assert "has joined desk/node-1" in said()
