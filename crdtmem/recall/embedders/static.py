@@ -15,7 +15,7 @@ Embeddings", for averages of word vectors.
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import cache, lru_cache
 from importlib.util import find_spec
 from itertools import chain
 from pathlib import Path
@@ -35,8 +35,20 @@ _LARGEST: Final = 32_767
 _SPELLINGS: Final = 512
 
 
+@cache
+def _model(folder: Path) -> tuple[NDArray[np.int16], Any]:
+    """Return the table of vectors and the tokenizer, which all embedders of a process share."""
+    from safetensors.numpy import load_file
+    from tokenizers import Tokenizer
+
+    weights = load_file(folder / _WEIGHTS)["embedding.weight"].astype(np.float32)
+    largest = np.abs(weights).max()
+    table = np.rint(weights * (_LARGEST / largest)).astype(np.int16)
+    return table, Tokenizer.from_file(str(folder / _TOKENIZER))
+
+
 class StaticEmbedder(FunctionEmbedder):
-    """WordLlama's 256 dimensions. Takes 16 MB, and a quarter of a second to load."""
+    """WordLlama's 256 dimensions. A process loads its 16 MB once, in a quarter of a second."""
 
     travels = False
     is_quick = True
@@ -51,13 +63,7 @@ class StaticEmbedder(FunctionEmbedder):
                 hint="pip install 'wordllama>=0.4,<0.5', or choose another embedder",
             )
         super().__init__(self._sums, "wordllama", 256, "l2_supercat")
-        from safetensors.numpy import load_file
-        from tokenizers import Tokenizer
-
-        weights = load_file(folder / _WEIGHTS)["embedding.weight"].astype(np.float32)
-        largest = np.abs(weights).max()
-        self._table = np.rint(weights * (_LARGEST / largest)).astype(np.int16)
-        tokenizer = Tokenizer.from_file(str(folder / _TOKENIZER))
+        self._table, tokenizer = _model(folder)
 
         @lru_cache(_CACHED_WORDS)
         def tokens(word: str) -> tuple[int, ...]:
