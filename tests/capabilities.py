@@ -23,8 +23,6 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.depth import HUNTING
-
 ROOT = Path(__file__).resolve().parent.parent
 
 # Recorded conversations and editing traces, kept beside the checkout, not in it.
@@ -129,7 +127,6 @@ RELEASES = ROOT.parent / "shared" / "releases"
 CAPABILITIES: dict[str, Capability] = {
     "releases": Capability(RELEASES.is_dir, False, "put released wheels at ../shared/releases"),
     "data": Capability(SHARED_DATA.is_dir, False, "put the data folder at ../shared/data"),
-    "depth": Capability(lambda: HUNTING > 0, False, "set CRDTMEM_DEEP=1; the test takes minutes"),
     "durable_streams": Capability(_module("durable_streams"), True, "pip install '.[test]'"),
     "loro": Capability(_module("loro"), True, "pip install '.[bench]'"),
     "psutil": Capability(_module("psutil"), True, "pip install '.[test]'"),

@@ -37,8 +37,8 @@ _COMMON: dict[str, Any] = {
     "print_blob": True,
     "suppress_health_check": [HealthCheck.too_slow],
 }
-# The default run is quick and repeats itself; `.ci/run` plays every property test again with
-# `ci`, beside the slow tests; `thorough` draws anew each time.
+# The default run is quick and repeats itself; `.ci/run deep` plays every property test with
+# `ci`; `thorough` draws anew each time.
 settings.register_profile("default", max_examples=20, derandomize=True, **_COMMON)
 settings.register_profile("ci", max_examples=deep(200, usually=100), derandomize=True, **_COMMON)
 settings.register_profile("thorough", max_examples=10_000, **_COMMON)
@@ -50,10 +50,15 @@ _SLOW_TIMEOUT_S = 900
 _SIMULATED_TIMEOUT_S = 1_800
 
 
-# These hold the simulator, the models and the description of the API to account. Other tests notice
-# most defects of the product sooner.
-_DEEP = ("history/test_time_travel.py", "model", "server/test_schema_fuzz.py", "simulations")
-_IN_DEPTH = tuple([str(ROOT / "tests" / name) for name in _DEEP])
+# The frameworks' suites, and those that hold the simulator, the models and the description of the
+# API to account. All their tests are ``deep``, but for those marked ``smoke``.
+_DEEP_SUITES = tuple(
+    str(ROOT / "tests" / name)
+    for name in (
+        "history/test_time_travel.py", "integrations", "model", "server/test_schema_fuzz.py",
+        "simulations",
+    )
+)  # fmt: skip
 
 # These folders run in virtual time, but for the files that start processes or wait for the clock.
 _SIMULATED = (ROOT / "tests" / "model", ROOT / "tests" / "simulations")
@@ -98,20 +103,37 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "simulated: gives the same result on a busy machine")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark property tests, simulated tests and tests in depth, and give slow tests time."""
+def pytest_collection() -> None:
+    """Collect no garbage while tests are collected: nearly all that is made then stays."""
+    gc.disable()
+
+
+def _mark(item: pytest.Item) -> None:
+    """Give a test the markers that follow from its place and its kind, and a slow one time."""
+    if str(item.path).startswith(_DEEP_SUITES):
+        item.add_marker("slow" if item.get_closest_marker("smoke") else "deep")
+        if item.path.name not in _IN_REAL_TIME and set(_SIMULATED) & set(item.path.parents):
+            # `.ci/run` gives these only the processor time that other steps leave.
+            item.add_marker(pytest.mark.simulated)
+            item.add_marker(pytest.mark.timeout(_SIMULATED_TIMEOUT_S * deep(1)), append=False)
+    if item.get_closest_marker("deep"):
+        item.add_marker(pytest.mark.slow)
+    if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
+        item.add_marker(pytest.mark.property)
+    slow = item.get_closest_marker("slow") or THOROUGH
+    if slow and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_S))
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark the tests, and apply ``-m`` at once.
+
+    The plugin of hypothesis parses all imported modules if it still finds a property test. That
+    takes seconds in each worker.
+    """
     for item in items:
-        if str(item.path).startswith(_IN_DEPTH):
-            item.add_marker(pytest.mark.slow)
-            if item.path.name not in _IN_REAL_TIME and set(_SIMULATED) & set(item.path.parents):
-                # `.ci/run` gives these only the processor time that other steps leave.
-                item.add_marker(pytest.mark.simulated)
-                item.add_marker(pytest.mark.timeout(_SIMULATED_TIMEOUT_S * deep(1)), append=False)
-        if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
-            item.add_marker(pytest.mark.property)
-        slow = item.get_closest_marker("slow") or THOROUGH
-        if slow and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_S))
+        _mark(item)
+    config.pluginmanager.get_plugin("mark").pytest_collection_modifyitems(items, config)
 
 
 @pytest.hookimpl(specname="pytest_collection_modifyitems", trylast=True)
@@ -129,16 +151,15 @@ def pytest_start_longest_first(config: pytest.Config, items: list[pytest.Item]) 
 def pytest_collection_finish() -> None:
     """Let the garbage collector run less often: by default it takes a tenth of the tests' time."""
     gc.set_threshold(10_000, 10, 10)
+    gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Set a test's time limit; skip ``deep`` unless asked for, and ``needs_data`` without data."""
+    """Set a test's time limit; skip a test marked ``needs_data`` without the data."""
     own = item.get_closest_marker("timeout")
     usual = item.config.getini("timeout") if item.config.pluginmanager.hasplugin("timeout") else 0
     limit_s = own.args[0] if own else float(usual or 0)
     Scenario.limit_s = max(PATIENCE_S, limit_s - 10)
-    if item.get_closest_marker("deep") is not None:
-        needs("depth")
     if item.get_closest_marker("needs_data") is not None:
         needs("data")
 

@@ -1,7 +1,7 @@
 """Names, for each dependency, the test file that shows what it is used for.
 
-``.ci/run`` runs them with the oldest versions that ``pyproject.toml`` allows; as a program this
-prints them. ``tests/test_package.py`` compares the table with ``pyproject.toml``.
+``.ci/run deep`` runs them with the oldest versions that ``pyproject.toml`` allows; as a program
+this prints them. ``tests/test_package.py`` compares the table with ``pyproject.toml``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Sets how thorough tests are: quick by default, deep in ``.ci/run``, deeper on request.
+"""Sets how thorough tests are: quick in ``.ci/run``, deep in ``.ci/run deep``, deeper on request.
 
-``examples`` limits property tests. The default run draws a part of the examples. ``.ci/run``
-repeats all property tests with all examples, under the hypothesis profile ``ci``. ``deep`` limits
-the random trials of slow tests: ``CRDTMEM_DEEP=1`` runs them all, where ``.ci/run`` may run fewer,
+``quick_first`` leaves further seeds and sizes of a test to the deep run. ``examples`` limits
+property tests: the deep run draws all examples, under the hypothesis profile ``ci``, and other runs
+a part. ``deep`` limits the random trials of slow tests: ``CRDTMEM_DEEP=1`` runs more than CI does,
 and ``CRDTMEM_DEEP=20 pytest -m slow -k collection`` multiplies them.
 """
 
@@ -35,10 +35,10 @@ def examples(count: int) -> int:
 
 
 def quick_first(values: Iterable[Any], quick: int = 1) -> list[Any]:
-    """Return parameters of a test, of which all but the first few are marked slow.
+    """Return parameters of a test, of which all but the first few are marked deep.
 
     A tuple holds the values of several parameters.
     """
     given = list(values)
     rest = [value if isinstance(value, tuple) else (value,) for value in given[quick:]]
-    return given[:quick] + [pytest.param(*value, marks=pytest.mark.slow) for value in rest]
+    return given[:quick] + [pytest.param(*value, marks=pytest.mark.deep) for value in rest]

@@ -4,6 +4,10 @@ A run has a folder with a folder for each step. Every run of pytest adds a file 
 and a step's file ``unfinished`` is removed only when the step has passed. So a step that was killed
 or has no tests counts too. ``python -m tests.outcomes FOLDER`` prints the summary, and exits with 1
 if anything failed. It needs only the standard library, since a failed installation is reported too.
+
+Each run of pytest also lists the tests that it has collected and left out. A second argument,
+``short`` or ``deep``, says that all steps of that run were started. A test that no step has run is
+then a failure, unless the run is the short one and the test is marked ``deep``.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ import json
 import sys
 import uuid
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -26,7 +30,9 @@ OUTPUT: Final = "output"
 SECONDS: Final = "seconds"
 """The file with the duration of a step that has ended."""
 
+_LEFT_OUT: Final = ".left-out"
 _LAST_LINES: Final = 12
+_MOST_FORGOTTEN: Final = 20
 
 _LISTS: Final[dict[str, tuple[Verdict, ...]]] = {
     "Skipped": ("skipped",),
@@ -48,6 +54,27 @@ def write(step: Path, outcomes: Iterable[Outcome]) -> None:
     """Add the outcomes of one run of pytest to the folder of a step."""
     step.mkdir(parents=True, exist_ok=True)
     (step / f"{uuid.uuid4().hex}.json").write_text(json.dumps(list(outcomes)), encoding="utf-8")
+
+
+def write_left_out(step: Path, tests: Mapping[str, bool]) -> None:
+    """Add the tests that one run of pytest has left out, each with whether it is ``deep``."""
+    step.mkdir(parents=True, exist_ok=True)
+    (step / f"{uuid.uuid4().hex}{_LEFT_OUT}").write_text(json.dumps(tests), encoding="utf-8")
+
+
+def never_run(steps: Iterable[Path]) -> dict[str, bool]:
+    """Return the tests that a step has left out and none has run, as ``write_left_out`` takes them.
+
+    A step without such a list runs the tests of a release, whose names say nothing about today's.
+    """
+    left_out: dict[str, bool] = {}
+    ran: set[str] = set()
+    for step in steps:
+        for path in step.glob(f"*{_LEFT_OUT}"):
+            left_out |= json.loads(path.read_text(encoding="utf-8"))
+        if any(step.glob(f"*{_LEFT_OUT}")):
+            ran |= {outcome.test for outcome in read(step)}
+    return {test: is_deep for test, is_deep in left_out.items() if test not in ran}
 
 
 def read(step: Path) -> list[Outcome]:
@@ -74,11 +101,23 @@ def _durations(steps: Iterable[Path]) -> str:
     return ", ".join(f"{name} {count}" for name, count in seconds.most_common())
 
 
-def summary(run: Path) -> tuple[str, bool]:
-    """Return the lists and the closing line of a run, and whether nothing failed."""
+def summary(run: Path, whole: str = "") -> tuple[str, bool]:
+    """Return the lists and the closing line of a run, and whether nothing failed.
+
+    ``whole`` is ``short`` or ``deep`` if all steps of that run were started.
+    """
     steps = sorted(path for path in run.iterdir() if path.is_dir())
     found = [(step.name, outcome) for step in steps for outcome in read(step)]
     lines: list[str] = []
+    if whole:
+        missing = never_run(steps)
+        forgotten = [test for test, is_deep in missing.items() if whole == "deep" or not is_deep]
+        if forgotten:
+            names = "".join(f"\n    {test}" for test in sorted(forgotten)[:_MOST_FORGOTTEN])
+            reason = f"no step has run {len(forgotten)} of them, among these:{names}"
+            found.append((f"the {whole} run", Outcome("the collected tests", "failed", reason)))
+        if left := len(missing) - len(forgotten):
+            lines.append(f"Left to `.ci/run deep`: {left} tests")
     counts: dict[str, int] = {}
     for title, verdicts in _LISTS.items():
         listed = [(step, one) for step, one in found if one.verdict in verdicts]
@@ -93,6 +132,6 @@ def summary(run: Path) -> tuple[str, bool]:
 
 
 if __name__ == "__main__":
-    text, has_passed = summary(Path(sys.argv[1]))
+    text, has_passed = summary(Path(sys.argv[1]), *sys.argv[2:])
     print(text)
     sys.exit(0 if has_passed else 1)

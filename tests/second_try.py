@@ -47,11 +47,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--second-try", action="append", help="run only this test, and only once")
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep only the tests that get their second try, if this run is that."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None, None, None]:
+    """Keep only the tests that get their second try, or else list those that are left out."""
+    collected = list(items)
+    yield
+    # All workers collect the same tests.
+    is_first = getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0"
     if chosen := config.getoption("second_try"):
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
         items[:] = [item for item in items if item.nodeid in chosen]
+    elif is_first and (folder := config.getoption("outcomes")):
+        left_out = set(collected) - set(() if config.getoption("collectonly") else items)
+        depths = {item.nodeid: item.get_closest_marker("deep") is not None for item in left_out}
+        outcomes.write_left_out(Path(folder), depths)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,7 +2,8 @@
 
 What Debian lacks comes from conda-forge, Maven and npm, and is installed once, into a cache outside
 the checkout. ``python -m tests.servers`` installs all of it; otherwise its first test does. That
-includes a small language model, unless the model hub does not serve it.
+includes a small language model, unless the model hub does not serve it. With the argument ``short``
+it leaves out what only ``deep`` tests need.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -336,7 +338,9 @@ class LlamaServer(Server):
 
 
 if __name__ == "__main__":
-    print(*map(installed, ("postgres", "oldest/postgres", "rclone")), sep="\n")
-    print(*map(program, ("helm", "redis-server", "etcd", "kube-apiserver")), sep="\n")
-    print(kafka_jars(), schema_registry_jar(), mcp_memory_script(), sep="\n")
-    print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")
+    print(*map(installed, ("postgres", "rclone")), sep="\n")
+    print(*map(program, ("helm", "redis-server")), kafka_jars(), mcp_memory_script(), sep="\n")
+    if sys.argv[1:] != ["short"]:
+        print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
+        print(schema_registry_jar())
+        print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")

@@ -64,6 +64,7 @@ def test_absence_outside_ci_is_a_skip(monkeypatch: pytest.MonkeyPatch) -> None:
     needs("had")
 
 
+@pytest.mark.slow
 def test_absence_in_ci_is_a_skip_only_where_ci_cannot_install(tmp_path: Path) -> None:
     output = run_planted_in_ci(tmp_path)
     assert "2 failed, 1 passed, 1 skipped, 1 xfailed, 2 errors" in output, output

@@ -65,6 +65,7 @@ def resolve(name: str) -> Any:
         return getattr(resolve(parent), attribute, None)
 
 
+@pytest.mark.slow
 def test_vocabulary_names_exist_in_the_code() -> None:
     table = ARCHITECTURE.partition("| term |")[2].partition("\n\n")[0]
     rows = [

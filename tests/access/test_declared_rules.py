@@ -106,6 +106,7 @@ def _capped(what: str, *, most_bytes: int) -> Iterator[None]:
 # ------------------------------------------------------------------ keys
 
 
+@pytest.mark.slow
 def test_every_route_refuses_a_missing_and_a_revoked_key(tmp_path: Path) -> None:
     key_file = tmp_path / "admin.key"
     write_key_file(key_file, f"crdtmem_{'0' * 16}_{'1' * 64}")
@@ -121,6 +122,7 @@ def test_every_route_refuses_a_missing_and_a_revoked_key(tmp_path: Path) -> None
     run(tmp_path, scene, http__require_key=True, http__admin_key_file=str(key_file))
 
 
+@pytest.mark.slow
 def test_every_route_that_waits_ends_with_its_key(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         made, samples = await _key(served), {}
@@ -246,7 +248,7 @@ def test_frame_with_too_many_values_is_refused_before_any_verb(tmp_path: Path) -
     run(tmp_path, scene)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("item", "count"), [(b"{}", containers.MOST_CONTAINERS), (b"0", containers.MOST_ITEMS)]
 )

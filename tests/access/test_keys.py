@@ -240,6 +240,7 @@ def test_open_connection_of_a_revoked_key_creates_no_key(tmp_path: Path) -> None
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_revocation_without_an_id_is_refused(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         control = served.node.readiness()["control"]
@@ -256,6 +257,7 @@ def test_revocation_without_an_id_is_refused(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_keys_of_an_excluded_node_are_named_and_revoked(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, 3) as nodes:
@@ -278,6 +280,7 @@ def test_keys_of_an_excluded_node_are_named_and_revoked(tmp_path: Path) -> None:
     run_nodes(scenario)
 
 
+@pytest.mark.slow
 def test_key_of_a_file_ends_with_its_file(tmp_path: Path) -> None:
     key_file, token = tmp_path / "admin.key", draw_token()
     write_key_file(key_file, token)

@@ -11,6 +11,7 @@ from tests.access.leaks import Transcript, play
 pytestmark = [pytest.mark.slow]
 
 
+@pytest.mark.deep
 def test_leaked_key_and_leaked_ring_are_of_no_use_after_one_command_each(tmp_path: Path) -> None:
     transcript = Transcript(lambda _: None)
     play(tmp_path, transcript)

@@ -122,6 +122,7 @@ def test_client_retries_a_write_that_the_rate_refused(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_key_list_shows_the_rates(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         where = ("--node", served.node.readiness()["control"])

@@ -64,6 +64,7 @@ def test_a_verb_without_a_rule_is_refused_to_every_key(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_alarms_which_name_members_are_shown_to_admins_alone(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         control = served.node.readiness()["control"]
@@ -89,6 +90,7 @@ def test_alarms_which_name_members_are_shown_to_admins_alone(tmp_path: Path) -> 
     run(tmp_path, scene, isolated=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("space", ["", "team", "elsewhere"])
 @pytest.mark.parametrize("role", ["read", "write", "admin"])
 def test_every_verb_is_answered_as_role_and_spaces_allow(
@@ -140,6 +142,7 @@ def test_no_route_is_answered_without_a_key_where_one_is_required(tmp_path: Path
     run(tmp_path, scene, http__require_key=True, http__admin_key_file=str(key_file))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["read", "admin"])
 def test_no_route_tells_a_key_of_foreign_spaces(role: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:

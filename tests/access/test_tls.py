@@ -45,6 +45,7 @@ def test_http_beyond_loopback_needs_a_certificate(tmp_path: Path) -> None:
     assert settings.http.asks_for_keys
 
 
+@pytest.mark.slow
 def test_node_that_asks_for_keys_says_how_to_make_the_first_one(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, "--http=127.0.0.1:0", "--set=http.require_key=true")
     with pytest.raises(NodeFailed) as refused:
@@ -59,6 +60,7 @@ def test_node_that_asks_for_keys_says_how_to_make_the_first_one(tmp_path: Path) 
         assert node.ready["http"].startswith("http://127.0.0.1:")
 
 
+@pytest.mark.slow
 def test_commands_reach_a_node_over_tls_with_a_key(tmp_path: Path) -> None:
     certificate, private = write_certificate(tmp_path, "node")
     key_file = tmp_path / "admin.key"
@@ -206,6 +208,7 @@ async def _is_refused(client: Any) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_command_with_a_client_certificate_writes_as_the_author_of_its_key(tmp_path: Path) -> None:
     theirs = tmp_path / "client"
     theirs.mkdir()
@@ -405,6 +408,7 @@ def documented_certificates(folder: Path, *changes: tuple[str, str]) -> None:
         subprocess.run(text, shell=True, check=True, capture_output=True, cwd=folder)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("as_python_313")
 def test_documented_certificates_pass_a_strict_check(tmp_path: Path) -> None:
     needs("openssl")
@@ -440,6 +444,7 @@ def test_node_logs_an_extension_that_strict_clients_miss(
     assert missing_extension(certificate) is None
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("as_python_313")
 @pytest.mark.parametrize(
     ("former", "new", "remedy"),

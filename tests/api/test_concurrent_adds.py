@@ -77,7 +77,7 @@ async def race_while_cut(cluster: Cluster, cut: str, calls: int, round_name: str
     return acknowledged
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_concurrent_adds_during_partition_lose_no_fact(short_folder: Path) -> None:
     async def play() -> None:
         async with Cluster(short_folder) as cluster:
@@ -87,7 +87,7 @@ def test_concurrent_adds_during_partition_lose_no_fact(short_folder: Path) -> No
     asyncio.run(play())
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_concurrent_adds_during_many_partitions_lose_no_fact(short_folder: Path) -> None:
     async def play() -> None:
         async with Cluster(short_folder) as cluster:

@@ -76,8 +76,9 @@ def timeless(facts: list[Fact]) -> list[dict[str, object]]:
     return [fact.as_value() for fact in facts]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("conversations", "count"), [("conv-26", 419), pytest.param("*", 2_960, marks=pytest.mark.slow)]
+    ("conversations", "count"), [("conv-26", 419), pytest.param("*", 2_960, marks=pytest.mark.deep)]
 )
 def test_conversations_reach_all_regions_without_false_conflicts(
     shared_data: Path, conversations: str, count: int

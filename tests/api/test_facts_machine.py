@@ -403,13 +403,14 @@ class Facing(RuleBasedStateMachine):
         assert [fact.id for fact in found] == [self.ids[fact] for fact in known]
 
 
+@pytest.mark.slow
 def test_facts_agree_with_model() -> None:
     run_state_machine_as_test(
         Facing, settings=settings(max_examples=examples(30), stateful_step_count=30)
     )
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 def test_facts_agree_with_model_in_long_runs() -> None:
     long = settings(max_examples=deep(60, usually=20), stateful_step_count=60)

@@ -117,6 +117,7 @@ async def counted(shop: Shop) -> int:
 # ------------------------------------------------------------------ buckets and leases
 
 
+@pytest.mark.slow
 @in_shop
 async def test_three_consumers_get_each_event_once_and_each_key_in_order(shop: Shop) -> None:
     team = await shop.team("a", "b", "c")

@@ -88,6 +88,7 @@ async def facts_of(memory: Memory, *space: str) -> set[str]:
     return {fact.text or f"{fact.subject} {fact.predicate} {fact.object}" for fact in facts}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_document", quick_first([False, True]))
 @pytest.mark.parametrize(
     ("values", "facts", "question", "answer"),
@@ -439,6 +440,7 @@ def test_file_of_another_format_is_refused_by_name(
 # ------------------------------------------------------------------ large files
 
 
+@pytest.mark.slow
 def test_large_files_are_read_without_holding_them(tmp_path: Path) -> None:
     note = {"text": "Alice likes tea. " * 1_000}
     document = json.dumps([note] * 1_000, indent=1)

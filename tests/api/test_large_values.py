@@ -88,6 +88,7 @@ def test_member_of_a_past_map_is_read(space: Any) -> None:
     assert space.map("past").get("step") == 2
 
 
+@pytest.mark.slow
 def test_member_is_shown_in_the_command_line(node: NodeProcess) -> None:
     with open_face("sync_client", node) as client:
         client.space("shown").map("plan").set(["city", "name"], "Rome")

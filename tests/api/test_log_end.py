@@ -51,6 +51,7 @@ def test_absent_log_has_no_last_entry(memory: SyncMemory) -> None:
     assert (reading.value, reading.exists, reading.before) == ([], False, None)
 
 
+@pytest.mark.slow
 def test_end_of_a_log_is_shown_in_the_command_line(node: NodeProcess) -> None:
     with open_face("sync_client", node) as client:
         client.space("shown").log("journal").extend(["a", "b", "c"])

@@ -79,6 +79,7 @@ def told(events: list[Event]) -> dict[str, tuple[str, str, str]]:
     return {event.dot: (event.key, event.kind, event.value) for event in events}
 
 
+@pytest.mark.deep
 def test_group_reads_every_event_of_recorded_runs_once_while_a_policy_cuts(
     shared_data: Path, tmp_path: Path
 ) -> None:

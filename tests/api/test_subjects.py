@@ -195,6 +195,7 @@ def test_name_that_edits_have_cut_is_found_in_its_document(tmp_path: Path) -> No
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_found_part_takes_its_whole_file_or_blob_along(tmp_path: Path) -> None:
     async def scene() -> None:
         async with await opened(f"sqlite:///{tmp_path}/agents.db") as memory:

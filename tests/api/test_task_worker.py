@@ -105,6 +105,7 @@ def test_sigterm_ends_all_workers_and_reaches_the_handler_of_the_program(
     assert signals == [signal.SIGTERM]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("signals")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("receiver", [threading.main_thread, threading.current_thread])

@@ -136,6 +136,7 @@ class Arriving:
         return EventsRead(events, Context(vector), len(new) <= size, lacking=False)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("fold", FOLDS, ids=lambda fold: getattr(fold, "__name__", None))
 @given(events=arrivals(), data=st.data())
 def test_view_in_any_order_of_arrival_equals_a_replay(
@@ -452,6 +453,7 @@ async def publish_run(memory: Memory, messages: list[dict[str, Any]]) -> None:
             await stream.publish(text, kind=message["role"], key=key, headers=topic)
 
 
+@pytest.mark.deep
 def test_views_of_recorded_runs_equal_a_calculation_from_their_source(
     shared_data: Path, tmp_path: Path
 ) -> None:

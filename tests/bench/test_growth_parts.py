@@ -42,6 +42,7 @@ def test_growth_allows_time_in_proportion_to_the_answer(
     assert growth.grown(Case("Space.keys", _nothing, whole=whole), seconds).passes is passes
 
 
+@pytest.mark.deep
 def test_growth_measures_worlds_of_each_size(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

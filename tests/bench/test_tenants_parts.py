@@ -24,6 +24,7 @@ def claims_of(state: State) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_filled_store_has_the_entries_that_adding_its_facts_writes(tmp_path: Path) -> None:
     fill(f"sqlite:///{tmp_path}/filled.db", 2)
     with SyncMemory.open(f"sqlite:///{tmp_path}/added.db") as memory:

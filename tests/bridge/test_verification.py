@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -143,6 +144,7 @@ def test_position_keeps_the_soonest_expiries() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_follower_resends_a_stream_after_an_erasure_but_not_when_a_consumer_leaves() -> None:
     class Counting(Dicts):
         resent = 0

@@ -76,6 +76,7 @@ def test_every_exit_code_is_documented() -> None:
 # ------------------------------------------------------------------ get and set
 
 
+@pytest.mark.slow
 def test_get_prints_the_value_that_set_wrote(ask: Run) -> None:
     context = ask("set", "team/notes", "plan", '{"step": [1, null]}').out.strip()
     assert context.startswith("c1.")
@@ -313,6 +314,7 @@ def test_variable_names_the_node_unless_an_option_does(
     assert str(absent) in run("get", "named", "city", "--config", str(settings)).err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"), [(("config",), 1), (("get", "a", "b", "--node=nowhere.sock"), 3)]
 )
@@ -464,6 +466,7 @@ ADDRESSES = [
 ]
 
 
+@pytest.mark.slow
 def test_exported_space_imports_to_equal_values_once(ask: Run, run: Run, tmp_path: Path) -> None:
     fill(ask)
     done = ask("export", "all.jsonl", "--space", "from/here", "--json").json

@@ -122,7 +122,7 @@ def test_full_memory_and_lost_ring_are_named(run: Run, tmp_path: Path) -> None:
     assert "new writes are refused" in found["memory"][0]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_cause_of_a_missing_admission_is_named(run: Run, tmp_path: Path) -> None:
     port, waiting = free_ports(2)
     member = f"--join=127.0.0.1:{port}"

@@ -103,6 +103,7 @@ def wait_for_copies(memory: SyncMemory, laptop: Machine) -> None:
         memory.wait_for(own.joined(), timeout_ms=40_000)
 
 
+@pytest.mark.deep
 def test_join_copies_own_memories_beside_those_of_the_cluster(
     tmp_path: Path, desk: NodeProcess
 ) -> None:
@@ -147,6 +148,7 @@ def test_join_copies_own_memories_beside_those_of_the_cluster(
     assert laptop.settings.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.deep
 def test_join_runs_a_service_that_leave_removes(tmp_path: Path, desk: NodeProcess) -> None:
     laptop = Machine(tmp_path / "laptop")
     manager = laptop.home / "systemctl"
@@ -175,6 +177,7 @@ def test_join_runs_a_service_that_leave_removes(tmp_path: Path, desk: NodeProces
         assert len(told["members"]) == 2
 
 
+@pytest.mark.deep
 def test_join_is_repeated_after_a_node_was_not_admitted(tmp_path: Path, desk: NodeProcess) -> None:
     laptop = Machine(tmp_path / "laptop")
     laptop.data.mkdir(parents=True)
@@ -211,6 +214,7 @@ def test_join_is_repeated_after_a_node_was_not_admitted(tmp_path: Path, desk: No
     assert Path(told["backup"]).exists()
 
 
+@pytest.mark.deep
 def test_settings_of_the_folder_are_kept_and_restored(tmp_path: Path, desk: NodeProcess) -> None:
     laptop = Machine(tmp_path / "laptop")
     file = laptop.home / "crdtmem.toml"

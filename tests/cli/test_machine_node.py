@@ -53,7 +53,7 @@ def test_folder_reaches_node_in_home_folder(tmp_path: Path, notes: Path) -> None
     assert not own_store_file().exists()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_that_invited_is_found_from_every_folder(tmp_path: Path, notes: Path) -> None:
     desk = tmp_path / "desk"
     with node_in(desk) as socket:

@@ -79,6 +79,7 @@ def alone(operator: Operator, node: NodeProcess, others: Sequence[NodeProcess]) 
     operator.put(node, "shared", "from the one that was cut off")
 
 
+@pytest.mark.slow
 def test_evicted_node_rejoins_and_its_isolated_writes_are_rescued(run: Run, tmp_path: Path) -> None:
     operator = Operator(run)
     nodes = make_cluster(tmp_path, ["eu", "us", "ap"])
@@ -190,7 +191,7 @@ def test_restarted_members_can_evict_one_that_stays_away(run: Run, tmp_path: Pat
         wait_until(lambda: operator.value(eu, "shared") == 2, "the write")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_cluster_is_restored_from_backups_alone(run: Run, tmp_path: Path) -> None:
     operator = Operator(run)
     nodes = make_cluster(tmp_path, ["eu", "us", "ap"])

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 _PROGRAM = """
 import gossip
 from crdtmem import Memory, connect
@@ -32,6 +34,7 @@ def test_command_runs_beside_modules_of_same_names(tmp_path: Path) -> None:
     assert "crdtmem, version" in _run(tmp_path, "-m", "crdtmem", "--version")
 
 
+@pytest.mark.slow
 def test_node_names_the_module_that_shadows_gossip(tmp_path: Path) -> None:
     (tmp_path / "gossip.py").write_text("WHOSE = 'the program'")
     (tmp_path / "program.py").write_text(_PROGRAM)

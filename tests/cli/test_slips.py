@@ -49,6 +49,7 @@ def test_registration_without_an_answer_names_the_option(
     assert not (tmp_path / ".claude.json").exists()
 
 
+@pytest.mark.slow
 def test_reader_that_has_seen_enough_is_no_error(node: NodeProcess) -> None:
     reading, writing = os.pipe()
     os.close(reading)

@@ -92,6 +92,7 @@ def test_command_imports_no_heavy_package(tmp_path: Path, arguments: tuple[str, 
     assert late(modules, ALWAYS_LATE | NODES_ONLY) == set()
 
 
+@pytest.mark.slow
 def test_command_without_settings_asks_the_default_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,12 +107,14 @@ def test_command_without_settings_asks_the_default_socket(
     assert late(modules, ALWAYS_LATE | NODES_ONLY) == set()
 
 
+@pytest.mark.slow
 def test_embedded_memory_opens_writes_and_closes_without_heavy_packages(tmp_path: Path) -> None:
     modules = imported(EMBEDDED, f"sqlite:///{tmp_path}/store.db")
     assert {"crdtmem.engine", "sqlite3"} <= modules
     assert late(modules, ALWAYS_LATE | {"cryptography", "pydantic", "crdtmem.node"}) == set()
 
 
+@pytest.mark.slow
 def test_node_is_ready_before_late_modules_are_imported(tmp_path: Path) -> None:
     arguments = ("--store=sqlite:///store.db", "--socket=sock", "--listen=127.0.0.1:0")
     modules = imported(NODE, *arguments, cwd=tmp_path)

@@ -141,6 +141,7 @@ def test_verify_refuses_an_empty_file(run: Run, tmp_path: Path) -> None:
     assert _files(tmp_path) == {"copy.db": b""}
 
 
+@pytest.mark.slow
 def test_verify_recovers_a_store_that_a_crash_left(run: Run, tmp_path: Path) -> None:
     program = (
         "import os, sys, crdtmem\n"

@@ -141,6 +141,7 @@ def test_client_without_retry_raises_overloaded_at_once(
     play(scenario)
 
 
+@pytest.mark.slow
 def test_client_waits_while_node_prepares_long_answer(
     carrier: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -143,6 +143,7 @@ def test_open_calls_stay_within_credits_of_node(carrier: str, tmp_path: Path) ->
     play(scenario)
 
 
+@pytest.mark.slow
 def test_slow_reader_delays_only_its_own_connection(carrier: str, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(carrier, tmp_path) as place, await connect(place.url) as client:
@@ -269,6 +270,7 @@ def test_silent_server_is_unreachable_by_deadline(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ real processes
 
 
+@pytest.mark.slow
 def test_websocket_calls_continue_after_restart_of_killed_node(tmp_path: Path) -> None:
     """Over the WebSocket of a real node: what was acknowledged is there, and counts once."""
 

@@ -109,6 +109,7 @@ def test_client_uses_first_reachable_node(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_calls_continue_after_node_is_killed(tmp_path: Path) -> None:
     """Writers, readers and a session go on at the other node; each increment counts once."""
     each = 200
@@ -168,6 +169,7 @@ def test_facts_added_during_node_crash_exist_once(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_own_writes_are_read_after_failover(tmp_path: Path) -> None:
     async def scenario(pair: LinkedNodes) -> None:
         async with await connect(pair.a.url, pair.b.url) as client:
@@ -197,6 +199,7 @@ async def write_beyond(pair: LinkedNodes, client: Client) -> None:
     pair.a.kill()
 
 
+@pytest.mark.slow
 def test_node_behind_seen_context_is_not_used_until_it_catches_up(tmp_path: Path) -> None:
     async def scenario(pair: LinkedNodes) -> None:
         async with await connect(pair.a.url, pair.b.url) as client:
@@ -221,6 +224,7 @@ def test_node_behind_seen_context_is_not_used_until_it_catches_up(tmp_path: Path
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_reads_stay_monotonic_after_failover(tmp_path: Path) -> None:
     """Monotonic reads: by reading, listing, or a feed, each of which shows another's write."""
 
@@ -378,6 +382,7 @@ def test_client_keeps_idle_node(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_client_leaves_stopping_node(tmp_path: Path) -> None:
     async def scenario(pair: LinkedNodes) -> None:
         async with await connect(pair.a.url, pair.b.url) as client:
@@ -401,6 +406,7 @@ def test_client_leaves_stopping_node(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_calls_fail_by_deadline_without_nodes_and_work_after_restart(
     tmp_path: Path,
 ) -> None:

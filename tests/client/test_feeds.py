@@ -70,6 +70,7 @@ async def write(client: Client, label: str, count: int) -> None:
         await client.space(*SPACE).put(f"{label}-{number}", number)
 
 
+@pytest.mark.slow
 def test_feed_continues_after_restart_of_node(tmp_path: Path) -> None:
     async def scenario(node: NodeProcess) -> None:
         async with await connect(node.url, timeout_ms=20_000) as client:
@@ -87,6 +88,7 @@ def test_feed_continues_after_restart_of_node(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_feed_continues_at_another_node(tmp_path: Path) -> None:
     async def scenario(pair: LinkedNodes) -> None:
         async with (
@@ -143,8 +145,9 @@ def test_transaction_interrupted_between_pieces_is_delivered_once(tmp_path: Path
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3))]
+    "seed", [1, *(pytest.param(seed, marks=pytest.mark.deep) for seed in (2, 3))]
 )
 def test_feed_delivers_each_change_once_despite_random_cuts(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)

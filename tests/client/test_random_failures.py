@@ -81,7 +81,7 @@ async def harm(pair: LinkedNodes, chance: random.Random, witness: Witness) -> No
     await eventually(lambda: witness.counted > 50, "enough writes")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", [1, 2])
 def test_random_failures_break_no_session_guarantee(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Context
 from tests.capabilities import ROOT
@@ -62,6 +64,7 @@ def test_reconnect_takes_one_greeting_and_one_read(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_node_survives_killed_clients(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--region=here") as node:
         pid = node.pid

@@ -115,6 +115,7 @@ def test_synchronous_feed_can_be_polled(node: NodeProcess) -> None:
             feed.poll(20_000)
 
 
+@pytest.mark.slow
 def test_polled_export_skips_no_record(node: NodeProcess) -> None:
     with connect_sync(node.url) as memory:
         with memory.transaction() as opened:

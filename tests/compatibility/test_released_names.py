@@ -62,6 +62,7 @@ def signature(parameters: str) -> dict[str, inspect.Parameter]:
     return dict(inspect.signature(function).parameters)
 
 
+@pytest.mark.slow
 def test_present_program_offers_what_each_release_did(monkeypatch: pytest.MonkeyPatch) -> None:
     # A node would take it for a misspelled setting.
     monkeypatch.delenv("CRDTMEM_DEEP", raising=False)

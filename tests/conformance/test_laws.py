@@ -290,7 +290,7 @@ def test_garbage_collection_changes_no_reading(type_name: str, data: st.DataObje
     check_with_drawn_steps(type_name, data.draw(schedules(type_name)))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 @COLLECTIBLE
 @settings(max_examples=deep(100, usually=40))

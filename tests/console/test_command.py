@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 from yarl import URL
 
 from crdtmem import Memory, attach
@@ -56,6 +57,7 @@ async def _retry_failed_task(browser: aiohttp.ClientSession, memory: Any) -> Non
     assert (await tasks.get(task.id)).state == "waiting"
 
 
+@pytest.mark.deep
 def test_console_shows_every_page_of_a_store_that_no_program_has_open(short_folder: Path) -> None:
     async def scene() -> None:
         async with Memory.open(f"sqlite:///{short_folder}/agents.db") as memory:
@@ -84,6 +86,7 @@ def test_console_shows_every_page_of_a_store_that_no_program_has_open(short_fold
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_console_changes_a_store_that_another_program_hosts(short_folder: Path) -> None:
     async def scene() -> None:
         async with attach(short_folder / "agents.db") as memory:
@@ -95,6 +98,7 @@ def test_console_changes_a_store_that_another_program_hosts(short_folder: Path) 
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_change_of_a_store_that_a_node_serves_is_in_its_audit_log(short_folder: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, "alice", "team")

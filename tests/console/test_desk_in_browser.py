@@ -52,6 +52,7 @@ async def check_look(tab: Any) -> None:
     assert [(one["id"], one["nodes"][0]["html"][:200]) for one in serious] == [], tab.url
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("tour", TOURS, ids=lambda tour: tour.__name__)
 def test_question_is_answered_within_three_clicks(tour: Any, desk: Any) -> None:
     async def scene(running: Any) -> None:
@@ -65,6 +66,7 @@ def test_question_is_answered_within_three_clicks(tour: Any, desk: Any) -> None:
     desk(scene)
 
 
+@pytest.mark.deep
 def test_other_pages_fit_and_pass_axe(desk: Any) -> None:
     async def scene(running: Any) -> None:
         paths = ("/activity", "/cluster", "/spaces", "/work", "/access/audit", "/facts/desk")
@@ -76,6 +78,7 @@ def test_other_pages_fit_and_pass_axe(desk: Any) -> None:
     desk(scene)
 
 
+@pytest.mark.deep
 def test_changes_ask_first_and_reach_the_audit_log(own_desk: Any) -> None:
     async def confirm(operator: Operator, button: str) -> None:
         await check_look(operator.tab)

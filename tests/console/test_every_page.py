@@ -56,6 +56,7 @@ def searches(text: str, space: str) -> list[str]:
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dots", [".", ".."])
 def test_links_reach_a_space_and_keys_that_are_named_by_dots(dots: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -68,6 +69,7 @@ def test_links_reach_a_space_and_keys_that_are_named_by_dots(dots: str, tmp_path
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_stored_text_stays_text_on_every_page(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, _EVIL, _EVIL)
@@ -86,6 +88,7 @@ def test_stored_text_stays_text_on_every_page(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("role", ["read", "write", "admin"])
 def test_key_sees_the_same_pages_whatever_other_spaces_hold(role: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -137,6 +140,7 @@ def test_key_finds_its_spaces_between_thousands_of_others(tmp_path: Path) -> Non
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_key_is_refused_every_page_of_another_space(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, "theirs", "other")

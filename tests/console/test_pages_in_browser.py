@@ -35,6 +35,7 @@ def _play(folder: Path, scene: Callable[[LinkedNodes, str], Awaitable[None]]) ->
     asyncio.run(play())
 
 
+@pytest.mark.deep
 def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> None:
     async def scene(regions: LinkedNodes, base: str) -> None:
         async with open_tab(base) as tab:
@@ -58,6 +59,7 @@ def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> No
     _play(short_folder, scene)
 
 
+@pytest.mark.deep
 def test_slow_search_shows_its_result_without_scripts(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         held = await held_searches(served)
@@ -105,6 +107,7 @@ def test_conflict_is_settled_by_keyboard_in_all_regions(short_folder: Path) -> N
     _play(short_folder, scene)
 
 
+@pytest.mark.deep
 def test_pages_fit_narrow_screens_and_work_without_scripts(short_folder: Path) -> None:
     async def scene(regions: LinkedNodes, base: str) -> None:
         async with await connect(regions.nodes[HOME].url) as client:
@@ -131,6 +134,7 @@ def test_pages_fit_narrow_screens_and_work_without_scripts(short_folder: Path) -
     _play(short_folder, scene)
 
 
+@pytest.mark.deep
 def test_open_stream_shows_new_events_at_once_among_ten_thousand(short_folder: Path) -> None:
     async def scene(regions: LinkedNodes, base: str) -> None:
         async with (

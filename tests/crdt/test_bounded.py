@@ -256,7 +256,7 @@ def test_budget_is_never_overspent(steps: list[tuple[int, str, int, int]]) -> No
     assert budget.spent + left <= budget.bound
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 @settings(max_examples=deep(400, usually=150))
 @given(steps=STEPS)

@@ -120,6 +120,7 @@ def test_compactions_of_a_long_document_are_compacted_into_one(
     assert fleet[1].value(DOCUMENT) == expected
 
 
+@pytest.mark.deep
 def test_document_larger_than_a_compaction_is_still_compacted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -201,7 +202,7 @@ def test_document_written_after_delete_starts_empty() -> None:
     assert fleet[1].value(DOCUMENT) == {}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs_data
 def test_two_replicas_converge_on_recorded_editing_session() -> None:
     """The edits of two people, in the order and on the versions that they had."""

@@ -147,7 +147,7 @@ def _answers(url: str, **options: Any) -> bool:
         return False
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_api_server_accepts_a_release_and_its_upgrade_to_shards(
     tmp_path: Path, monkeypatch
 ) -> None:

@@ -115,6 +115,7 @@ def test_prometheus_accepts_rules_and_scrape_example() -> None:
     promtool("check", "config", DEPLOY / "prometheus" / "scrape.yaml")
 
 
+@pytest.mark.slow
 def test_alerts_fire_for_their_causes() -> None:
     needs("promtool")
     promtool("test", "rules", *sorted(Path(__file__).parent.glob("*_test.yaml")))

@@ -15,7 +15,7 @@ from tests.readme import run_page
 RUNBOOK = ROOT / "deploy" / "runbook.md"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_runbook_procedures_run(tmp_path: Path) -> None:
     needs("crdtmem", "curl")
     assert run_page(RUNBOOK.read_text(encoding="utf-8"), tmp_path) > 50
@@ -42,6 +42,7 @@ REMOVALS = sorted(
 )
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("command", REMOVALS)
 def test_runbook_removes_the_files_of_a_used_store(tmp_path: Path, command: str) -> None:
     folder = tmp_path / "node"

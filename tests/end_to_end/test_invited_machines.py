@@ -42,6 +42,7 @@ def running(place: Place, folder: Path, *arguments: str) -> Iterator[str]:
         assert process.wait(30) == 0
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("advertised", ["", "192.168.1.20:7420"], ids=["", "same address"])
 def test_two_firewalled_machines_share_one_memory_through_a_third(
     tmp_path: Path, advertised: str
@@ -73,6 +74,7 @@ def test_two_firewalled_machines_share_one_memory_through_a_third(
                 assert found.get(at_least=written.context, timeout_ms=20_000) == "was here"
 
 
+@pytest.mark.deep
 def test_line_of_a_firewalled_machine_names_address_and_remedy(tmp_path: Path) -> None:
     with Network(2) as network:
         inviter, asker = network.places
@@ -90,6 +92,7 @@ def test_line_of_a_firewalled_machine_names_address_and_remedy(tmp_path: Path) -
     assert "crdtmem invite --address" in refused.stderr
 
 
+@pytest.mark.deep
 def test_invited_machine_is_in_step_within_seconds_after_a_long_sleep(tmp_path: Path) -> None:
     """The other side ends the connection meanwhile, and the sleeper hears nothing of that."""
     with Network(2) as network, ExitStack() as nodes:

@@ -140,6 +140,7 @@ def test_halves_list_each_other_again_after_a_partition(found: Callable[[int], C
     cluster.heals()
 
 
+@pytest.mark.deep
 def test_partition_heals_after_ten_times_the_notification_window(
     found: Callable[[int], Cluster],
 ) -> None:
@@ -154,6 +155,7 @@ def test_partition_heals_after_ten_times_the_notification_window(
     cluster.heals()
 
 
+@pytest.mark.deep
 def test_one_way_cuts_cause_no_death_while_helpers_reach_both_sides(
     found: Callable[[int], Cluster],
 ) -> None:
@@ -169,6 +171,7 @@ def test_one_way_cuts_cause_no_death_while_helpers_reach_both_sides(
     cluster.heals()
 
 
+@pytest.mark.deep
 def test_packet_loss_of_thirty_percent_causes_no_death(found: Callable[[int], Cluster]) -> None:
     cluster = found(4)
     since_s = time.monotonic()

@@ -76,6 +76,7 @@ async def heals(network: Network, clients: Sequence[Client]) -> Meter:
     return meter
 
 
+@pytest.mark.deep
 def test_both_sides_of_a_cut_stay_writable_and_agree_after_it(tmp_path: Path) -> None:
     async def story() -> None:
         with Network(4) as network:
@@ -106,6 +107,7 @@ def test_both_sides_of_a_cut_stay_writable_and_agree_after_it(tmp_path: Path) ->
     asyncio.run(story())
 
 
+@pytest.mark.deep
 def test_replication_at_rest_costs_next_to_nothing(tmp_path: Path) -> None:
     async def story() -> None:
         with Network(3) as network:

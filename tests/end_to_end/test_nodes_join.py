@@ -65,6 +65,7 @@ def test_joined_nodes_list_a_killed_node_as_dead_until_it_returns(
         assert value(two, "city", alone) == "Oslo"
 
 
+@pytest.mark.slow
 def test_stopped_node_is_listed_as_left_until_it_starts(tmp_path: Path) -> None:
     with joining(tmp_path, ["eu", "us"]) as nodes:
         all_members(nodes)
@@ -174,7 +175,7 @@ def keyring(node: NodeProcess, *arguments: str) -> dict[str, object]:
     return dict(json.loads(done.stdout))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_absent_during_key_rotation_can_rejoin(tmp_path: Path) -> None:
     with joining(tmp_path, ["eu", "eu", "us", "us"]) as nodes:
         all_members(nodes)
@@ -202,7 +203,7 @@ def test_node_absent_during_key_rotation_can_rejoin(tmp_path: Path) -> None:
         wait_until(lambda: load_ring(absent.folder / "ring").ids == (number,), "its new ring")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_leaving_node_hands_over_its_writes_and_can_be_evicted_by_name(tmp_path: Path) -> None:
     with joining(tmp_path, ["eu", "us", "ap"]) as nodes:
         all_members(nodes)

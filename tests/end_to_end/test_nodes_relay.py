@@ -17,7 +17,7 @@ def streams(node: NodeProcess) -> set[str]:
             if row["connected"]}  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_regions_are_joined_by_gateways_alone_and_lose_nothing_with_them(tmp_path: Path) -> None:
     with joining(tmp_path, ["eu", "us", "eu", "us"]) as nodes:
         by_name = {f"n{number}": node for number, node in enumerate(nodes)}

@@ -131,6 +131,7 @@ def lose(cluster: Cluster) -> Rescue:
     return Rescue(c.id, cluster["a"].epoch.settled[c.id], c.log.get(c.id, []))
 
 
+@pytest.mark.deep
 @settings(
     max_examples=examples(60),
     deadline=None,

@@ -61,7 +61,7 @@ def command(*arguments, code=0):
     return done.stdout + done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_nodes_that_learn_opposite_things_apart_list_one_conflict_that_a_person_settles(
     tmp_path, model
 ):
@@ -104,6 +104,7 @@ def test_incomplete_settings_of_a_judge_are_refused(given):
         load_settings(None, {}, given)
 
 
+@pytest.mark.slow
 def test_command_judges_a_store_and_undo_takes_its_verdicts_back(tmp_path, model):
     store = ("--node", tmp_path / "agents.db")
     with SyncMemory.open(f"sqlite:///{store[1]}") as memory:
@@ -117,7 +118,7 @@ def test_command_judges_a_store_and_undo_takes_its_verdicts_back(tmp_path, model
         assert alice(memory).get(rome).verdicts == ()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_command_stores_the_answer_of_a_real_model(tmp_path):
     store = tmp_path / "agents.db"
     with SyncMemory.open(f"sqlite:///{store}") as memory:

@@ -263,6 +263,7 @@ async def test_second_process_takes_over_from_a_holder_that_hangs(memory):
 # ------------------------------------------------------------------ the screen
 
 
+@pytest.mark.deep
 def test_screen_passes_all_until_it_has_learned_and_then_about_half_with_all_findings():
     chance, screen = Random(1), PairScreen()
     things = ["budget", "rent", "salary", "deposit", "fee", "loan"]

@@ -147,6 +147,7 @@ def _newcomer_of(memory: KernelMemory) -> KernelMemory:
     return newcomer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, of=14))
 def test_policy_changes_no_answer_of_random_calls(
     seed: int, monkeypatch: pytest.MonkeyPatch

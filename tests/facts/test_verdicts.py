@@ -606,6 +606,7 @@ async def test_relate_refuses_bad_arguments_and_a_fact_that_changed_since_it_was
     assert "judged" not in (await memory.read("team", "fact", oslo)).value
 
 
+@pytest.mark.deep
 @in_both_layouts
 async def test_fact_with_too_many_verdicts_refuses_more_until_one_has_ended(memory):
     facts = alice(memory)

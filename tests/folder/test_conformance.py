@@ -32,21 +32,23 @@ def name(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_folders_of_one_memory(name: str) -> None:
     CHECKS[name](two_machines)
 
 
+@pytest.mark.slow
 def test_folders_of_two_regions(name: str) -> None:
     CHECKS[name](lambda: two_machines("eu", "us"))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_folders_without_exchange_of_names(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk, "_rename_call", None)
     CHECKS[name](two_machines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STORE_CHECKS)
 def test_folders_outlive_their_memory(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # Writes that were lost never arrive.

@@ -103,6 +103,7 @@ def test_line_that_one_machine_edits_and_another_deletes_stays_whole(tmp_path: P
     play(tmp_path, body)
 
 
+@pytest.mark.slow
 def test_binary_and_large_files_that_two_machines_changed_are_conflicts(tmp_path: Path) -> None:
     async def run(memory: Memory) -> None:
         space = memory.space("notes")

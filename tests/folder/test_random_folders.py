@@ -14,6 +14,7 @@ from tests.depth import deep, examples
 from tests.folder.machines import two_machines
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("regions", [(), ("eu", "us")])
 @settings(max_examples=examples(deep(200, usually=60)))
 @given(seed=st.integers(0, 1 << 32))

@@ -68,6 +68,7 @@ def start(tmp_path: Path) -> Iterator[Any]:
             one.end(signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_members_join_are_killed_restart_and_leave(start: Any, tmp_path: Path) -> None:
     state = str(tmp_path / "eve.state")
     ann = start("ann", "--key", KEY)

@@ -33,7 +33,7 @@ from tests.gossip.hostile import (
     weight,
 )
 
-_LONG = [pytest.mark.slow, pytest.mark.timeout(3_600)]
+_LONG = [pytest.mark.deep, pytest.mark.timeout(3_600)]
 _EVERY = pytest.mark.parametrize(
     "count", [1_200, pytest.param(deep(10_000, usually=4_000), marks=_LONG)]
 )
@@ -182,6 +182,7 @@ def _near(first: dict[int, Record], one: int, other: int) -> bool:
     return first[one].profile.region == first[other].profile.region
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [one_pool, two_regions])
 @pytest.mark.parametrize("seed", quick_first([1, 2]))
 def test_member_cannot_evict_or_impersonate_live_member(

@@ -10,7 +10,7 @@ from gossip.pool.member_table import minimum_us
 from tests.gossip.pool import SECOND, World
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 def test_thousand_members_detect_death_at_constant_load() -> None:
     world = World(3)

@@ -144,6 +144,7 @@ def test_third_node_becomes_gateway_after_both_die() -> None:
     assert world.mesh(200).gateways("r0") == (3,)
 
 
+@pytest.mark.slow
 def test_partitioned_region_is_suspect_until_it_returns() -> None:
     world = three_regions(wide=LAN)
     rest = [member for member in ALL if member < 200]

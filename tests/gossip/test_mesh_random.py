@@ -109,7 +109,7 @@ def test_nodes_know_each_other_after_random_faults(seed: int) -> None:
     check(seed, faults=8)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("first", range(0, deep(10, usually=5), 5))
 def test_nodes_know_each_other_after_many_random_faults(first: int) -> None:
     for seed in range(1_000 + first, 1_005 + first):

@@ -131,12 +131,13 @@ def run(seed: int) -> None:
         assert not host.swim._rejoin._trying
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", quick_first([7, 8, *range(7)], 2))
 def test_members_find_each_other_after_random_faults(seed: int) -> None:
     run(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 def test_members_find_each_other_after_random_faults_with_many_seeds() -> None:
     for seed in range(1_000, 1_000 + deep(10, usually=4)):

@@ -110,6 +110,7 @@ def test_all_members_detect_killed_member(config: Config, count: int, limit_s: i
         assert mean(took) < (config.suspicion_multiplier + 2.2) * SECOND
 
 
+@pytest.mark.slow
 def test_detection_time_grows_logarithmically_at_constant_load() -> None:
     took, packets = [], []
     for count in (4, 12, 40):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from crdtmem import Memory
 from crdtmem.api.versions import KeyHistory
 from crdtmem.history.log_indexer import LogIndexer
@@ -34,6 +36,7 @@ async def _write(memory: Memory) -> list[tuple[str, str, str]]:
     return [*written, ("a", "set", "tags"), ("b", "map", "plan"), ("a", "register", "often")]
 
 
+@pytest.mark.slow
 def test_histories_that_are_read_together_equal_those_read_alone(
     tmp_path: Path, monkeypatch
 ) -> None:

@@ -149,7 +149,7 @@ def test_anchors_at_same_ordinal_stay_separate() -> None:
     index.close()
 
 
-@pytest.mark.parametrize("flips", [20, pytest.param(150, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("flips", [20, pytest.param(150, marks=pytest.mark.deep)])
 def test_index_with_flipped_bit_is_refused_or_complete(tmp_path: Path, flips: int) -> None:
     """Flips one bit at a time; the index must never miss a record."""
     records, where = _log(60)

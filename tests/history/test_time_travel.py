@@ -62,6 +62,7 @@ async def _play(datatype: str, steps: list[tuple[Any, ...]], url: str = "") -> P
     return world
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("datatype", quick_first(sorted(DATATYPES), 5))
 @settings(max_examples=examples(25))
 @given(data=st.data())
@@ -162,6 +163,7 @@ async def _pages(memory: Memory, datatype: int, limit: int) -> list[Version]:
     return found
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("seed", seeds(3, of=12))
 def test_pages_list_every_delta_of_key_once_in_canonical_order(seed: int) -> None:
     async def story() -> None:
@@ -198,6 +200,7 @@ def _dot(text: str) -> int:
     return pack_dot(int(replica, 16), int(sequence))
 
 
+@pytest.mark.smoke
 def test_history_lists_live_versions_and_missing_ranges_of_snapshot() -> None:
     async def story() -> None:
         world = await PastWorld.open()

@@ -224,6 +224,7 @@ def test_store_is_opened_again_after_a_defect(
     assert "cannot be opened here" in caplog.text
 
 
+@pytest.mark.slow
 def test_node_of_a_store_is_found_and_keeps_its_place(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/store.db"
     node = NodeProcess(tmp_path)
@@ -282,6 +283,7 @@ def test_connection_that_a_former_host_has_left_open_is_given_up(
                 memory.space(*SPACE).register("a").set(1)
 
 
+@pytest.mark.slow
 def test_program_that_exits_without_closing_hands_the_store_over(tmp_path: Path) -> None:
     program = """
 import sys

@@ -49,7 +49,7 @@ def test_processes_go_on_without_loss_after_each_host_is_killed(tmp_path: Path) 
         check_writes(store, workers)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_no_write_is_lost_or_refused_when_hosts_end_at_random_moments(
     tmp_path: Path,
 ) -> None:

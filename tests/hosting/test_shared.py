@@ -30,6 +30,7 @@ def count(memory: Client) -> Awaitable[int]:
     return memory.space(*NOTES).counter("n").get()
 
 
+@pytest.mark.slow
 def test_loops_and_threads_share_one_memory(shared: Shared) -> None:
     async def ask() -> None:
         await asyncio.gather(*(shared.ask(increment) for _ in range(10)))

@@ -15,6 +15,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import venv
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
@@ -38,10 +39,15 @@ def names() -> list[str]:
     return sorted(path.parent.name for path in HERE.glob("*/requirements.txt"))
 
 
+def has_smoke_tests(name: str) -> bool:
+    """Return whether an integration has tests for the short run, and so needs an environment."""
+    return any("mark.smoke" in path.read_text() for path in (HERE / name).glob("test_*.py"))
+
+
 @cache
 def uv() -> str:
     """Return the path of uv, which installs an environment in seconds; install it if needed."""
-    found = shutil.which("uv")
+    found = shutil.which("uv") or shutil.which("uv", path=sysconfig.get_path("scripts"))
     if found is None:
         home = ENVIRONMENTS / "uv"
         venv.create(home, with_pip=True, clear=True)
@@ -111,11 +117,15 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help=f"any of {', '.join(names())}; default: all")
     parser.add_argument("--fresh", action="store_true", help="install everything anew")
     parser.add_argument("--install-only", action="store_true", help="run no tests")
+    parser.add_argument("--smoke", action="store_true", help="only the tests with that marker")
     chosen, options = parser.parse_known_args()
     unknown = set(chosen.names) - set(names())
     if unknown:
         parser.error(f"no integration is called {', '.join(sorted(unknown))}")
     wanted = sorted(chosen.names or names(), key=lambda name: name not in _LONGEST)
+    if chosen.smoke:
+        wanted = [name for name in wanted if has_smoke_tests(name)]
+        options = ["-m=not deep", "-n=0", *options]
     environments = {name: install(name, fresh=chosen.fresh) for name in wanted}
     if chosen.install_only:
         return 0

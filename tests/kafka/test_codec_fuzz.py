@@ -65,6 +65,7 @@ def fuzz(what: str, seed: int, count: int) -> Counter[str]:
     return outcomes
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("what", "count", "reached"),
     [

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 
 import psutil
+import pytest
 
 from tests.depth import deep
 from tests.kafka.broker import TOPIC, Brokers, KafkaClient, address_of, play
@@ -65,6 +66,7 @@ async def fuzz(seed: int, count: int, brokers: Brokers) -> None:
     await eventually(lambda: node.admission.operations == 0, "idle admission")
 
 
+@pytest.mark.deep
 def test_mutated_requests_are_answered_or_end_their_connection() -> None:
     count = deep(30_000, usually=2_000)
     command = [sys.executable, "-m", "tests.kafka.test_node_fuzz", "48", str(count)]

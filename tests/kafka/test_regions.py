@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from unittest.mock import patch
 
+import pytest
+
 from crdtmem.membership.membership import StateWait
 from crdtmem.node.kafka.wire.codes import Code
 from tests.access.keyed import make_key
@@ -44,6 +46,7 @@ def test_regions_show_the_same_records_at_the_same_offsets() -> None:
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_stand_in_leads_only_while_the_home_is_away() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, stand_in = await brokers.client("eu"), await brokers.client("us", home="eu")
@@ -78,6 +81,7 @@ def test_node_that_restarts_without_listener_is_no_broker() -> None:
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_member_in_another_region_stands_by_until_the_group_is_free() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
@@ -198,6 +202,7 @@ def test_joined_node_serves_what_was_produced_and_committed_before() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_topic_with_two_regions_in_sync_waits_for_the_second() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, config = await brokers.client(), [{"name": "min.insync.replicas", "value": "2"}]
@@ -317,6 +322,7 @@ def test_client_of_one_shard_reaches_topics_and_commits_of_all() -> None:
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_group_goes_on_at_the_same_offsets_after_a_split() -> None:
     async def scene() -> None:
         async with brokers_of() as brokers:

@@ -104,6 +104,7 @@ def test_key_with_many_places_is_collected_in_parts() -> None:
     assert sizes == [4_500, 2_500, 500]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("batch_deltas", "batch_bytes"), [(10_000, 1 << 22), (1_000, 1 << 22), (10_000, 3_000)]
 )

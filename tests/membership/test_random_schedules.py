@@ -57,7 +57,7 @@ def test_rules_hold_on_random_schedules(steps: list[Step]) -> None:
     world.converge()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_rules_hold_on_long_schedules() -> None:
     settled = collected = 0
     for seed in range(25):
@@ -69,7 +69,7 @@ def test_rules_hold_on_long_schedules() -> None:
     assert collected >= 10
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_rules_hold_on_many_long_schedules() -> None:
     for seed in range(1_000, 1_000 + deep(40, usually=15)):
         run(seed)

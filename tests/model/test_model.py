@@ -166,6 +166,7 @@ def test_all_schedules_of_wide_scopes_keep_the_rules(name: str) -> None:
     assert max(states) > 100
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", SEEDS_BY_PROFILE)
 def test_random_schedules_keep_the_rules_and_converge(name: str) -> None:
     profile, seeds, length = SEEDS_BY_PROFILE[name]

@@ -5,8 +5,12 @@ Where ``test_broken`` shows that a rule is needed, these show what keeping it gi
 
 from __future__ import annotations
 
+import pytest
+
 from tests.model.explore import settle
 from tests.model.schedule import World, parse
+
+pytestmark = pytest.mark.smoke
 
 
 def told(founders: str, text: str) -> World:

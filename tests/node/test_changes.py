@@ -115,6 +115,7 @@ def test_feed_of_an_older_node_has_changes_of_values(
     on(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "on", ["unix", pytest.param("websocket", marks=pytest.mark.slow)], indirect=True
 )

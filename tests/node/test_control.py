@@ -402,6 +402,7 @@ def test_only_read_with_context_waits_for_it(
         assert waiting.answer() == (7, RESULT, (2,))
 
 
+@pytest.mark.slow
 def test_oversized_answer_of_many_values_is_refused_before_encoding(
     shared_node: NodeProcess,
 ) -> None:
@@ -472,6 +473,7 @@ def test_stopped_node_removes_socket_and_lock(node: NodeProcess) -> None:
     assert not node.socket.with_name("node.sock.lock").exists()
 
 
+@pytest.mark.slow
 def test_node_replaces_socket_of_killed_node(node: NodeProcess) -> None:
     node.kill()
     assert node.socket.exists()

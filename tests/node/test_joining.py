@@ -94,6 +94,7 @@ def refuses_all_reads(node: NodeProcess, key: str) -> None:
             assert json.loads(text)["code"] == "not_caught_up"
 
 
+@pytest.mark.slow
 def test_newcomer_answers_503_until_it_has_the_memory(cluster: Cluster) -> None:
     member, newcomer, key = cluster
     newcomer.start()
@@ -116,6 +117,7 @@ def test_newcomer_answers_503_until_it_has_the_memory(cluster: Cluster) -> None:
     assert json.loads(last.text)["value"] == "Rome"
 
 
+@pytest.mark.slow
 def test_member_that_returns_alone_answers_at_once(cluster: Cluster) -> None:
     member, newcomer, key = cluster
     member.start()
@@ -129,6 +131,7 @@ def test_member_that_returns_alone_answers_at_once(cluster: Cluster) -> None:
     assert json.loads(answer.text)["value"] == "Rome"
 
 
+@pytest.mark.slow
 def test_restored_node_answers_503_until_it_has_what_was_written_since(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -153,6 +156,7 @@ def test_restored_node_answers_503_until_it_has_what_was_written_since(
     assert json.loads(answer.text)["value"] == "Oslo"
 
 
+@pytest.mark.slow
 def test_read_with_context_waits_for_the_memory_of_a_newcomer(cluster: Cluster) -> None:
     member, newcomer, _ = cluster
     with member, SyncMemory.connect(member.url) as memory:
@@ -172,6 +176,7 @@ def test_read_with_context_waits_for_the_memory_of_a_newcomer(cluster: Cluster) 
     assert [json.loads(answer.text).get("value") for answer in answers] == ["Rome", None, ["old"]]
 
 
+@pytest.mark.slow
 def test_write_to_newcomer_is_carried_out_on_the_whole_memory(cluster: Cluster) -> None:
     member, newcomer, _ = cluster
     composed, decomposed = (normalize(form, "Zoé") for form in ("NFC", "NFD"))
@@ -187,6 +192,7 @@ def test_write_to_newcomer_is_carried_out_on_the_whole_memory(cluster: Cluster) 
         assert memory.space("team").get(decomposed) == 2
 
 
+@pytest.mark.slow
 def test_client_waits_for_newcomer_and_prefers_another_node(cluster: Cluster) -> None:
     member, newcomer, key = cluster
     newcomer.start()
@@ -210,6 +216,7 @@ def test_client_waits_for_newcomer_and_prefers_another_node(cluster: Cluster) ->
             assert keyed.space("team").get("city") == "Rome"
 
 
+@pytest.mark.slow
 def test_client_of_several_nodes_leaves_out_a_newcomer(cluster: Cluster, tmp_path: Path) -> None:
     _, newcomer, _ = cluster
     newcomer.start()
@@ -233,6 +240,7 @@ def test_node_is_not_ready_while_it_refuses_reads(
     run(play)
 
 
+@pytest.mark.slow
 def test_requests_are_not_checked_once_node_has_the_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

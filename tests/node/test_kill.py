@@ -111,11 +111,12 @@ async def kill_repeatedly(node: NodeProcess, kills: int, seed: int) -> None:
     assert node.stop() == 0
 
 
+@pytest.mark.slow
 def test_killed_node_loses_no_acknowledged_write_and_reuses_no_dot(tmp_path: Path) -> None:
     asyncio.run(kill_repeatedly(NodeProcess(tmp_path), 4, seed=1))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_800)
 def test_node_killed_many_times_loses_no_acknowledged_write_and_reuses_no_dot(
     tmp_path: Path,
@@ -125,6 +126,7 @@ def test_node_killed_many_times_loses_no_acknowledged_write_and_reuses_no_dot(
     asyncio.run(kill_repeatedly(node, deep(100, usually=40), seed=2))
 
 
+@pytest.mark.slow
 def test_retried_increments_count_once_despite_kills(tmp_path: Path) -> None:
     """Kills between commit and answer leave the client in doubt; its operation id settles it."""
     each = 50

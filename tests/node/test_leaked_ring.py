@@ -230,6 +230,7 @@ def test_excluded_node_refuses_writes_and_serves_reads_also_after_a_restart(tmp_
     run(play)
 
 
+@pytest.mark.slow
 def test_excluded_node_that_returns_with_its_former_ring_names_the_cause(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 2) as nodes:
@@ -249,6 +250,7 @@ def test_excluded_node_that_returns_with_its_former_ring_names_the_cause(tmp_pat
     run(play)
 
 
+@pytest.mark.slow
 def test_evicted_node_that_returns_after_an_exchange_names_cause_and_remedy(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 2) as nodes:

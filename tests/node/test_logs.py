@@ -102,6 +102,7 @@ raise ValueError("at the end")
 """
 
 
+@pytest.mark.slow
 def test_every_line_of_a_json_log_is_json() -> None:
     done = subprocess.run(
         [sys.executable, "-c", WRITES_IN_ALL_WAYS],
@@ -116,6 +117,7 @@ def test_every_line_of_a_json_log_is_json() -> None:
         assert part in text
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
@@ -135,6 +137,7 @@ def test_error_that_ends_a_node_is_a_record(
     assert error in said[-1]["message"]
 
 
+@pytest.mark.slow
 def test_crash_of_the_interpreter_is_a_record_of_the_next_start(tmp_path: Path) -> None:
     command = [
         sys.executable, "-X", "faulthandler", "-m", "crdtmem", "node", "--log-format=json",

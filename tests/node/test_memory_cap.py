@@ -72,7 +72,7 @@ async def fill(client: Client, value: Any, at_once: int) -> int:
     return count
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("limit", "cap", "value", "at_once"),
     [("RLIMIT_AS", 704 * MIB, "x" * 200_000, 10), ("RLIMIT_DATA", 288 * MIB, 1, 10_000)],
@@ -85,7 +85,7 @@ def test_node_at_memory_limit_refuses_writes_and_keeps_running(
     refuses_and_runs_on(process, tmp_path, value, at_once)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("value", "at_once"), [("x" * 200_000, 10), (1, 10_000)], ids=["large values", "small values"]
 )

@@ -108,6 +108,7 @@ def test_too_long_address_is_config_error(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ what it tells the engine
 
 
+@pytest.mark.slow
 def test_status_shows_members_clocks_and_streams_of_mesh(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 3) as nodes:

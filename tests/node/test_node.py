@@ -81,6 +81,7 @@ def test_stop_under_load_answers_all_clients_and_keeps_acknowledged_writes(
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_client_continues_after_node_restarts(node: NodeProcess) -> None:
     async def scenario() -> None:
         async with await connect(node.url, timeout_ms=20_000) as client:

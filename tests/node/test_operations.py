@@ -248,6 +248,7 @@ def _claim(path: str, outcomes: Any) -> None:
     outcomes.put("fine")
 
 
+@pytest.mark.slow
 def test_socket_path_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
     context = multiprocessing.get_context("forkserver")
     outcomes = context.Queue()

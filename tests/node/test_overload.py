@@ -91,7 +91,7 @@ def test_tenfold_overload_is_shared_fairly_between_clients(tmp_path: Path) -> No
         assert asyncio.run(held_by(node.socket, seen.acknowledged)) == {}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(("value_bytes", "puts"), [(4_096, 8), (1, 200)])
 def test_overloaded_node_stays_below_memory_limit_and_serves_reads(
     tmp_path: Path, value_bytes: int, puts: int
@@ -128,6 +128,7 @@ def test_overloaded_node_stays_below_memory_limit_and_serves_reads(
         assert asyncio.run(held_by(node.socket, acknowledged)) == {}
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_kill_under_overload(tmp_path: Path) -> None:
     with a_node(tmp_path) as node:
         seen = Outcome()
@@ -193,6 +194,7 @@ def test_incomplete_large_frames_stay_within_budget(tmp_path: Path) -> None:
         wait_until(lambda: admission_of(node)["bytes"] < MIB, "room given back")
 
 
+@pytest.mark.slow
 def test_incomplete_large_frame_times_out_and_frees_its_budget(tmp_path: Path) -> None:
     with (
         a_node(tmp_path, "--set=admission.receive_ms=2000") as node,
@@ -208,6 +210,7 @@ def test_incomplete_large_frame_times_out_and_frees_its_budget(tmp_path: Path) -
         assert node.log().count("cut off") == 1
 
 
+@pytest.mark.slow
 def test_large_frames_beyond_budget_wait_and_are_answered(tmp_path: Path) -> None:
     """More are begun at once than the budget holds: each has to wait for those before it."""
     keys = [f"k{number}" for number in range(3)]
@@ -226,6 +229,7 @@ def test_large_frames_beyond_budget_wait_and_are_answered(tmp_path: Path) -> Non
         assert asyncio.run(write_all()) == [RESULT] * 12
 
 
+@pytest.mark.slow
 def test_client_that_never_reads_is_disconnected_at_its_limit(tmp_path: Path) -> None:
     with a_node(tmp_path, "--set=admission.unread_bytes=4MiB") as node:
         with RawConnection(node.socket) as writer:

@@ -60,7 +60,7 @@ def test_node_packs_under_pressure_before_it_refuses_writes_or_pauses_replicatio
     asyncio.run(play())
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_small_region_follows_more_data_than_it_has_room_for(tmp_path: Path) -> None:
     for name in ("large", "small"):
         (tmp_path / name).mkdir()

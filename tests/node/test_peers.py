@@ -67,6 +67,7 @@ async def check(client: Client, writers: set[str], count: int) -> None:
     assert len(history) == len(set(history)) == count
 
 
+@pytest.mark.slow
 def test_three_regions_write_at_once_and_converge(living_trio: list[NodeProcess]) -> None:
     async def scenario() -> None:
         async with clients_of(living_trio) as clients:
@@ -108,6 +109,7 @@ def test_connections_of_other_protocols_do_not_disturb_node(living_trio: list[No
         asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_frozen_region_delays_no_write_but_durability_all_times_out(
     living_trio: list[NodeProcess],
 ) -> None:
@@ -136,6 +138,7 @@ def test_frozen_region_delays_no_write_but_durability_all_times_out(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_killed_node_catches_up_after_restart(trio: list[NodeProcess]) -> None:
     async def scenario() -> None:
         async with clients_of(trio) as clients:
@@ -152,6 +155,7 @@ def test_killed_node_catches_up_after_restart(trio: list[NodeProcess]) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_chain_of_nodes_forwards_writes_with_peers_configured_on_one_side(tmp_path: Path) -> None:
     async def scenario(nodes: list[NodeProcess]) -> None:
         async with clients_of(nodes) as clients:
@@ -186,7 +190,7 @@ def test_node_of_other_cluster_is_refused_and_reported(tmp_path: Path) -> None:
         asyncio.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_restored_backup_joins_under_a_new_id_and_loses_nothing(
     trio: list[NodeProcess], tmp_path: Path
 ) -> None:
@@ -251,6 +255,7 @@ def test_node_without_peers_reports_it_and_becomes_member_when_they_start(tmp_pa
         asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_writes_of_an_evicted_node_are_quarantined_and_rescued_once(
     trio: list[NodeProcess],
 ) -> None:

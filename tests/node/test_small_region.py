@@ -30,7 +30,7 @@ async def alarms(node: NodeProcess) -> set[str]:
     return {alarm["name"] for alarm in status["alarms"]}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_small_region_lives_through_the_writes_of_a_large_one(tmp_path: Path) -> None:
     for name in ("large", "small"):
         (tmp_path / name).mkdir()

@@ -73,6 +73,7 @@ def test_leaving_node_hands_its_rights_over_while_its_clients_spend(tmp_path: Pa
     run(play)
 
 
+@pytest.mark.slow
 def test_evicted_node_returns_its_rights_under_its_new_id(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 3) as (one, _, three):

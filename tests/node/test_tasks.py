@@ -102,7 +102,7 @@ async def trial(
         return crew
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(300)
 def test_each_task_is_done_once_by_workers_of_three_regions(short_folder: Path) -> None:
     crew = asyncio.run(trial(short_folder, deep(60), 9, 200))

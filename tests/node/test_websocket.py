@@ -227,6 +227,7 @@ def test_message_size_limit_is_exact() -> None:
     scenario(play)
 
 
+@pytest.mark.slow
 def test_more_pipelined_requests_than_may_be_in_flight_are_answered() -> None:
     async def play(served: Served) -> None:
         count = 3 * IN_FLIGHT_REQUESTS

@@ -13,6 +13,7 @@ from tests.recall.conversations import DEPTHS, conversations, found_turns
 pytestmark = [pytest.mark.needs_data, pytest.mark.slow]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("embedder", "least"), [(None, 0.72), ("static", 0.75)])
 def test_first_ten_hits_hold_most_answers_of_real_conversations(
     shared_data: Path, embedder: str | None, least: float

@@ -20,7 +20,7 @@ from tests.recall.dialogues import TUNED, measured, talks
 PLAIN = replace(DEFAULT_WEIGHTS, manner=0, update=0)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_rules_find_more_in_dialogues_of_every_language_and_lose_no_plain_fact() -> None:
     embedder = make_embedder("static")
     every = list(talks())

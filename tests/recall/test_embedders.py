@@ -63,7 +63,7 @@ def test_default_embedder_ranks_paraphrase_above_other_text() -> None:
     assert near[0] > near[1] > 3 * max(near[2], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_transformer_is_downloaded_and_ranks_paraphrase_above_other_text() -> None:
     needs("sentences")
     embedder = make_embedder("sentences")

@@ -514,6 +514,7 @@ def test_prompt_cuts_best_fact_over_budget_and_counts_skipped_ones() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_node_sends_keepalives_while_first_index_is_built(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

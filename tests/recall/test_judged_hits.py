@@ -56,7 +56,7 @@ def test_correction_of_an_event_comes_first_for_a_question_in_the_past_tense() -
     with_memory(fresh_url(), body)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_right_verdicts_keep_the_newest_answer_first_among_short_facts_of_one_form() -> None:
     first = asyncio.run(first_places_judged(short_facts(3)))
     assert min(first["unchanged"], first["changed"]) >= 0.95

@@ -247,7 +247,7 @@ def test_import_does_not_load_aiohttp() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_llama_cpp_gives_relations_and_errors(tmp_path: Path) -> None:
     async def check(server: LlamaServer) -> None:
         judge = ModelJudge(server.url, server.model, key=KEY, timeout_ms=150_000)

@@ -243,7 +243,7 @@ def test_wording_of_lower_trust_gets_neither_bonus_nor_hint(memory):
     assert (hit.instead_of, hit.parts.get("update")) == ("", None)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs_data
 def test_prompts_with_room_have_all_hits_of_real_conversations(memory, shared_data: Path):
     for told in conversations(shared_data / "locomo"):

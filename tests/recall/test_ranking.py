@@ -79,6 +79,7 @@ def first(documents: Sequence[SearchDocument], question: str) -> str:
     return next(iter(search(documents, question)))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("with_cues", [False, True])
 def test_newest_answer_is_first_among_hundreds_of_facts_of_one_form(with_cues: bool) -> None:
     found = first_places(short_facts(2, with_cues=with_cues), make_embedder("static"))
@@ -218,7 +219,7 @@ def test_wishes_and_preferences_follow_the_two_best_answers_to_a_request():
     assert (set(hits[:2]), set(hits[2:])) == (set(answers), set(wishes))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_update_costs_plain_sentences_few_first_places():
     embedder = make_embedder("static")
     plain = first_in_prose(embedder, replace(DEFAULT_WEIGHTS, update=0))
@@ -278,6 +279,7 @@ def test_replies_that_all_match_equally_lift_no_turn() -> None:
     assert search(told, "What is the price?")["Turn 1."].parts["manner"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weights", [DEFAULT_WEIGHTS, replace(DEFAULT_WEIGHTS, neighbours=())])
 def test_shortlist_of_dialogues_gives_the_hits_of_one_index(
     weights: Weights, monkeypatch: pytest.MonkeyPatch

@@ -155,13 +155,14 @@ async def search_uncached(answering: SearchService, query: RecallQuery) -> Recal
     return await answering.search_uncached(SPACE, query)
 
 
+@pytest.mark.slow
 def test_cached_answers_equal_computed_ones() -> None:
     run_state_machine_as_test(
         Asking, settings=settings(max_examples=examples(20), stateful_step_count=10)
     )
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1_200)
 def test_cached_answers_equal_computed_ones_in_long_runs() -> None:
     long = settings(max_examples=deep(30, usually=12), stateful_step_count=50)

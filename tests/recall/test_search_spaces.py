@@ -73,6 +73,7 @@ def _few_candidates(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(space_index, "CANDIDATES", 2)
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("_few_candidates")
 def test_question_to_everybody_gets_hits_and_scores_of_one_space_now_and_in_past() -> None:
     async def body(memory: Memory) -> None:

@@ -103,6 +103,7 @@ def test_refusal_is_reported_after_its_node_disconnected(tmp_path: Path) -> None
     play(scenario)
 
 
+@pytest.mark.deep
 def test_refused_retry_after_lost_answer_is_reported_as_unreachable(tmp_path: Path) -> None:
     """The client reported ``NotCovered`` for a write that the lost node had committed."""
 

@@ -506,6 +506,7 @@ def test_node_connected_to_itself_keeps_its_id() -> None:
 REGIONS = ("eu-west", "us-east", "eu-west")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "starts"), quick_first([("lan sealed", 1), ("swift", 0), ("swift", 2)])
 )

@@ -44,6 +44,7 @@ def _is_alive(world: NodeWorld, seer: int, member: int) -> bool:
     return view is not None and view.state <= State.SUSPECT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", quick_first(range(3)))
 def test_dead_gateway_is_dropped_when_successor_does_not_list_it(seed: int) -> None:
     """Other regions showed a dead gateway as alive for minutes if its successor did not know it."""
@@ -130,6 +131,7 @@ def _dead_at_us(world: NodeWorld, seer: int, member: int) -> int:
     return deaths[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", quick_first(range(3)))
 def test_successor_view_is_fetched_once_gateways_are_dead(seed: int) -> None:
     """The successor's view was fetched only when it repeated its announcement."""

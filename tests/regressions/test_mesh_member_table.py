@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from gossip.config import LAN, Config
 from gossip.messages import Alive, Nack, PingRequest, Profile, Record, Stamp, State
 from gossip.wire.frame_codec import encode_frame
@@ -78,6 +80,7 @@ def test_departed_member_is_reaped_in_spite_of_exchanged_tables() -> None:
     assert all(host.changes[-1][1].gone for host in world.running() if host.member != 4)
 
 
+@pytest.mark.slow
 def test_short_lived_members_are_reaped() -> None:
     config = Config(members=20, reap_dead_us=30 * SECOND)
     world = World(4, config=config)

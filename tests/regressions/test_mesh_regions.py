@@ -70,7 +70,7 @@ def test_remote_seed_joined_after_start_is_contacted(told: int) -> None:
     world.until(world.complete, 30 * SECOND)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_plain_member_forwards_unanswered_seeds_ever_less_often() -> None:
     world = NodeWorld()
     world.begin([100, 1, 2, 3, 4, 5])
@@ -163,6 +163,7 @@ def test_gateways_that_meet_in_wide_area_pool_join_their_local_pools(seed: int) 
 # ------------------------------------------------------------------ a region that is unreachable
 
 
+@pytest.mark.slow
 def test_members_of_unreachable_region_are_dead_until_it_returns() -> None:
     """They stayed suspect forever: no key could be rotated, and streams were dialled endlessly."""
     world = NodeWorld(1, wide=LAN)

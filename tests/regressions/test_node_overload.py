@@ -83,6 +83,7 @@ def test_waiting_requests_do_not_count_as_operations_in_flight(tmp_path: Path) -
         wait_until(lambda: _status(node)["queues"]["waiting"] == 200, "no reader waits")
 
 
+@pytest.mark.slow
 def test_disconnected_client_is_dropped_while_its_requests_wait(
     tmp_path: Path,
 ) -> None:
@@ -204,6 +205,7 @@ async def _upgraded(served: Served, *first: bytes) -> Wire:
     return wire
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_pieces", [False, True])
 def test_incomplete_websocket_message_counts_and_times_out(tmp_path: Path, in_pieces: bool) -> None:
     """Incomplete WebSocket messages were kept without limit, uncounted."""
@@ -332,6 +334,7 @@ def _readers() -> int:
     return sum(type(one).__name__ == "WebSocketReader" for one in gc.get_objects())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_no_collector")
 def test_incomplete_frame_is_freed_when_client_disconnects(tmp_path: Path) -> None:
     """A reference cycle kept incomplete frames of closed connections in memory."""
@@ -350,6 +353,7 @@ def test_incomplete_frame_is_freed_when_client_disconnects(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_no_collector")
 def test_incomplete_websocket_message_is_freed_when_client_disconnects(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -372,6 +376,7 @@ def test_incomplete_websocket_message_is_freed_when_client_disconnects(tmp_path:
 VALUE_BYTES = 1024 * 1024 - 16
 
 
+@pytest.mark.deep
 @pytest.mark.timeout(240)
 def test_export_of_large_values_is_split_by_size(tmp_path: Path) -> None:
     """Parts of an export were cut by count alone, and were too large for any client."""

@@ -29,6 +29,7 @@ from tests.waiting import PATIENCE_S, eventually
 # ---------------------------------------------------------------------------------------- clocks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_cluster_converges_after_clocks_were_set_back(seed: int) -> None:
     """Comparisons and deadlines stood still for as long as a clock had been set back."""

@@ -36,6 +36,7 @@ def _left(undone: list[Undone]) -> set[tuple[str, str, str]]:
     }
 
 
+@pytest.mark.deep
 @given(st.sampled_from(sorted(DEEDS)), _PLAN, _PLAN, _PLAN)
 # Ada's entry was removed in the gap, and looked live.
 @example("set_remove_wins", [(False, 0, 0)], [(False, 1, 0)], [(True, 0, 0)])

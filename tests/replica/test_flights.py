@@ -136,6 +136,7 @@ def _submitted(node: KernelNode, transaction: Transaction) -> int | tuple[Any, s
         return type(error), str(error)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kinds", [*[(kind,) for kind in STEPS], tuple(STEPS)], ids="-".join)
 @given(st.data(), POLICIES, st.booleans())
 def test_one_flight_leaves_what_single_flights_leave(

@@ -42,6 +42,7 @@ async def _pages(log: Any, last: int) -> list[Any]:
         assert len(page.value) == last
 
 
+@pytest.mark.slow
 def test_pages_from_the_end_hold_the_log_after_each_kind_of_write() -> None:
     async def scenario(memory: Memory) -> None:
         chance, logs = random.Random(3), [memory.space("a").log(name) for name in ("x", "y")]

@@ -106,6 +106,7 @@ def test_tiny_tables_are_not_packed_until_they_grow() -> None:
     assert [table_of(node, user).packed is not None for user in range(3)] == [True, True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value", [7, "x" * 50_000, [0.5 + at for at in range(300)], {"a": {"b": "text " * 9}, "c": 1}]
 )

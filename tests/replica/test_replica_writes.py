@@ -242,6 +242,7 @@ def test_renewed_entry_survives_removal_of_the_expired_one() -> None:
     assert node.value("k") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rounds", [1_005, 1_100, 6_000])
 def test_overwritten_entries_leave_the_expiry_queue_and_held_ones_expire(rounds: int) -> None:
     node = KernelNode()

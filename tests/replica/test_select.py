@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
+
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from tests.memories import fresh_url, with_memory
@@ -24,6 +26,7 @@ async def everything(memory: Memory, **asked: Any) -> list[tuple[str, Any]]:
             return found
 
 
+@pytest.mark.slow
 def test_pages_of_a_large_table_follow_its_writes() -> None:
     async def scene(memory: Memory) -> None:
         random, model = Random(7), dict[str, int]()

@@ -360,6 +360,7 @@ def results(work: Generator[Any, None, Any], state: State, seed: int | None) -> 
         found += part if type(part) is list else filter(None, [part])
 
 
+@pytest.mark.slow
 def test_sliced_walks_stay_right_while_tables_are_packed_and_unpacked() -> None:
     async def scene(memory: Memory) -> None:
         await fill(memory)

@@ -59,7 +59,7 @@ def test_feed_delivers_each_dot_once_from_a_store_on_disk(tmp_path: Path, seed: 
     asyncio.run(play(chance.randint(1, 3), steps, f"sqlite:///{tmp_path / 'store.db'}"))
 
 
-@pytest.mark.parametrize("length", [2, pytest.param(4, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("length", [2, pytest.param(4, marks=pytest.mark.deep)])
 def test_feed_is_correct_for_every_short_sequence_of_steps(length: int) -> None:
     assert _exhaust(length) == 6**length
 

@@ -326,7 +326,7 @@ def test_memory_without_a_policy_of_days_starts_no_erasure() -> None:
     asyncio.run(story())
 
 
-@pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.deep)])
 def test_erasure_resumes_after_a_crash_at_any_step(stride: int) -> None:
     """The process dies before a piece of work with the store: before each, or a few of them."""
 

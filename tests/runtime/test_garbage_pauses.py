@@ -27,6 +27,7 @@ def own_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     gc.unfreeze()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_process")
 def test_collections_walk_few_objects_while_many_writes_wait() -> None:
     walked: list[int] = []
@@ -52,6 +53,7 @@ def test_collections_walk_few_objects_while_many_writes_wait() -> None:
     assert max(walked) < MOST_WALKED
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_process")
 def test_youngest_generation_stays_small_while_values_are_overwritten() -> None:
     keys = [f"k{number}" for number in range(30_000)]

@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from textwrap import dedent
 
+import pytest
+
 from tests.waiting import PATIENCE_S
 
 _PRELUDE = """
@@ -48,6 +50,7 @@ def _run(program: str, folder: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_small_memory_and_attached_memory_change_no_setting(tmp_path: Path) -> None:
     program = """
         with SyncMemory.open("sqlite:///a.db") as memory, attach_sync("sqlite:///b.db") as attached:
@@ -61,6 +64,7 @@ def test_small_memory_and_attached_memory_change_no_setting(tmp_path: Path) -> N
     _run(program, tmp_path)
 
 
+@pytest.mark.slow
 def test_large_memories_tune_collector_until_last_is_closed(tmp_path: Path) -> None:
     program = """
         first, second = SyncMemory.open("sqlite:///a.db"), SyncMemory.open("memory:")
@@ -77,6 +81,7 @@ def test_large_memories_tune_collector_until_last_is_closed(tmp_path: Path) -> N
     _run(program, tmp_path)
 
 
+@pytest.mark.slow
 def test_large_memory_leaves_collector_to_program_that_manages_it(tmp_path: Path) -> None:
     program = """
         with SyncMemory.open("sqlite:///a.db", tune_gc=False) as memory:
@@ -91,6 +96,7 @@ def test_large_memory_leaves_collector_to_program_that_manages_it(tmp_path: Path
     _run(program, tmp_path)
 
 
+@pytest.mark.slow
 def test_tuned_collector_frees_cycle_that_became_garbage_after_freeze(tmp_path: Path) -> None:
     program = """
         import time, weakref

@@ -135,6 +135,7 @@ def test_status_counts_and_lists_what_a_key_covers(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_status_and_verify_list_all_of_many_spaces_unless_brief(tmp_path: Path) -> None:
     names = sorted(f"app/{number}" for number in range(1_100))
 

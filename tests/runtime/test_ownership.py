@@ -106,6 +106,7 @@ def test_memory_used_on_another_event_loop_is_refused_and_frees_its_store(tmp_pa
 
 
 # ``asyncio.run`` ended with the client's connection open.
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 def test_client_used_on_another_event_loop_is_refused(node: NodeProcess) -> None:
     def use() -> None:

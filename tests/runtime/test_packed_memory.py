@@ -23,6 +23,7 @@ def unpacked(memory: Memory) -> list[tuple[tuple[str, ...], int]]:
     return [(one.space, one.datatype) for one in tables if may_be_packed(one.space, one.datatype)]
 
 
+@pytest.mark.slow
 def test_no_cache_keeps_table_unpacked_after_its_use() -> None:
     async def scenario() -> None:
         async with Memory.open("memory:", unpacked_bytes=0) as memory:
@@ -68,6 +69,7 @@ def test_new_engine_takes_over_packed_tables(tmp_path: Path, checkpointed: bool)
     play(scenario())
 
 
+@pytest.mark.slow
 def test_repair_restores_entry_that_packed_table_has_lost() -> None:
     async def scenario() -> None:
         async with Memory.open("memory:", unpacked_bytes=0) as memory:

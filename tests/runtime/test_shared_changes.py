@@ -67,6 +67,7 @@ def test_batch_is_decoded_and_encoded_once_for_all_feeds(
     with_memory(f"sqlite:///{tmp_path}/m.db", body)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("space", ["quiet", "busy"])
 @pytest.mark.parametrize(("keys", "size"), [(2_000, 1), (1, 300_000)])
 def test_cache_releases_old_batches_whatever_part_of_them_a_feed_reads(

@@ -33,6 +33,7 @@ def test_thread_of_closed_memory_ends_and_refuses_work() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_thread_of_forgotten_memory_ends() -> None:
     async def scenario() -> None:
         memory = await Memory.open("memory:", tune_gc=False)
@@ -64,6 +65,7 @@ def test_work_of_cancelled_caller_is_not_begun() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_program_that_leaves_memory_open_finishes_its_writes(tmp_path: Path) -> None:
     program = """
 import asyncio, os, sys

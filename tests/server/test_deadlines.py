@@ -31,6 +31,7 @@ def test_slow_request_head_times_out(tmp_path: Path) -> None:
     run(tmp_path, scene, http__receive_ms=_RECEIVE_MS)
 
 
+@pytest.mark.slow
 def test_second_request_head_of_connection_times_out_too(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         wire = await served.wire()
@@ -44,6 +45,7 @@ def test_second_request_head_of_connection_times_out_too(tmp_path: Path) -> None
     run(tmp_path, scene, http__receive_ms=_RECEIVE_MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent_before", [10, -3], ids=["head", "body"])
 def test_pause_of_the_node_times_no_request_out(tmp_path: Path, sent_before: int) -> None:
     async def scene(served: Served) -> None:
@@ -65,6 +67,7 @@ def test_pause_of_the_node_times_no_request_out(tmp_path: Path, sent_before: int
     run(tmp_path, scene, http__receive_ms=_RECEIVE_MS)
 
 
+@pytest.mark.slow
 def test_slow_body_times_out(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         wire = await served.wire()

@@ -61,6 +61,7 @@ class _Reader(threading.Thread):
         return not self.is_alive()
 
 
+@pytest.mark.deep
 def test_python_client_goes_on_after_a_restart_and_at_another_node(short_folder: Path) -> None:
     needs("durable_streams")
     from durable_streams import DurableStream

@@ -458,7 +458,7 @@ def test_content_of_any_type_cannot_act_as_a_page_of_the_node(tmp_path: Path) ->
     run(tmp_path, scene)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_published_conformance_suite_passes(tmp_path: Path) -> None:
     needs("npm")
     suite, folder = tmp_path / "suite", tmp_path / "node"

@@ -618,6 +618,7 @@ def _heard(handlers: Mapping[str, Handler], heard: set[str]) -> dict[str, Handle
     return {verb: noted(verb, handler) for verb, handler in handlers.items()}
 
 
+@pytest.mark.slow
 def test_every_verb_gives_equal_answers_through_every_interface(tmp_path: Path) -> None:
     cases = all_cases(tmp_path)
 

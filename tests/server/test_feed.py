@@ -117,6 +117,7 @@ def _long_key(number: int) -> str:
     return f"{number:06} {'k' * 1_000}"
 
 
+@pytest.mark.slow
 def test_slow_reader_gets_lagging_event_and_every_change(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         written = 0

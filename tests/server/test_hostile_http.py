@@ -287,6 +287,7 @@ def test_endless_chunk_extension_closes_connection(node: NodeProcess) -> None:
         flood.join()
 
 
+@pytest.mark.slow
 def test_oversized_bodies_delay_no_other_client(node: NodeProcess) -> None:
     wires = [Wire(node) for _ in range(8)]
     try:

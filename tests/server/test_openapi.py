@@ -28,6 +28,7 @@ def _description() -> dict[str, Any]:
     return describe(ROUTES)
 
 
+@pytest.mark.slow
 def test_description_is_valid_openapi_3_1() -> None:
     schemathesis.openapi.from_dict(_description()).validate()
     assert OpenAPI.model_validate(_description()).openapi == "3.1.1"
@@ -90,6 +91,7 @@ def _fits(name: str, answer: Answer, method: str, path: str) -> None:
     jsonschema_rs.validator_for(whole).validate(answer.value)
 
 
+@pytest.mark.slow
 def test_answers_match_their_description(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         body: Any
@@ -138,6 +140,7 @@ def test_answers_match_their_description(tmp_path: Path) -> None:
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db")
 
 
+@pytest.mark.slow
 def test_answers_about_facts_match_their_description(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         facts, told = "/v1/spaces/{space}/facts", "/v1/spaces/{space}/instructions"
@@ -203,6 +206,7 @@ class _Page(html.parser.HTMLParser):
         self.text.append(data)
 
 
+@pytest.mark.slow
 def test_documentation_page_lists_every_operation_without_external_resources(
     tmp_path: Path,
 ) -> None:

@@ -24,6 +24,7 @@ def _curl(*arguments: str) -> Any:
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 def test_node_process_stores_values_written_with_curl(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--http=127.0.0.1:0") as node:
         base = node.ready["http"]

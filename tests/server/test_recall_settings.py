@@ -49,6 +49,7 @@ def test_remote_embedding_service_gets_its_api_key(tmp_path: Path) -> None:
     assert keys == {"Bearer secret"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cache_bytes", "hits"), [(1 << 20, 1), (0, 0)])
 def test_answers_are_cached_within_configured_size(
     tmp_path: Path, cache_bytes: int, hits: int

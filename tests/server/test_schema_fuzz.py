@@ -254,6 +254,7 @@ def _is_like_others(route: Route) -> bool:
 # ------------------------------------------------------------------ what comes to an end
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", _FITTING_QUICKLY)
 def test_valid_requests_get_answers_that_match_description(fuzzed: Fuzzed, name: str) -> None:
     fuzzed.fuzz(_route(name), _FITTING)

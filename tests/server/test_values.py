@@ -516,6 +516,7 @@ def test_context_of_each_answer_covers_latest_write(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_head_answers_as_get_without_a_body(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         path = "/v1/spaces/team/register/city"

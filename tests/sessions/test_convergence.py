@@ -17,7 +17,7 @@ from tests.memories import fresh_url, with_memory
 from tests.sessions.machines import SESSION, Machine
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(deep(25, usually=10)))
 def test_random_work_on_three_machines_keeps_all_lines(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

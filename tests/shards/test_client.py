@@ -137,6 +137,7 @@ async def _answers(memory: Any) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_three_shards_answer_as_one_cluster_also_after_a_split_and_an_undo() -> None:
     async def play() -> None:
         async with fleet_of(None) as single, fleet_of(THREE) as fleet:
@@ -191,6 +192,7 @@ def test_last_use_of_a_key_is_the_latest_at_any_shard() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_shard_that_is_away_is_named_and_the_others_work() -> None:
     async def play() -> None:
         async with fleet_of(THREE) as fleet:
@@ -241,6 +243,7 @@ async def _with_europe(fleet: Fleet, open_to: Any) -> None:
     await fleet.start_all()
 
 
+@pytest.mark.slow
 def test_no_file_outside_europe_has_anything_of_a_european_tenant() -> None:
     async def play() -> None:
         async with fleet_of(None) as fleet:
@@ -267,6 +270,7 @@ def test_no_file_outside_europe_has_anything_of_a_european_tenant() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_closed_shard_refuses_clients_and_nodes_of_other_regions() -> None:
     async def play() -> None:
         async with fleet_of(None) as fleet:

@@ -86,7 +86,7 @@ def said(*arguments: str, code: int = 0) -> Any:
     return json.loads(done.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
     file, running = f"--file={folder}/shards.toml", Running(folder, 2, "--count=2", "--prefix=app")
     with running as ready, connect_sync(ready[1]["control"], timeout_ms=60_000) as memory:
@@ -119,7 +119,7 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
     assert not any(row["ready"] for row in said("shards", "status", file, code=6)["nodes"])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_erase_reaches_the_other_shards_and_doctor_names_the_one_it_missed(folder: Path) -> None:
     with Running(folder, 2, "--count=2", "--prefix=app") as ready:
         node = f"--node={ready[0]['control']}"

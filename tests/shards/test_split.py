@@ -81,6 +81,7 @@ def assert_one_owner(fleet: Fleet) -> None:
         assert len(owners) <= 1
 
 
+@pytest.mark.slow
 def test_split_under_load_of_two_regions_counts_each_write_once() -> None:
     async def play() -> None:
         async with fleet_of(ONE, ("eu", "us")) as fleet:
@@ -109,6 +110,7 @@ def test_split_under_load_of_two_regions_counts_each_write_once() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_history_groups_tasks_budgets_and_erasures_go_along(tmp_path) -> None:
     async def play() -> None:
         async with fleet_of(None, archive=f"file://{tmp_path}") as fleet:
@@ -172,6 +174,7 @@ def test_history_groups_tasks_budgets_and_erasures_go_along(tmp_path) -> None:
     run(play)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("step", ["closed", "copied", "founded", "released"])
 def test_split_is_finished_after_all_nodes_stopped_at_a_step(step: str, monkeypatch) -> None:
     async def play() -> None:
@@ -204,6 +207,7 @@ def test_split_is_finished_after_all_nodes_stopped_at_a_step(step: str, monkeypa
     run(play)
 
 
+@pytest.mark.slow
 def test_second_node_gets_no_copy_and_an_empty_store_begins_no_shard() -> None:
     async def play() -> None:
         async with fleet_of(ONE, ("eu", "us")) as fleet:
@@ -264,6 +268,7 @@ def test_write_that_was_queued_before_the_close_is_refused_at_staging() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_client_with_an_old_map_finds_a_tenant_after_two_splits() -> None:
     async def play() -> None:
         async with fleet_of({"": [0], "app": [1]}) as fleet:
@@ -292,6 +297,7 @@ def test_client_with_an_old_map_finds_a_tenant_after_two_splits() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_restored_node_of_a_new_shard_writes_nothing_before_it_is_admitted(monkeypatch) -> None:
     opening, early = MeshMember.open, []
 
@@ -324,6 +330,7 @@ def test_restored_node_of_a_new_shard_writes_nothing_before_it_is_admitted(monke
     run(play)
 
 
+@pytest.mark.slow
 def test_tenants_move_to_another_region_through_a_node_that_leaves() -> None:
     async def play() -> None:
         async with fleet_of({"": [0]}, ("us",)) as fleet:

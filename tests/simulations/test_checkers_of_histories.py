@@ -30,6 +30,8 @@ from tests.simulations.small_worlds import (
     written_world,
 )
 
+pytestmark = pytest.mark.smoke
+
 # ------------------------------------------------------------------ forged histories
 
 

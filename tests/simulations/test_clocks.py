@@ -8,6 +8,8 @@ from simulations.environment import Clock
 from simulations.kernel import EPOCH_US, Kernel
 from tests.simulations.small_worlds import SmallWorld
 
+pytestmark = pytest.mark.smoke
+
 HOUR_US = 3_600_000_000
 
 

@@ -9,6 +9,8 @@ import pytest
 from simulations.network import Link
 from tests.simulations.wires import MS, Pair, flips
 
+pytestmark = pytest.mark.smoke
+
 
 def test_datagram_arrives_after_latency_at_open_endpoint() -> None:
     pair = Pair()

@@ -11,6 +11,8 @@ from crdtmem.store import LogRecord
 from crdtmem.store.memory import MemoryStore
 from simulations.environment import Device
 
+pytestmark = pytest.mark.smoke
+
 REPLICA = 7
 
 

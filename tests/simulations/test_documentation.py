@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import click
+import pytest
 
 import simulations
 from simulations.__main__ import main
@@ -22,6 +23,8 @@ from simulations.errors import (
 )
 from simulations.simulated_stage import run_scenario
 from tests.capabilities import ROOT
+
+pytestmark = pytest.mark.smoke
 
 assert simulations.__file__ is not None
 FOLDER = Path(simulations.__file__).parent

@@ -1,10 +1,14 @@
 from __future__ import annotations
 
+import pytest
+
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from simulations.node import Machine
 from simulations.workloads.base import operation, write
 from simulations.world import Watcher
 from tests.simulations.small_worlds import SmallWorld, read
+
+pytestmark = pytest.mark.smoke
 
 
 def _set(key: str, value: object, **arguments: object) -> tuple[str, dict[str, object]]:

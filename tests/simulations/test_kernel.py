@@ -6,6 +6,8 @@ import pytest
 
 from simulations.kernel import EPOCH_US, Kernel
 
+pytestmark = pytest.mark.smoke
+
 
 def test_events_run_by_time_then_by_order_of_scheduling() -> None:
     kernel = Kernel(1)

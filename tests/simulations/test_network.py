@@ -7,6 +7,8 @@ import pytest
 from simulations.network import Link
 from tests.simulations.wires import MS, SECOND, Ear, Pair, flips, times_ms
 
+pytestmark = pytest.mark.smoke
+
 # ------------------------------------------------------------------ streams
 
 

@@ -14,6 +14,8 @@ from simulations.plan import TOPOLOGIES, Injection, Place, Plan, build_world, wo
 from simulations.random_plans import draw_plan
 from simulations.workloads import WORKLOADS
 
+pytestmark = pytest.mark.smoke
+
 KNOWN: dict[str, Iterable[str]] = {"fault": FAULTS, "workload": WORKLOADS, "checker": CHECKERS}
 
 PLAN = Plan(

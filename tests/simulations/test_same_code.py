@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
 
+import pytest
+
 import crdtmem.crdt.table
 import crdtmem.engine
 import crdtmem.membership.durability
@@ -26,6 +28,8 @@ from crdtmem.runtime.asyncio_runtime import Runtime
 from simulations.environment import DeviceFaults
 from simulations.executor import VirtualExecutor
 from tests.simulations.ground import put_and_wait, world_of
+
+pytestmark = pytest.mark.smoke
 
 # What ``crdtmem.runtime.executor`` asks of a world, and an effect that a machine may die before.
 WORLDS_VERBS = {"wall_us", "elapsed_us", "draw_id", "after", "run_in_store", "run_at_once", "log"}

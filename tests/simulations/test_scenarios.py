@@ -40,11 +40,13 @@ def test_later_load_adds_no_task_under_the_key_of_an_earlier_one() -> None:
     assert len(set(added)) == len(added) > 15
 
 
+@pytest.mark.smoke
 def test_table_contains_scenarios_of_every_file() -> None:
     files = {path.stem for path in FOLDER.glob("*.py")} - {"__init__"}
     assert files == {scenario.play.__module__.rpartition(".")[2] for scenario in SCENARIOS.values()}
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_states_what_must_hold_and_uses_only_the_stage(name: str) -> None:
     scenario = SCENARIOS[name]

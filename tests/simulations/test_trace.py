@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from simulations import trace as module
 from simulations.trace import Record, Trace
+
+pytestmark = pytest.mark.smoke
 
 Event = tuple[int, str, str, str, int]
 EVENTS: list[Event] = [(n, "send", f"m{n % 3}", "m9", n * n) for n in range(5_000)]

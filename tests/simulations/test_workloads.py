@@ -37,6 +37,7 @@ def test_workload_draws_equal_json_steps_from_a_seed(name: str) -> None:
         assert json.loads(json.dumps(dict(step.arguments))) == dict(step.arguments)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", quick_first(DRAWN, 6))
 def test_workload_runs_on_a_node(name: str) -> None:
     world = world_of(1, start=False)

@@ -56,6 +56,7 @@ def end_sessions(url: str) -> None:
         session.execute(f"{find} WHERE application_name LIKE 'crdtmem %'")
 
 
+@pytest.mark.deep
 def test_store_survives_kills_of_its_process(url: str) -> None:
     kill_in_rounds(url, rounds=deep(10), seed=4)
 
@@ -82,6 +83,7 @@ def test_store_survives_kills_of_the_server(server: Postgres) -> None:
     store.close()
 
 
+@pytest.mark.deep
 def test_write_after_a_restart_of_the_idle_server_succeeds(server: Postgres) -> None:
     store = open_store(server.url)
     put(store, batch(A, 1, 1))
@@ -167,6 +169,7 @@ def test_url_never_shows_its_password(url: str) -> None:
         assert "heim" not in str(caught.value)
 
 
+@pytest.mark.deep
 def test_store_opens_by_any_url_of_libpq(server: Postgres) -> None:
     import psycopg
 
@@ -198,6 +201,7 @@ def test_store_opens_by_any_url_of_libpq(server: Postgres) -> None:
             assert session.execute(f'SELECT count(*) FROM "url {number}".log').fetchone()[0] > 0
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("hidden", ["pg_current_wal_lsn()", "pg_control_system()"])
 def test_store_of_plain_role_notices_failover_and_restore_where_functions_are_refused(
     server: Postgres, hidden: str
@@ -231,6 +235,7 @@ def test_store_of_plain_role_notices_failover_and_restore_where_functions_are_re
     assert renewed != secret
 
 
+@pytest.mark.deep
 def test_failover_of_the_server_is_judged_by_what_the_process_knows(server: Postgres) -> None:
     with Replica(server) as second:
         store = open_store(f"{server.url},{second.folder}")
@@ -284,6 +289,7 @@ def holder_of(server: Postgres) -> int:
     return int(found[0].rpartition(" ")[2]) if found else 0
 
 
+@pytest.mark.deep
 def test_one_of_two_nodes_writes_and_all_writes_count_once(
     server: Postgres, tmp_path: Path
 ) -> None:

@@ -101,6 +101,7 @@ _OBSTACLES = {
 }  # fmt: skip
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("obstacle", _OBSTACLES)
 def test_erasure_waits_with_its_reason_while_writes_go_on(
     server: Postgres, schema: str, obstacle: str

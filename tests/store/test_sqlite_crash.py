@@ -58,11 +58,12 @@ def kill_in_rounds(url: str, rounds: int, seed: int) -> None:
             store.close()
 
 
+@pytest.mark.slow
 def test_store_survives_kill_at_random_moments(tmp_path: Path) -> None:
     kill_in_rounds(f"sqlite:///{tmp_path}/store.db", rounds=4, seed=2)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(1200)
 def test_store_survives_kill_at_many_random_moments(tmp_path: Path) -> None:
     kill_in_rounds(f"sqlite:///{tmp_path}/store.db", rounds=deep(60, usually=24), seed=3)

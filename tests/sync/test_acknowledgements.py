@@ -199,6 +199,7 @@ def test_idle_cluster_sends_no_acknowledgements(seed: int) -> None:
 # ------------------------------------------------------------------ whole engines
 
 
+@pytest.mark.slow
 def test_eviction_makes_members_acknowledge_without_delay() -> None:
     world = World(5)
     a, b, c = world.cluster("abc")

@@ -297,8 +297,9 @@ def test_random_graph_delivers_everything_after_link_failures(
         require_once(sender)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in (1, 2))]
 )
 def test_graph_of_low_degree_settles_to_one_copy_per_node(seed: int) -> None:
     size, steps = 12, (1, 2, 5)

@@ -24,7 +24,7 @@ def test_regions_get_each_delta_once_through_two_relays() -> None:
     assert seen.p99_ms < 1.2 * (seen.direct_p99_ms + 2 * 1.5)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(2))
 def test_rings_settle_to_few_copies(seed: int) -> None:
     seen = measure(Case("rings", 24, all_to_all=5, writes=600), seed=seed)

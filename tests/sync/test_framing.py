@@ -17,7 +17,7 @@ from tests.depth import deep
 from tests.sync.fuzz_receive import attack, corpus, kinds
 
 LIMIT = 1 << 20
-SLOW = (pytest.mark.slow, pytest.mark.timeout(600))
+SLOW = (pytest.mark.deep, pytest.mark.timeout(600))
 
 
 def test_corpus_contains_every_message() -> None:

@@ -201,6 +201,7 @@ def test_memory_around_the_limit_does_not_put_off_transfers() -> None:
     assert small.value("key0") is None
 
 
+@pytest.mark.slow
 def test_state_that_was_taken_ends_the_wait_for_memory_while_peers_write() -> None:
     cluster = Cluster(10)
     slow = replace(CONFIG, credit_bytes=1 << 14, chunk_entries=40, turn_bytes=1 << 12)

@@ -48,6 +48,7 @@ def test_new_member_keeps_up_while_all_others_write() -> None:
     assert lag <= 2, "deltas behind, after a second as a member"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_admitted", [True, False])
 def test_long_gap_of_interdependent_batches_is_transferred_at_most_twice(is_admitted: bool) -> None:
     cluster = Cluster(2)

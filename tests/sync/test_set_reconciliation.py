@@ -64,7 +64,7 @@ def test_comparison_finds_exact_difference(
 
 @pytest.mark.parametrize(
     ("size", "differing"),
-    [(20_000, 5), (20_000, 200), pytest.param(100_000, 1_000, marks=pytest.mark.slow)],
+    [(20_000, 5), (20_000, 200), pytest.param(100_000, 1_000, marks=pytest.mark.deep)],
 )
 @pytest.mark.parametrize("spread", [1, 20])
 def test_comparison_bytes_grow_with_difference_not_with_sets(

@@ -48,7 +48,7 @@ def test_snapshot_is_exact_during_concurrent_writes(config: SyncConfig) -> None:
     assert race(0, config), "nothing raced"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("config", [SLOW, SLOW_DIFFERENCE], ids=["whole", "difference"])
 def test_many_snapshots_are_exact_during_concurrent_writes(config: SyncConfig) -> None:
@@ -108,6 +108,7 @@ def scribble(cluster: Cluster, nodes: list[SyncNode], times: int) -> None:
             node.operate("counter", "count", "increment", 1)
 
 
+@pytest.mark.slow
 def test_difference_transfers_only_changed_entries() -> None:
     cluster = Cluster(3)
     a, b = (cluster.node(replica, config=DIFFERENCE) for replica in (1, 2))

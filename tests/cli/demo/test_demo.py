@@ -69,6 +69,7 @@ def check(report: dict[str, Any]) -> None:
     assert by_space["team", "manual"]["value"] is None
 
 
+@pytest.mark.deep
 def test_short_demo_converges_and_settles_every_question(
     run: Run, data_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,7 +83,7 @@ def test_short_demo_converges_and_settles_every_question(
     assert list(data_folder.iterdir()) == [], "the demo left its data"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_demo_converges_and_settles_every_question(short_folder: Path) -> None:
     done = demo("--json", "--seed", "3", folder=short_folder)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
@@ -92,7 +93,7 @@ def test_demo_converges_and_settles_every_question(short_folder: Path) -> None:
     assert list(short_folder.iterdir()) == [], "the demo left its data"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_demo_spreads_input_over_regions_and_names_kept_folder(
     short_folder: Path,
 ) -> None:
@@ -140,7 +141,7 @@ def running(folder: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[psutil
             process.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_no_node_outlives_a_terminated_demo(short_folder: Path, number: int) -> None:
     with running(short_folder) as (process, nodes):
@@ -154,7 +155,7 @@ def test_no_node_outlives_a_terminated_demo(short_folder: Path, number: int) -> 
             assert list(short_folder.iterdir()) == [], "the demo left its data"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_demo_names_a_node_that_died(short_folder: Path) -> None:
     with running(short_folder) as (process, nodes):
         nodes[0].kill()

@@ -66,6 +66,7 @@ def held(memory: Memory) -> int:
     return len(table.slots["friends"])
 
 
+@pytest.mark.deep
 def test_recorded_files_are_imported_in_different_regions_at_once(
     shared_data: Path, short_folder: Path
 ) -> None:
@@ -105,6 +106,7 @@ def test_recorded_files_are_imported_in_different_regions_at_once(
     asyncio.run(scenario())
 
 
+@pytest.mark.deep
 def test_recorded_text_of_two_authors_is_replayed_on_two_replicas(
     shared_data: Path, short_folder: Path
 ) -> None:

@@ -96,6 +96,7 @@ def test_tool_runner_carries_out_calls_of_model() -> None:
     assert result["content"] == "File created successfully at: /memories/a.md"
 
 
+@pytest.mark.smoke
 def test_errors_reach_model() -> None:
     async def play() -> None:
         async with await Memory.open("memory:anthropic-errors") as memory:
@@ -160,5 +161,6 @@ def test_anything_but_files_is_refused_at_once() -> None:
             AsyncMemoryTool(memory.space("ada").files)  # type: ignore[arg-type]
 
 
+@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "anthropic.md").read_text(encoding="utf-8"), tmp_path)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import Shared, SyncMemory
 from crdtmem.integrations.anthropic import MemoryTool
 from tests.integrations.erasure import SECRET, erase_alice
 
 
+@pytest.mark.smoke
 def test_tool_over_files_of_a_session_marks_all_that_it_writes(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"
     note, long = "/memories/note.md", "/memories/long.md"

@@ -41,6 +41,7 @@ def test_store_passes_the_conformance_suite_of_the_sdk(memory: Shared) -> None:
     )
 
 
+@pytest.mark.smoke
 def test_entries_that_are_sent_again_count_once(memory: Shared) -> None:
     async def run() -> None:
         store = CrdtSessionStore(memory)
@@ -120,5 +121,6 @@ def test_session_is_resumed_in_another_region(
     asyncio.run(run())
 
 
+@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "claude.md").read_text(encoding="utf-8"), tmp_path) > 0

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import pytest
 from claude_agent_sdk import ClaudeAgentOptions, query
 
 from crdtmem import Shared
@@ -14,6 +15,7 @@ from tests.integrations.claude.test_session_store import stand_in
 from tests.integrations.erasure import SECRET, erase_alice
 
 
+@pytest.mark.smoke
 def test_erased_user_leaves_transcripts_and_events(tmp_path: Path, monkeypatch: Any) -> None:
     program, folder = stand_in(tmp_path, monkeypatch), tmp_path / "store"
     folder.mkdir()

@@ -77,6 +77,7 @@ def save(path: Path, text: str) -> None:
     new.rename(path)
 
 
+@pytest.mark.smoke
 def test_changes_travel_between_running_commands(node: NodeProcess, tmp_path: Path) -> None:
     one, two = folders(tmp_path)
     (one / "a.md").write_text("I like tea\n")
@@ -263,5 +264,6 @@ def test_forgotten_node_changes_nothing(node: NodeProcess, tmp_path: Path) -> No
     assert text_of(one / "a.md") == "new\n"
 
 
+@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "folder.md").read_text(encoding="utf-8"), tmp_path)

@@ -64,6 +64,7 @@ def take(settings: dict[str, Any], topic: str, count: int) -> list[Any]:
     return [(one.key(), one.value(), one.headers(), one.timestamp()[1]) for one in read]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("compression", COMPRESSIONS)
 def test_librdkafka_group_resumes_at_its_commit(address: str, compression: str) -> None:
     settings, topic = {"bootstrap.servers": address}, f"team.librdkafka.{compression}"

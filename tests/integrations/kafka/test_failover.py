@@ -98,6 +98,7 @@ class Moves:
         await eventually_answered(look, what, timeout_s=300)
 
 
+@pytest.mark.smoke
 def test_kcat_produces_in_one_region_and_an_agent_reads_in_another(tmp_path: Path) -> None:
     async def kcat(node: NodeProcess, *options: str, given: str = "") -> str:
         command = program("kcat"), "-b", node.ready["kafka"], "-t", TOPIC, *options

@@ -50,6 +50,7 @@ from tests.servers import Kafka
 from tests.waiting import wait_until
 
 
+@pytest.mark.smoke
 def test_events_have_key_headers_and_time(server: Kafka) -> None:
     async def body(memory: Memory, follow: Follow) -> None:
         runs = memory.space("team").stream("runs")
@@ -89,6 +90,7 @@ def test_compacted_topic_has_what_keys_hold(server: Kafka) -> None:
     bridged(server, "values", body)
 
 
+@pytest.mark.smoke
 def test_messages_of_partitions_are_taken_in_order_and_once(server: Kafka) -> None:
     options = options_of(server)
 

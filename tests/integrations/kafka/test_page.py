@@ -11,6 +11,7 @@ from tests.readme import run_page
 from tests.servers import Kafka
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(300)  # It may have to start the broker.
 def test_page_runs(server: Kafka, tmp_path: Path) -> None:
     page = (ROOT / "docs" / "kafka.md").read_text(encoding="utf-8")

@@ -47,6 +47,7 @@ async def add(store: CrdtStore, key: str, name: str) -> None:
     await store.aput(_DOCS, key, item.value)
 
 
+@pytest.mark.smoke
 def test_puts_of_two_regions_are_kept_also_during_a_cut(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         stores = CrdtStore(here), CrdtStore(there)
@@ -148,6 +149,7 @@ def trip_graph(saver: CrdtSaver) -> Any:
     return builder.compile(checkpointer=saver)
 
 
+@pytest.mark.smoke
 def test_interrupted_graph_goes_on_in_another_region(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         config = {"configurable": {"thread_id": "trip"}}

@@ -42,6 +42,7 @@ def said(graph: Any, thread: str) -> list[str]:
     return state.values.get("said", [])  # type: ignore[no-any-return]
 
 
+@pytest.mark.smoke
 def test_erased_user_leaves_threads_and_events(tmp_path: Path) -> None:
     with Shared(tmp_path / "agents.db") as memory, CrdtEvents(memory) as events:
         saver = CrdtSaver(memory)
@@ -87,6 +88,7 @@ def test_writer_of_another_process_keeps_the_persons_of_a_thread() -> None:
         assert not memory.run(lambda held: held.spaces())
 
 
+@pytest.mark.smoke
 def test_erased_user_leaves_items(tmp_path: Path) -> None:
     with Shared(tmp_path / "agents.db") as memory:
         store = CrdtStore(memory, about=("users", "{user_id}"))

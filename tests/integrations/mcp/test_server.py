@@ -61,6 +61,7 @@ def test_server_without_options_keeps_memories_for_all_projects(tmp_path: Path) 
     run(body)
 
 
+@pytest.mark.smoke
 def test_memories_are_shared_with_other_clients_of_the_node(tmp_path: Path) -> None:
     async def body() -> None:
         with NodeProcess(tmp_path) as node:

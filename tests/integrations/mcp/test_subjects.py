@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import MovedFacts, Shared, attach
 from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.mcp.serving import connected, result_of, run
 
 
+@pytest.mark.smoke
 def test_server_of_one_user_marks_all_that_it_writes(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"
 

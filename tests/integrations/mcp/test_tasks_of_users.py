@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from crdtmem import attach
 from tests.integrations.mcp.serving import connected, result_of, run
 
@@ -13,6 +15,7 @@ def _server(store: str, user: str, *options: str) -> Any:
     return connected("--node", store, "--space", "team", "--user", user, *options)
 
 
+@pytest.mark.smoke
 def test_agent_gets_its_own_tasks_first_and_never_those_about_another_user(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
 

@@ -83,6 +83,7 @@ def texts(answer: Any) -> set[str]:
     return {memory["memory"] for memory in answer["results"]}
 
 
+@pytest.mark.smoke
 def test_memory_is_added_read_changed_and_deleted(client_of: Clients) -> None:
     client = client_of("life")
     said = [{"role": "system", "content": "Be kind"}, {"role": "user", "content": "I like tea"}]
@@ -105,6 +106,7 @@ def test_host_without_its_path_is_explained(node: NodeProcess) -> None:
         MemoryClient(api_key="none", host=node.ready["http"], client=http)
 
 
+@pytest.mark.smoke
 def test_search_returns_as_many_as_asked_for(client_of: Clients) -> None:
     client = client_of("counts")
     client.add([{"role": "user", "content": f"I like book {one}"} for one in "abc"], user_id="ada")
@@ -345,5 +347,6 @@ def test_page_names_every_method() -> None:
     assert set(re.findall(r"`([\w.]+)`", refused)) >= UNSERVED.keys()
 
 
+@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "mem0.md").read_text(), tmp_path) > 1

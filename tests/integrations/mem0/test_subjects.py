@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import httpx
+import pytest
 from mem0 import MemoryClient
 
 from crdtmem import Shared
@@ -12,6 +13,7 @@ from tests.integrations.erasure import SECRET, erase_alice
 from tests.node.processes import NodeProcess
 
 
+@pytest.mark.smoke
 def test_erased_user_leaves_memories(tmp_path: Path) -> None:
     with (
         NodeProcess(tmp_path, "--http=127.0.0.1:0") as node,

@@ -71,6 +71,7 @@ def written(memory: Shared, events: CrdtEvents) -> list[Any]:
     return memory.run(lambda held: held.space("runs").stream("events").read()).events
 
 
+@pytest.mark.smoke
 @repeats_run_sync
 def test_calls_handoffs_and_approvals_are_events(memory: Shared, events: CrdtEvents) -> None:
     buying = ScriptedModel(

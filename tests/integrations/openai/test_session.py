@@ -80,6 +80,7 @@ def test_items_beyond_a_transaction_are_kept_whole_and_deleted_without_a_rest(
     asyncio.run(run())
 
 
+@pytest.mark.smoke
 def test_runs_on_several_loops_continue_one_conversation(memory: Shared) -> None:
     answers = ("Hello Ada!", "Ada.", "Again: Ada.")
     model = ScriptedModel([[assistant_message(text)] for text in answers])
@@ -198,5 +199,6 @@ def test_arguments_that_would_fail_in_a_run_are_refused() -> None:
         CrdtSession("a", memory, space="team")
 
 
+@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "openai.md").read_text(encoding="utf-8"), tmp_path) > 0

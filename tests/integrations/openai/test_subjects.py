@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import pytest
 from agents import Agent, RunConfig, Runner, function_tool
 from agents.testing import ScriptedModel, assistant_message, function_call
 from agents.tracing import set_trace_processors
@@ -22,6 +23,7 @@ def note(text: str) -> str:
     return text
 
 
+@pytest.mark.smoke
 @repeats_run_sync
 def test_erased_user_leaves_sessions_and_events(tmp_path: Path) -> None:
     with Shared(tmp_path / "agents.db") as memory, CrdtEvents(memory) as events:

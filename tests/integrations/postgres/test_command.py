@@ -37,6 +37,7 @@ def command(store: str, *arguments: str) -> list[str]:
     return [sys.executable, "-m", "crdtmem", "bridge", f"--node={store}", *arguments]
 
 
+@pytest.mark.smoke
 def test_once_copies_all_and_ends(server: Postgres, tables: Any, store: str) -> None:
     asked = command(store, server.url, "--once", "--json", "--type=register")
     done = subprocess.run(asked, env=ENVIRONMENT, capture_output=True, text=True, check=True)

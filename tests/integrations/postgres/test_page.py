@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
+
 from crdtmem import Memory
 from crdtmem.integrations.bridge.follower import Follower
 from crdtmem.integrations.bridge.postgres import open_target
@@ -13,6 +15,7 @@ from tests.integrations.postgres.server import Postgres, rows
 from tests.memories import fresh_url, with_memory
 
 
+@pytest.mark.smoke
 def test_queries_of_page_find_facts(server: Postgres, tables: Any) -> None:
     needs("micromamba")
     page = (ROOT / "docs" / "postgres.md").read_text(encoding="utf-8")

@@ -24,6 +24,7 @@ def tickets(tables: Any) -> None:
     tables.execute("CREATE TABLE tickets(id int PRIMARY KEY, title text)")
 
 
+@pytest.mark.smoke
 def test_rows_that_are_there_come_first_then_each_change(server: Postgres, tables: Any) -> None:
     async def body(memory: Memory, take: Take) -> None:
         tables.execute("INSERT INTO tickets SELECT i, 'old' FROM generate_series(1, 3) AS i")
@@ -48,6 +49,7 @@ def test_rows_that_are_there_come_first_then_each_change(server: Postgres, table
     assert rows(tables, "SELECT count(*) FROM crdtmem.crdtmem_outbox") == [0]
 
 
+@pytest.mark.smoke
 def test_rows_become_values_and_facts_of_their_keys(server: Postgres, tables: Any) -> None:
     columns = """a int, "b %" text, n numeric, PRIMARY KEY (a, "b %")"""
     tables.execute(f"""CREATE TABLE "Odd %s ""x"({columns})""")

@@ -43,6 +43,7 @@ def bridged(url: Any, body: Callable[[Memory, Follow], Awaitable[None]], **optio
     with_memory(fresh_url(), run)
 
 
+@pytest.mark.smoke
 def test_facts_join_with_tables_of_application(server: Postgres, tables: Any) -> None:
     tables.execute("CREATE TABLE customers(name text PRIMARY KEY, city text)")
     tables.execute("INSERT INTO customers VALUES ('ada', 'Rome'), ('bob', 'Oslo')")
@@ -63,6 +64,7 @@ def test_facts_join_with_tables_of_application(server: Postgres, tables: Any) ->
     ]
 
 
+@pytest.mark.smoke
 def test_vectors_find_nearest_fact(server: Postgres, tables: Any) -> None:
     needs("micromamba")
 
@@ -408,6 +410,7 @@ def test_password_is_in_no_message(server: Postgres, caplog: pytest.LogCaptureFi
 # ---------------------------------------------------------------------- pools, leases, restarts
 
 
+@pytest.mark.smoke
 def test_bridge_works_through_pgbouncer_and_shared_pool(server: Postgres, tables: Any) -> None:
     async def body(memory: Memory, follow: Follow) -> None:
         async with memory.transaction() as transaction:

@@ -11,6 +11,7 @@ from tests.readme import blocks, run_page
 from tests.servers import Redis, program
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(300)  # It starts a node and eleven commands.
 @pytest.mark.usefixtures("keys")
 def test_page_runs(server: Redis, tmp_path: Path) -> None:
@@ -20,6 +21,7 @@ def test_page_runs(server: Redis, tmp_path: Path) -> None:
     assert run_page(page.replace("$ redis-cli", f"$ {client} -s {server.socket}"), tmp_path)
 
 
+@pytest.mark.smoke
 def test_report_on_page_about_bridges_has_lines_that_page_about_redis_checks() -> None:
     def report_of(name: str) -> list[str]:
         found = blocks((ROOT / "docs" / name).read_text(encoding="utf-8"))

@@ -52,6 +52,7 @@ def bridged(server: Redis, body: Callable[[Memory, Callable[..., Awaitable[None]
     with_memory(fresh_url(), run)
 
 
+@pytest.mark.smoke
 def test_values_have_expected_keys_and_types(server: Redis, keys: Any) -> None:
     async def body(memory: Memory, follow: Any) -> None:
         team = memory.space("team")
@@ -100,6 +101,7 @@ def test_facts_are_listed_by_user_until_they_are_deleted(server: Redis, keys: An
     assert len(keys.keys("crdtmem:team:fact:*")) == keys.scard("crdtmem:team:user:bob") == 1
 
 
+@pytest.mark.smoke
 def test_changes_deletions_and_expiry_reach_redis(server: Redis, keys: Any) -> None:
     async def body(memory: Memory, follow: Any) -> None:
         team = memory.space("team")

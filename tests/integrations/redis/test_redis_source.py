@@ -69,6 +69,7 @@ def add(keys: Any, *numbers: int, own_ids: bool = False, **more: Any) -> None:
         keys.xadd("orders", {"n": number, **more}, id=f"1-{number % 100}" if own_ids else "*")
 
 
+@pytest.mark.smoke
 @pytest.mark.usefixtures("counting")
 @settings(max_examples=examples(48), suppress_health_check=list(HealthCheck), deadline=None)
 @given(st.lists(st.tuples(_STEPS, st.integers(0, 4)), min_size=6, max_size=25))

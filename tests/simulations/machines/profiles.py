@@ -1,10 +1,10 @@
-"""Defines the length of rule-based tests: short in default runs, long in slow ones.
+"""Defines the length of rule-based tests: short in ``.ci/run``, long in ``.ci/run deep``.
 
 Each rule-based machine becomes two test cases with the same rules. The small one is derandomised,
 so it gives the same result until the code changes. It does not shrink failures. The deep one is
-marked ``slow``, shrinks a failure and prints how to reproduce it. It runs half of its
+marked ``deep``, shrinks a failure and prints how to reproduce it. It runs half of its
 examples; ``CRDTMEM_DEEP`` in the environment runs all, multiplies them and draws new ones each
-time. Where property tests run in depth, only the deep case runs.
+time.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import RuleBasedStateMachine
 
-from tests.depth import HUNTING, THOROUGH
+from tests.depth import HUNTING
 from tests.depth import deep as times
 
 DEEP_TIMEOUT_S = 3_600
@@ -29,18 +29,17 @@ _COMMON: dict[str, Any] = {
 
 
 def small(machine: type[RuleBasedStateMachine], *, examples: int, steps: int) -> Any:
-    """Return the test case for default runs: few examples, always the same."""
-    if THOROUGH:
-        return None
+    """Return the test case for the short run: few examples, always the same."""
     phases = (Phase.explicit, Phase.generate)
-    return _case(machine, "small", examples, steps, derandomize=True, database=None, phases=phases)
+    case = _case(machine, "small", examples, steps, derandomize=True, database=None, phases=phases)
+    return pytest.mark.smoke(case)
 
 
 def deep(machine: type[RuleBasedStateMachine], *, examples: int, steps: int) -> Any:
-    """Return the test case for slow runs: many long examples, new ones each time if hunting."""
+    """Return the test case for the deep run: many long examples, new ones each time if hunting."""
     more = {} if HUNTING else {"derandomize": True, "database": None}
     case = _case(machine, "deep", times(examples, usually=examples // 2), steps, **more)
-    return pytest.mark.timeout(DEEP_TIMEOUT_S)(pytest.mark.slow(case))
+    return pytest.mark.timeout(DEEP_TIMEOUT_S)(pytest.mark.deep(case))
 
 
 def _case(
