@@ -896,8 +896,9 @@ class SyncFacts(SyncFactsRead):
 
         With a ``key`` the scope has one fact under it, and a new statement replaces the former: use
         a key for what can change. Without one, equal statements are one fact, also of different
-        authors, unless their ``valid_at`` differs. So a retry adds nothing. A statement without
-        text and object retracts the fact.
+        authors, unless their ``valid_at`` differs. So a retry adds nothing. No other statement is
+        replaced: if the fact was updated since, its first statement becomes a new fact. A statement
+        without text and object retracts the fact.
 
         With ``extract``, the first argument is a list of messages, and the result is a list.
         ``extract(messages)`` usually asks a model, and returns texts, or dicts of fields and
