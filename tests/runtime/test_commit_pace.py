@@ -90,12 +90,17 @@ def test_writers_that_follow_a_lone_one_share_commits() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_commits_return_to_the_thread_while_the_disk_is_slow() -> None:
+def test_commits_return_to_the_thread_while_the_disk_is_slow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def body(memory: Memory) -> None:
         space, pace = memory.space("s"), memory.runtime._pace
         await space.put("k", 0)
         on_loop = _threads_of_commits(memory)
         pace.note(20_000)
+        # The disk is quick again. On a busy machine the measured times would stay long.
+        note = CommitPace.note
+        monkeypatch.setattr(CommitPace, "note", lambda pace, _: note(pace, 50))
         for number in range(50):
             await space.put("k", number)
         assert on_loop.index(True) > 10
