@@ -30,6 +30,7 @@ from crdtmem.crdt.features import FOR_PERSON, NEEDS
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.timestamps import Moment, microseconds
+from crdtmem.crdt.version_vector import context_of_observed
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
@@ -272,8 +273,10 @@ class Tasks(Generic[R]):
         try:
             written: Any = register.set(held, **seen)
             await written
-        except (ConditionFailed, Forbidden):
+        except (ConditionFailed, Forbidden) as error:
             # Another caller may have been quicker, and a worker may even hold its task by now.
+            if "observed" in error.details:
+                await register.read(at_least=context_of_observed(error.details["observed"]))
             found = await self.get(name)
             if found is None:
                 raise

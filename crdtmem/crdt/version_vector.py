@@ -305,6 +305,18 @@ AnyObserved: TypeAlias = Observed | str
 """An observation, or its text."""
 
 
+def context_of_observed(observed: str) -> Context:
+    """Return a context that covers the entries which a condition found.
+
+    These may not be durable yet, and so invisible: without waiting for them, the next attempt would
+    read the old entries and fail again.
+    """
+    vector = VersionVector()
+    for dot in Observed.parse(observed).dots:
+        vector.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+    return Context(vector)
+
+
 class Beginning(NamedTuple):
     """The beginning of a cut history: deltas up to ``vector`` are no longer held one by one.
 

@@ -42,13 +42,18 @@ from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, FactType, claim_digest, content_of, repeats
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
+from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement, is_same_statement
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.spelling import is_within, same_text
 from crdtmem.crdt.verdicts import RELATIONS
-from crdtmem.crdt.version_vector import AnyObserved, Context, Observed, VersionVector
+from crdtmem.crdt.version_vector import (
+    AnyObserved,
+    Context,
+    Observed,
+    context_of_observed,
+)
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.index import Position, check_scopes
@@ -503,7 +508,7 @@ class Facts(FactsRead):
             if "observed" not in error.details:
                 # The write failed for lack of trust, so another attempt cannot help.
                 raise
-            return _context_of(error.details["observed"])
+            return context_of_observed(error.details["observed"])
 
     async def _apply(self, operation: Operation) -> Committed | None:
         """Commit an operation, or add it to the open transaction and return ``None``."""
@@ -978,18 +983,6 @@ def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:
     """Return a token without the claims of a fact's rivals, which ``conflicts`` adds to it."""
     rivals = {parse_dot(claim.dot) for claim in fact.rivals.values()}
     return Observed(Observed.of(expect).dots - rivals)
-
-
-def _context_of(observed: str) -> Context:
-    """Return a context that covers the claims which a condition found.
-
-    These may not be durable yet, and so invisible: without waiting for them, the next attempt would
-    read the old claims and fail again.
-    """
-    vector = VersionVector()
-    for dot in Observed.parse(observed).dots:
-        vector.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
-    return Context(vector)
 
 
 def _condition_failed(fact: Fact) -> ConditionFailed:
