@@ -97,6 +97,7 @@ class HarnessView:
         self._table = replica.state.table(SPACE, datatype.code)
         self._stamp = stamp
         self._trust_ordered = trust_ordered or datatype.trust_ordered
+        self.restores = False
 
     @property
     def field_count(self) -> int:

@@ -509,7 +509,7 @@ def test_events_go_to_an_s3_server_and_back(tmp_path: Path, monkeypatch) -> None
         with_memory(f"sqlite:///{tmp_path}/a.db", scene, archive="s3://bucket/events")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_request_without_an_answer_is_given_up_at_its_first_time_out(monkeypatch) -> None:
     asked = []
     with socket.create_server(("127.0.0.1", 0)) as server:
