@@ -166,6 +166,7 @@ CAPABILITIES: dict[str, Capability] = {
         _module("kubernetes_validate"), True, "pip install '.[deploy]'"
     ),
     "npm": Capability(_command("npm"), True, "install Node.js with npm"),
+    "valgrind": Capability(_command("valgrind"), True, "apt-get install valgrind"),
     "nft": Capability(_command("nft"), True, "apt-get install nftables"),
     "root": Capability(lambda: os.geteuid() == 0, False, "run as root, to mount file systems"),
 }

@@ -49,7 +49,7 @@ def measure(given: argparse.Namespace) -> tuple[list[Row], dict[str, Any]]:
     known = {item.name for item in fields(plan)}
     asked = {
         name: getattr(given, name)
-        for name in ("directory", "part", "plot", "rounds", "against", "only")
+        for name in ("directory", "part", "plot", "rounds", "against", "instructions", "only")
     }
     chosen = {name: value for name, value in asked.items() if value and name in known}
     rows, about = suite.run(replace(plan, **chosen))
@@ -72,6 +72,9 @@ def main() -> int:
         help="one part of the suite service alone",
     )
     parser.add_argument("--against", default="", help="a release's wheel, for kernel, tenants, wan")
+    parser.add_argument(
+        "--instructions", action="store_true", help="kernel --against counts them, with valgrind"
+    )
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
         "--only", default="", help="parts of streams, tenants or wan, such as batches,redis"

@@ -4,7 +4,7 @@ Every measurement is a process of its own on one processor. The systems alternat
 the median of the rounds. crdtmem's wall time includes fsyncs, notifications and the digest, while
 the peers work in memory only.
 
-``--against`` measures only writes and reads, by turns with a release, in a minute or less.
+``--against`` compares writes, reads and joins with a release instead: see ``releases``.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
+from tests.bench.releases import instruction_rows, time_rows
 from tests.bench.report import Row, show_progress
 from tests.bench.shapes import SHAPES
 
@@ -32,8 +33,6 @@ RECOVERY_LIMIT_S = 5.0
 PAUSE_LIMIT_MS = 20.0
 # Beyond the caches of the bare dictionary, three objects per entry are touched for its one.
 SCALING_ALLOWANCE = 2.0
-RELEASE_RATIO = 0.92
-"""Small losses add up: a release may not be quicker by more than this."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +47,7 @@ class Plan:
     directory: str = ""
     core: int = 1
     against: str = ""
+    instructions: bool = False
 
     @classmethod
     def quick(cls, directory: str = "") -> Plan:
@@ -88,7 +88,7 @@ def worker(plan: Plan, *task: object) -> dict[str, Any]:
 def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the suite; return its rows, and what they were measured on."""
     if plan.against:
-        return release_rows(plan), {"rounds": plan.rounds}
+        return release_rows(plan), {"rounds": plan.rounds, "load": round(os.getloadavg()[0], 2)}
     rows: list[Row] = []
     for shape in SHAPES.values():
         samples = {system: Samples() for system in SYSTEMS}
@@ -104,35 +104,13 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
 
 
 def release_rows(plan: Plan) -> list[Row]:
-    """Return the processor time of writes and reads, compared with the release in a wheel."""
-    trial = Path(__file__).with_name("release_trial.py")
-    found: dict[str, list[dict[str, float]]] = {"release": [], "now": []}
+    """Return the costs of the hot paths, compared with the release in a wheel."""
     with tempfile.TemporaryDirectory(prefix="crdtmem-release-") as folder:
         with ZipFile(plan.against) as wheel:
             wheel.extractall(folder)
-        for number in range(plan.rounds):
-            show_progress(f"round {number + 1} of {plan.rounds}")
-            for which, path in (("release", folder), ("now", str(ROOT))):
-                # ``-P`` keeps the folder of the trial off the path.
-                done = subprocess.run(
-                    [sys.executable, "-P", str(trial)],
-                    env=os.environ | {"PYTHONPATH": path},
-                    capture_output=True,
-                    text=True,
-                    check=True,
-                )
-                found[which].append(json.loads(done.stdout))
-    return [
-        Row(
-            what,
-            min(sample[what] for sample in found["now"]),
-            "µs of cpu",
-            "release",
-            min(sample[what] for sample in found["release"]),
-            RELEASE_RATIO,
-        )
-        for what in found["now"][0]
-    ]
+        if plan.instructions:
+            return instruction_rows(Path(folder))
+        return time_rows(Path(folder), plan.rounds)
 
 
 def compared(title: str, samples: dict[str, Samples], *, reads: bool) -> list[Row]:

@@ -3,14 +3,17 @@
 The store is durable, with a subscriber and a digest. Local updates come from 64 concurrent
 committers, whose transactions share commits. The subscriber reads every batch. The digest is read
 at the end, so that its deferred work is included. Joins are of batches with one transaction each,
-and end when all are published, and so durable.
+and end when all are published, and so durable. Only nodes join, and a node tunes the garbage
+collector of its process from the start, so joins are measured after ``become_node``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from importlib import import_module
+from importlib.util import find_spec
 from itertools import count
 from typing import Any
 
@@ -25,6 +28,7 @@ from tests.bench.shapes import Shape
 
 COMMITTERS = 64
 SPACE = ("bench",)
+_TUNING = "crdtmem.runtime.process_tuning"
 _names = count(1)
 
 Transactions = list[dict[str, Any]]
@@ -99,7 +103,14 @@ async def captured(shape: Shape, transactions: Transactions) -> list[bytes]:
         return batches
 
 
-async def joined(url: str, batches: list[bytes]) -> Timing:
+def become_node() -> None:
+    """Tune the garbage collector as a node does, for all memories that are opened from now on."""
+    # Version 0.3.0, with which joins are compared, tunes every process.
+    if find_spec(_TUNING) is not None:
+        import_module(_TUNING).own_process()
+
+
+async def joined(url: str, batches: list[bytes], measured: Callable[[], Any] = timed) -> Timing:
     """Join a replica's batches into a new store; return once all are published."""
     last = decode_batch(batches[-1], known_fields=NESTED).header
     async with subscribed(url) as memory:
@@ -108,7 +119,7 @@ async def joined(url: str, batches: list[bytes]) -> Timing:
         first = decode_batch(batches[0], known_fields=NESTED).header
         replica.state.vector[first.replica] = first.first - 1
         replica.tips[first.replica] = (first.first - 1, first.previous_hash)
-        with timed() as timing:
+        with measured() as timing:
             for index, data in enumerate(batches):
                 _, effects = replica.offer(decode_batch(data, known_fields=NESTED))
                 runtime.apply(effects)

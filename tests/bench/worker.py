@@ -14,6 +14,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,7 @@ from crdtmem.runtime.checkpoints import Checkpointer
 from tests.bench import past, subject
 from tests.bench.clocks import collections_watched, pin, timed
 from tests.bench.peers import PEERS
-from tests.bench.shapes import PER_TRANSACTION, SHAPES
+from tests.bench.shapes import PER_TRANSACTION, SHAPES, Shape
 
 Result = dict[str, Any]
 
@@ -38,36 +39,37 @@ def sizes(updates: list[bytes], operations: int) -> Result:
 
 
 def measure(system: str, shape_name: str, operations: int, directory: Path) -> Result:
-    """Write, read and join one shape with one system, after a warm-up of a tenth of it."""
-    warm = directory / "warm"
-    warm.mkdir()
-    measure_once(system, shape_name, max(operations // 10, 4 * PER_TRANSACTION), warm)
-    gc.collect()
-    return measure_once(system, shape_name, operations, directory)
+    """Write, read and join one shape with one system, each after a warm-up of a tenth of it."""
+    shape, result = SHAPES[shape_name], {}
+    steps = (_write_and_read, _join) if system == "crdtmem" else (partial(_with_peer, system),)
+    for step in steps:
+        for size in (max(operations // 10, 4 * PER_TRANSACTION), operations):
+            transactions = shape.transactions(size)
+            gc.collect()
+            with tempfile.TemporaryDirectory(dir=directory) as folder:
+                result |= step(shape, transactions, f"sqlite:///{folder}/store.db")
+    return result
 
 
-def measure_once(system: str, shape_name: str, operations: int, directory: Path) -> Result:
-    """Write, read and join one shape with one system, without a warm-up."""
-    shape = SHAPES[shape_name]
-    transactions = shape.transactions(operations)
+def _write_and_read(shape: Shape, transactions: subject.Transactions, url: str) -> Result:
+    writing, reading = asyncio.run(subject.written(url, shape, transactions))
+    operations = len(transactions) * PER_TRANSACTION
+    return {"write": writing.per(operations), "read": reading.per(operations)}
+
+
+def _join(shape: Shape, transactions: subject.Transactions, url: str) -> Result:
+    subject.become_node()
+    batches = asyncio.run(subject.captured(shape, transactions))
+    operations = len(transactions) * PER_TRANSACTION
+    return {
+        "join": asyncio.run(subject.joined(url, batches)).per(operations),
+        "wire": sizes([subject.framed(batch) for batch in batches], operations),
+    }
+
+
+def _with_peer(system: str, shape: Shape, transactions: subject.Transactions, _: str) -> Result:
     operations = len(transactions) * PER_TRANSACTION
     keys = [key for items in transactions for key in items]
-    if system == "crdtmem":
-
-        async def run() -> Result:
-            writing, reading = await subject.written(
-                f"sqlite:///{directory}/local.db", shape, transactions
-            )
-            batches = await subject.captured(shape, transactions)
-            joining = await subject.joined(f"sqlite:///{directory}/join.db", batches)
-            return {
-                "write": writing.per(operations),
-                "read": reading.per(len(keys)),
-                "join": joining.per(operations),
-                "wire": sizes([subject.framed(batch) for batch in batches], operations),
-            }
-
-        return asyncio.run(run())
     make = PEERS[system]
     peer = make(shape)
     with timed() as writing:
@@ -150,6 +152,7 @@ def at_size(number: int, directory: Path) -> Result:
         async with subject.subscribed(f"sqlite:///{directory}/local.db") as memory:
             putting = await subject.write(memory, shape, fresh)
             getting = subject.read(memory, keys)
+        subject.become_node()
         batches = await subject.captured(shape, fresh)
         joining = await subject.joined(f"sqlite:///{directory}/join.db", batches)
         return {
