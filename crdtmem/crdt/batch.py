@@ -169,6 +169,8 @@ class Batch:
         """Return ``(id, order, metadata, segments)`` of the transactions with an operation id."""
         found = []
         transactions, count = self.transactions, len(self.transactions)
+        if count == 1 and not transactions[0][2]:
+            return []
         for following, (order, _, metadata, first) in enumerate(transactions, 1):
             identity = metadata.get("i") if metadata else None
             if type(identity) is bytes:
@@ -301,8 +303,8 @@ def _decode(
     if foreign:
         _check(all(type(other) is int and other > 0 for other in foreign), "the replica table")
         _check(len(set(replicas)) == len(replicas), "the replica table")
-    required = _dependencies(dependencies, replicas)
-    names = [_space_name(name) for name in spaces]
+    required = VersionVector() if dependencies == () else _dependencies(dependencies, replicas)
+    names = _space_names(spaces)
     header = BatchHeader(replica, first, count, previous, region, required)
     transactions: list[tuple[int, int, Metadata, int]] = []
     segments: list[Segment] = []
@@ -322,7 +324,8 @@ def _decode(
             segment = decode_segment(part, names, replicas, dot, stamp, shared, known_fields)
             segments.append(segment)
             dot += segment.count
-    _check(dot - start == count, "the number of deltas")
+    if dot - start != count:
+        raise ValueError("the number of deltas is malformed")
     return Batch(header, transactions, segments, data, hashed or hash_of(data))
 
 
@@ -332,17 +335,19 @@ def _check(fine: bool, what: str) -> None:
 
 
 def _dependencies(numbers: Any, replicas: tuple[int, ...]) -> VersionVector:
-    if numbers == ():
-        return VersionVector()
     dots = _dots(numbers, replicas)
     required = VersionVector((dot >> SEQUENCE_BITS, dot & SEQUENCE_MASK) for dot in dots)
     _check(replicas[0] not in required and 0 not in required.values(), "the dependencies")
     return required
 
 
-def _space_name(name: Any) -> SpaceName:
-    _check(type(name) is tuple and set(map(type, name)) <= _STR_ONLY, "a space's name")
-    return name  # type: ignore[no-any-return]
+def _space_names(names: Any) -> list[SpaceName]:
+    # Plain loops: most batches have one space with few labels.
+    for name in names:
+        for label in name if type(name) is tuple else (None,):
+            if type(label) is not str:
+                raise ValueError("a space's name is malformed")
+    return list(names)
 
 
 def _dots(numbers: Any, replicas: tuple[int, ...]) -> tuple[int, ...]:
@@ -367,8 +372,8 @@ def _dots_column(column: Any, count: int, replicas: tuple[int, ...], sequence: i
     if type(column) is bytes:
         distances = distances_of(column, count)
         # A sequence that does not fit the width of the distances exceeds them all.
-        if sequence >> 8 * distances.itemsize == 0:
-            _check(not lead_before(distances, sequence), "a column of dots")
+        if sequence >> 8 * distances.itemsize == 0 and lead_before(distances, sequence):
+            raise ValueError("a column of dots is malformed")
         return distances
     _check(type(column) is tuple and len(column) == count, "a column of dots")
     column = tuple([item if type(item) is int else _dots(item, replicas) for item in column])

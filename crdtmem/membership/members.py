@@ -494,9 +494,10 @@ class Epoch:
         if header.replica != self.own:
             self.has_news = True
             newest = self._known(header.replica).newest
-            newest.join(header.dependencies)
-            if header.last > newest.get(header.replica, 0):
-                newest[header.replica] = header.last
+            if header.dependencies:
+                newest.join(header.dependencies)
+            if (last := header.last) > newest.get(header.replica, 0):
+                newest[header.replica] = last
 
     def acknowledge(self, replica: int, vector: Mapping[int, int]) -> None:
         """Record that ``replica`` has durably joined ``vector``.

@@ -69,18 +69,18 @@ class Inbox:
         ``vector`` and ``tips`` are those of the joined state.
         """
         header = batch.header
-        replica = header.replica
+        replica, last = header.replica, header.last
         if replica in self.fenced:
             return OfferResult.FENCED
-        if header.last > self.cuts.get(replica, header.last):
+        if last > self.cuts.get(replica, last):
             return OfferResult.BEYOND_CUT
         joined = vector.get(replica, 0)
         waiting = self._waiting.get(replica)
         if header.first <= joined:
             tip_sequence, tip_hash = tips.get(replica, NO_TIP)
-            if header.last == tip_sequence and batch.hash != tip_hash:
+            if last == tip_sequence and batch.hash != tip_hash:
                 raise self.fork(replica, header.first)
-            if header.last > joined:
+            if last > joined:
                 raise self.fork(replica, header.first)
             return OfferResult.DUPLICATE
         if self.ends and self._is_void(batch):
@@ -175,14 +175,15 @@ class Inbox:
             for first in [first for first in waiting if first < expected]:
                 self.size -= len(waiting.pop(first).data)
             return None
-        if not vector.dominates(batch.header.dependencies):
+        header = batch.header
+        if header.dependencies and not vector.dominates(header.dependencies):
             return None
-        if batch.header.previous_hash != tips.get(replica, NO_TIP)[1]:
+        if header.previous_hash != tips.get(replica, NO_TIP)[1]:
             raise self.fork(replica, expected)
         del waiting[expected]
         self.size -= len(batch.data)
-        vector[replica] = batch.header.last
-        tips[replica] = (batch.header.last, batch.hash)
+        last = vector[replica] = header.last
+        tips[replica] = (last, batch.hash)
         return batch
 
     def clear(self) -> None:

@@ -21,7 +21,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, Mapping
-from operator import itemgetter
+from itertools import chain
+from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch
@@ -100,6 +101,7 @@ _FLIGHT_UNPACKS: Final = 32
 """A flight ends once it has unpacked so many tables: each takes as long as a hundred writes."""
 
 _order_of: Final = itemgetter(0)
+_transactions_of: Final = attrgetter("transactions")
 
 
 class Identity(NamedTuple):
@@ -291,8 +293,9 @@ class Replica(ReadSide):
             table.unpack()
             if number % _FLIGHT_UNPACKS == 0:
                 yield
-        for batch in flight.batches:
-            self.clock.receive(max(map(_order_of, batch.transactions)))
+        if flight.batches:
+            stamps = chain.from_iterable(map(_transactions_of, flight.batches))
+            self.clock.receive(max(map(_order_of, stamps)))
         if self.writable and (
             self.erased.erasures or (flight.batches and brings_erasure(flight.batches))
         ):
@@ -564,7 +567,10 @@ class Replica(ReadSide):
         assert flight is self.flight
         self.flight = None
         for batch in flight.batches:
-            self.facts.note_updates(batch.segments, flight.vector)
+            for segment in batch.segments:
+                if segment.datatype == FACT:
+                    self.facts.note_updates(batch.segments, flight.vector)
+                    break
         flight.overlay.publish()
         self.state.vector = flight.vector
         self.tips = flight.tips
