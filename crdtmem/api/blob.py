@@ -35,8 +35,17 @@ _TAG: Final = "$blob"
 _WRITES, _PARTS = "writes", "parts"
 """Names in the map: the writes with the time of their beginning, 0 once complete; and the parts."""
 
+_BEGUN: Final = "begun"
+"""Written with the first part. It shows whether that was erased, without a read of its bytes."""
+
 _PART_BYTES: Final = 512 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
+_QUICK_PART_US: Final = 500_000
+"""A transaction holds several parts only if the last one took less than this for each.
+
+A client repeats a transaction after a lost connection, so on a thin link it repeats one part.
+"""
+
 _PARTS_AT_ONCE: Final = 4
 _ATTEMPTS: Final = 10
 _ABANDONED_US: Final = 24 * 3_600 * 1_000_000
@@ -158,18 +167,29 @@ class Blob:
         size = written = 0
         held: list[bytes] = []
         begun: list[str] = []
+        step = 1
+
+        async def store_parts() -> None:
+            nonlocal written, step
+            begun[:], before_us = [name], self._backend.now_us()
+            steps = [self._map.set([_WRITES, name], begun_us)]
+            if not written:
+                steps.append(self._map.set([_PARTS, name, _BEGUN], True))
+            await self._commit([*steps, *self._parts(name, written, held[:step])], locally=True)
+            written += step
+            del held[:step]
+            step = at_once if self._backend.now_us() - before_us < step * _QUICK_PART_US else 1
+
         try:
             async for part in _cut(pieces, part_bytes):
                 if len(held) == at_once:
-                    begun = [name]
-                    begin = self._map.set([_WRITES, name], begun_us)
-                    await self._commit([begin, *self._parts(name, written, held)], locally=True)
-                    written += len(held)
-                    held = []
+                    await store_parts()
                 size += len(part)
                 check_size(size)
                 held.append(part)
-            if begun and await self._map.get([_PARTS, name, "0"]) is None:
+            while begun and len(held) > step:
+                await store_parts()
+            if begun and await self._map.get([_PARTS, name, _BEGUN]) is None:
                 await self._remove(begun)
                 return None
         except Unreachable:

@@ -34,6 +34,11 @@ _KEY_VARIABLE: Final = "CRDTMEM_KEY"
 NODE_VARIABLE: Final = "CRDTMEM_NODE"
 """Takes the place of ``--node``."""
 
+_USUAL_TIMEOUT_MS: Final = 10_000
+_TIMEOUT_HELP: Final = (
+    "How long to wait for the node: milliseconds, or a duration such as 30s. If it is not given, "
+    "the time in which bytes move on a slow link does not count."
+)
 _KEY_FILE: Final = "crdtmem.key_file"
 _TLS_FILES: Final = "crdtmem.tls_files"
 
@@ -106,9 +111,9 @@ def client_options(command: F, *, names_node: bool = False) -> F:
     timeout = click.option(
         "--timeout-ms",
         type=Duration(1, 86_400_000),
-        default=10_000,
+        default=_USUAL_TIMEOUT_MS,
         show_default=True,
-        help="How long to wait for the node: milliseconds, or a duration such as 30s.",
+        help=_TIMEOUT_HELP,
     )
     key = click.option(
         "--key-file",
@@ -216,9 +221,9 @@ def ask(
     The URL or path of a store (``sqlite:///agents.db``) opens it, also beside other processes that
     use it.
     """
-    store_url = named_store(node_url)
+    store_url, bound_ms = named_store(node_url), given_bound(timeout_ms)
     if store_url is not None:
-        return asyncio.run(_ask_store(work, store_url, timeout_ms))
+        return asyncio.run(_ask_store(work, store_url, bound_ms))
     # Imported late: some commands have these options and never connect.
     from crdtmem.client.client import connect
 
@@ -226,7 +231,7 @@ def ask(
     files = _given_tls_files(url, config_path)
 
     async def run() -> T:
-        async with await connect(url, timeout_ms=timeout_ms, key=key, **files) as client:
+        async with await connect(url, timeout_ms=bound_ms, key=key, **files) as client:
             return await work(client)
 
     coroutine: Coroutine[Any, Any, T] = run()
@@ -244,17 +249,25 @@ def ask(
         raise Unreachable(error.message, hint=hint, **error.details) from cause
 
 
+def given_bound(timeout_ms: int) -> int | None:
+    """Return the ``timeout_ms`` of a command's client: ``None`` unless the user has named one."""
+    context = click.get_current_context(silent=True)
+    source = None if context is None else context.get_parameter_source("timeout_ms")
+    is_usual = source in (None, ParameterSource.DEFAULT) and timeout_ms == _USUAL_TIMEOUT_MS
+    return None if is_usual else timeout_ms
+
+
 def connector(
     timeout_ms: int, config_path: str | None
 ) -> Callable[[Sequence[str]], Opening[Client]]:
     """Return a function that connects to other nodes with the key and certificates of a command."""
     from crdtmem.client.client import connect
 
-    key = given_key()
+    key, bound_ms = given_key(), given_bound(timeout_ms)
 
     def connected(urls: Sequence[str]) -> Opening[Client]:
         files = _given_tls_files(urls[0], config_path)
-        return connect(urls, timeout_ms=timeout_ms, key=key, **files)
+        return connect(urls, timeout_ms=bound_ms, key=key, **files)
 
     return connected
 
@@ -335,7 +348,7 @@ def _store_without_node(socket: str, config_path: str | None) -> str | None:
     return str(own) if own.is_file() else None
 
 
-async def _ask_store(work: Callable[[Client], Awaitable[T]], url: str, timeout_ms: int) -> T:
+async def _ask_store(work: Callable[[Client], Awaitable[T]], url: str, timeout_ms: int | None) -> T:
     """Run ``work`` with the memory of a store. Raises ``ConfigError`` if there is none."""
     from crdtmem.hosting.attach import attach
     from crdtmem.store import file_of

@@ -19,6 +19,7 @@ import click
 from crdtmem.cli.base import (
     _configured_url,
     _given_tls_files,
+    given_bound,
     given_key,
     machine_memory_url,
     node_options,
@@ -85,7 +86,7 @@ def _address(node_url: str | None, config_path: str | None) -> str:
 
 
 async def _open(
-    url: str, key: str | None, tls_files: Mapping[str, str | None], timeout_ms: int
+    url: str, key: str | None, tls_files: Mapping[str, str | None], timeout_ms: int | None
 ) -> MemoryProtocol:
     """Connect to a node, or open a store together with the other servers that use it."""
     # Imported with the first call of a tool, so that the server answers sooner.
@@ -200,8 +201,10 @@ def mcp_command(
         tasks=tasks or "common",
     )
 
+    bound_ms = given_bound(timeout_ms)
+
     def open_memory() -> Awaitable[MemoryProtocol]:
-        return _open(url, key, tls_files, timeout_ms)
+        return _open(url, key, tls_files, bound_ms)
 
     if where is None:
         asyncio.run(serve_stdio(open_memory, served))

@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 def connect(
     *node_urls: str | os.PathLike[str] | Iterable[str | os.PathLike[str]],
-    timeout_ms: int = 10_000,
+    timeout_ms: int | None = None,
     retry: bool = True,
     seen: AnyContext | None = None,
     key: str | None = None,
@@ -65,7 +65,8 @@ def connect(
       ``http://HOST:PORT`` or ``HOST:PORT`` of a node's HTTP port. Several, or a list of them, must
       be nodes of one cluster: the client uses the first that answers, and fails over to another
       when it loses that one. Of a memory with shards, name the nodes of any one shard.
-    - ``timeout_ms`` bounds every call, in addition to the time-out of the call itself.
+    - ``timeout_ms`` bounds every call, in addition to the time-out of the call itself. Without it,
+      the node has 10 seconds, and the time in which bytes move on a slow link does not count.
     - ``retry=False`` makes a lost connection raise ``Unreachable`` at once. By default the client
       reconnects and repeats unanswered calls, and a repeated write counts once.
     - ``seen`` is ``client.seen`` of an earlier client. Nodes that lack it are not used.
@@ -114,7 +115,7 @@ class Client(ClusterClient):
     def __init__(
         self,
         *node_urls: str | os.PathLike[str] | Iterable[str | os.PathLike[str]],
-        timeout_ms: int = 10_000,
+        timeout_ms: int | None = None,
         retry: bool = True,
         seen: AnyContext | None = None,
         key: str | None = None,

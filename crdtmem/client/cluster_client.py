@@ -66,6 +66,8 @@ if TYPE_CHECKING:
     from crdtmem.replica.select.selection import Query
 
 _KEYS_PER_GET: Final = 10_000
+_RESENT_BYTES: Final = 64 * 1024
+"""A larger transaction is sent again only if the node does not know it."""
 
 
 class ClusterClient(Calls, VerbReads, MemoryBase):
@@ -157,6 +159,8 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
             written[1] = left_ms
             # Nodes that do not trace refuse a third field.
             traced = (parent,) if parent and connection.greeting.get("traces") else ()
+            if in_doubt and transaction.size > _RESENT_BYTES:
+                return _commit_unless_known(connection, (written, sent, *traced), deadline_s)
             return connection.call("commit", (written, sent, *traced), deadline_s)
 
         in_doubt: set[int] = set()
@@ -351,6 +355,24 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
             context = decode_context(await events.connection.call("context", (), deadline_s))
             if context is not None:
                 self.nodes.saw_elsewhere(context, events.connection.replica_id)
+
+
+async def _commit_unless_known(
+    connection: NodeConnection, body: tuple[Any, ...], deadline_s: float
+) -> Any:
+    """Ask for a transaction by its operation id alone, and send its steps only if it is unknown.
+
+    A transaction without steps changes nothing, and does not use up its id.
+    """
+    written, sent = body[:2]
+    # Locally first: the time-out of a durability would say that an unknown write was done.
+    for options in (("local", *written[1:]), written):
+        answer = await connection.call("commit", (options, [*sent[:-1], ()]), deadline_s)
+        if not decode_committed(answer).repeated:
+            break
+        if options[0] == written[0]:
+            return answer
+    return await connection.call("commit", body, deadline_s)
 
 
 _CHECKED_BY_CLIENTS: Final = {

@@ -6,6 +6,15 @@ credits wait. If a node sends nothing while calls are open, it is probed after h
 ``patience_ms``, and the connection is dropped after all of it. Every call ends exactly once: with
 an answer, an error, its deadline, or the loss of the connection.
 
+Any byte ends a silence: a part of a frame, a node's receipt for a part of a request, and TCP's
+acknowledgement of bytes behind which more wait.
+
+With ``silence_ms``, the time that a call spends on the link does not count. A late call may wait
+for the node, or behind bytes on a thin link; a *probe* tells which. The node answers it at once,
+but it travels behind all earlier requests, and its answer behind all earlier answers. While a probe
+is under way and bytes move, the time of each open call begins anew. A call profits from
+``_SLOW_PROBES`` of them, so the traffic of other calls cannot keep it open for ever.
+
 ``AnswerParts`` iterates over an answer in parts. While ``UNTAKEN_PARTS`` of them are unread, the
 connection is not read. Parts that arrived before an error are delivered before it is raised.
 """
@@ -14,6 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from math import inf
 from typing import Any, Final, Protocol, Self
 
 from crdtmem.api.wire.framing import (
@@ -30,6 +40,7 @@ from crdtmem.api.wire.framing import (
 )
 from crdtmem.api.wire.values import decode_error
 from crdtmem.client.serving_process import unresponsive_process_hint
+from crdtmem.client.tcp_counts import TcpCounts
 from crdtmem.errors import (
     Closed,
     CrdtmemError,
@@ -80,20 +91,16 @@ class AnswerParts:
         return part
 
     async def _wait(self) -> None:
-        """Wait for a part or the end. Raises ``Unreachable`` after ``idle_ms``."""
+        """Wait for a part or the end; after ``idle_ms`` the call ends with ``Unreachable``."""
         self._arrived.clear()
         arrived = asyncio.ensure_future(self._arrived.wait())
-        timeout_s = None if self._idle_ms is None else self._idle_ms / 1_000
+        if self._idle_ms is not None:
+            self.call.limit(asyncio.get_running_loop().time() + self._idle_ms / 1_000)
         try:
-            done, _ = await asyncio.wait(
-                {arrived, self.call.future}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
-            )
+            await asyncio.wait({arrived, self.call.future}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             arrived.cancel()
-        if not done:
-            await self.close()
-            hint = unresponsive_process_hint(self.connection.process_id, "is it overloaded?")
-            raise Unreachable("the node stopped sending its answer", hint=hint)
+            self.call.limit(inf)
 
     async def close(self) -> None:
         """Cancel the call, and close the connection if it belongs to this answer. Idempotent."""
@@ -133,12 +140,29 @@ OPEN_BYTES: Final = 16 * 1024 * 1024
 _FRAME_BYTES: Final = 1024 * 1024
 _WATCH_S: Final = 0.25
 _LATE_S: Final = 1.0
+_RECEIPT_BYTES: Final = 4 * 1024
+"""Bytes of open requests from which a connection asks for receipts."""
+
+_LATE_PART: Final = 0.75
+"""A call is late once less than this part of ``silence_ms`` is left of its time."""
+
+_SLOW_PROBES: Final = 4
+"""For the requests before a call, for its own, for the answers before it, and for its own."""
 
 
 class Call:
     """One open call, answered through its future."""
 
-    __slots__ = ("deadline_s", "events", "future", "number", "size")
+    __slots__ = (
+        "allowed_s",
+        "deadline_s",
+        "events",
+        "future",
+        "number",
+        "probe",
+        "probes_left",
+        "size",
+    )
 
     def __init__(
         self,
@@ -153,18 +177,29 @@ class Call:
         self.future = future
         self.deadline_s = deadline_s
         self.events = events
+        # Set by the first check: the call's time, the probe that renews it, and how many more may.
+        self.allowed_s = 0.0
+        self.probe: Call | None = None
+        self.probes_left = 0
+
+    def limit(self, deadline_s: float) -> None:
+        """Begin a new wait, such as that for the next part."""
+        self.deadline_s, self.allowed_s = deadline_s, 0.0
 
 
 class Carrier(Protocol):
     """The transport of a connection.
 
-    A carrier calls these methods of its connection: ``made`` once; ``received`` with each complete
-    payload; ``pause_writing`` when too many payloads are unsent, then ``resume_writing``;
-    ``failed`` when the received bytes are no payload; ``ended`` once.
+    A carrier calls these methods of its connection: ``made`` once; ``stirred`` when bytes arrive;
+    ``received`` with each complete payload; ``pause_writing`` when too many payloads are unsent,
+    then ``resume_writing``; ``failed`` when the received bytes are no payload; ``ended`` once.
     """
 
     def write(self, payload: bytes) -> None:
         """Send or queue a payload, without waiting."""
+
+    def tcp_counts(self) -> TcpCounts:
+        """Return how far the written bytes have come, if the kernel tells."""
 
     def pause_reading(self) -> None:
         """Stop reading from the node."""
@@ -181,11 +216,12 @@ class NodeConnection:
 
     _carrier: Carrier
 
-    def __init__(self, shown: str, *, patience_ms: int) -> None:
+    def __init__(self, shown: str, *, patience_ms: int, silence_ms: int = 0) -> None:
         self.shown = shown
         self.process_id = 0
         """The process that serves a control socket; 0 if it is not known."""
         self._patience_s = patience_ms / 1_000
+        self._silence_s = silence_ms / 1_000
         self._loop = asyncio.get_running_loop()
         self._calls: dict[int, Call] = {}
         self._open_bytes = 0
@@ -204,7 +240,16 @@ class NodeConnection:
         # Whether the node has sent anything since ``_heard_s``, the last check that found so.
         self._heard = False
         self._heard_s = 0.0
+        self._stirred_s = -inf
+        self._counts = TcpCounts()
+        self._may_ask_for_receipts = False
         self._ping: Call | None = None
+        self._pinged_s = -inf
+        self._is_uploading = False
+        self.moved_s = -inf
+        """When calls were last found to wait for the link, while its bytes moved."""
+        # When the calls last advanced: by the link, or by an answer while others waited for room.
+        self._advanced_s = -inf
         self._backlogged: set[AnswerParts] = set()
         self._ended = asyncio.Event()
         self.error: CrdtmemError | None = None
@@ -227,6 +272,7 @@ class NodeConnection:
                 granted = greeting.get("credits", {})
                 self._most_calls = min(OPEN_CALLS, max(1, granted.get("requests", 1 << 30) - 24))
                 self._most_bytes = min(OPEN_BYTES, granted.get("bytes", OPEN_BYTES))
+                self._may_ask_for_receipts = "receipts" in greeting
             except (AttributeError, KeyError, TypeError, ValueError) as error:
                 raise MalformedFrame(
                     f"the greeting of {self.shown} has the wrong shape", hint="is it a node?"
@@ -266,6 +312,10 @@ class NodeConnection:
         self.author = str(identity["author"])
         self.covered = tuple(map(tuple, identity.get("spaces", ())))
 
+    def has_spoken(self) -> bool:
+        """Return whether the node has sent something within half of ``patience_ms``."""
+        return bool(self._calls) and self._loop.time() - self._stirred_s < self._patience_s / 2
+
     @property
     def replica_id(self) -> int:
         """The replica id in the node's greeting."""
@@ -285,7 +335,7 @@ class NodeConnection:
     async def call(self, verb: str, body: Any, deadline_s: float) -> Any:
         """Send a request and return its answer. Raises the node's error, or ``Unreachable``."""
         while self._full and not self.lost:
-            await self._wait_for_room(deadline_s)
+            deadline_s = await self._wait_for_room(deadline_s)
         call = self._send(verb, body, deadline_s, None)
         try:
             return await call.future
@@ -298,7 +348,7 @@ class NodeConnection:
     ) -> AnswerParts:
         """Send a request that is answered in parts; an ``owned`` one ends with the connection."""
         events = AnswerParts(self, idle_ms, owned=owned)
-        events.call = self._send(verb, body, float("inf"), events)
+        events.call = self._send(verb, body, inf, events)
         return events
 
     def _send(self, verb: str, body: Any, deadline_s: float, events: AnswerParts | None) -> Call:
@@ -318,6 +368,10 @@ class NodeConnection:
         call = Call(number, size, self._loop.create_future(), deadline_s, events)
         self._calls[number] = call
         self._open_bytes += size
+        if self._may_ask_for_receipts and self._open_bytes > _RECEIPT_BYTES:
+            self._may_ask_for_receipts = False
+            self._numbers += 1
+            self._write([encode_body((self._numbers, "receipts", ()))])
         if self._calls_singly and len(self._calls) == 1:
             self._carrier.write(ONE_MESSAGE + message)
         else:
@@ -350,17 +404,25 @@ class NodeConnection:
         if not self.lost:
             self._carrier.write(encode_array(len(messages), messages))
 
-    async def _wait_for_room(self, deadline_s: float) -> None:
-        """Wait until another call has ended. Raises ``Unreachable`` at the deadline."""
+    async def _wait_for_room(self, deadline_s: float) -> float:
+        """Wait until another call has ended; return the deadline, which moves with the calls ahead.
+
+        Raises ``Unreachable`` at the deadline.
+        """
         woken: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append(woken)
+        allowed_s = max(deadline_s - self._loop.time(), self._silence_s)
         try:
-            async with asyncio.timeout_at(deadline_s):
-                await woken
-        except TimeoutError as error:
-            raise Unreachable(
-                "the node is too busy to take another request", hint="retry after a pause"
-            ) from error
+            while not woken.done() and (left_s := deadline_s - self._loop.time()) > 0:
+                await asyncio.wait({woken}, timeout=left_s)
+                deadline_s = max(deadline_s, self._advanced_s + allowed_s)
+            if not woken.done():
+                raise Unreachable(
+                    "the node is too busy to take another request", hint="retry after a pause"
+                )
+        finally:
+            woken.cancel()
+        return deadline_s
 
     def _wake_waiting(self) -> None:
         """Wake as many waiting calls as there is room for; each checks again before it sends."""
@@ -399,19 +461,68 @@ class NodeConnection:
 
     def _check_deadlines(self) -> None:
         """End the calls whose deadline has passed, and check the connection for silence."""
-        self._check_timer = None
+        # The timer stays set meanwhile, so that a probe begins no second series of checks.
         now_s = self._loop.time()
-        late = [call for call in self._calls.values() if call.deadline_s <= now_s]
-        if late:
-            hint = unresponsive_process_hint(self.process_id, "is it overloaded, or its disk slow?")
-        for call in late:
+        before, self._counts = self._counts, self._carrier.tcp_counts()
+        is_sending = self._counts.acknowledged_bytes > before.acknowledged_bytes
+        if self._heard or (is_sending and before.unsent_bytes):
+            self._heard, self._stirred_s = True, now_s
+        if self._silence_s:
+            self._excuse_link(now_s)
+        for call in [call for call in self._calls.values() if call.deadline_s <= now_s]:
             self.forget(call)
             if not call.future.done():
-                error = Unreachable("the node did not answer in time", hint=hint)
-                call.future.set_exception(error)
+                call.future.set_exception(self._late_error(call, now_s))
         self._check_silence(now_s)
+        self._check_timer = None
         if self._calls:
             self._schedule_check(now_s)
+
+    def _excuse_link(self, now_s: float) -> None:
+        """Renew the time of the calls while bytes move ahead of a probe; probe for a late call."""
+        is_moving = self._heard and self._is_probing
+        if is_moving:
+            self.moved_s = self._advanced_s = now_s
+        is_due, self._is_uploading = self._is_uploading, False
+        for call in self._calls.values():
+            if call.deadline_s == inf:
+                continue
+            if not call.allowed_s:
+                call.allowed_s = max(call.deadline_s - now_s, self._silence_s)
+                call.probe, call.probes_left = None, _SLOW_PROBES
+                # It may be the second request of a call whose first one took long.
+                call.deadline_s = max(call.deadline_s, self.moved_s + self._silence_s)
+            is_late = call.deadline_s - now_s < _LATE_PART * self._silence_s
+            is_due = is_due or is_late
+            if is_moving and call.probe is not self._ping and call.probes_left:
+                if is_late or call.probe is None:
+                    call.probe, call.probes_left = self._ping, call.probes_left - 1
+            if is_moving and call.probe is self._ping:
+                call.deadline_s = max(call.deadline_s, now_s + call.allowed_s)
+        if is_due and now_s - self._pinged_s >= self._silence_s / 10:
+            self._probe(now_s)
+
+    def _late_error(self, call: Call, now_s: float) -> Unreachable:
+        """Return the error of a call whose deadline has passed."""
+        has_parts = call.events is not None
+        cause = "is it overloaded?" if has_parts else "is it overloaded, or its disk slow?"
+        if not self._silence_s and now_s - self._stirred_s < _LATE_S:
+            cause += " If the link is slow, leave timeout_ms out: then only silence counts"
+        return Unreachable(
+            "the node stopped sending its answer"
+            if has_parts
+            else "the node did not answer in time",
+            hint=unresponsive_process_hint(self.process_id, cause),
+        )
+
+    @property
+    def _is_probing(self) -> bool:
+        return self._ping is not None and self._ping.number in self._calls
+
+    def _probe(self, now_s: float) -> None:
+        """Send a request that the node answers at once, unless one is under way."""
+        if not self._is_probing:
+            self._ping, self._pinged_s = self._send("context", (), inf, None), now_s
 
     def _check_silence(self, now_s: float) -> None:
         """Probe a silent node, or drop the connection after ``patience_ms`` of silence."""
@@ -430,8 +541,8 @@ class NodeConnection:
                     ),
                 )
             )
-        elif self._ping is None or self._ping.number not in self._calls:
-            self._ping = self._send("context", (), float("inf"), None)
+        else:
+            self._probe(now_s)
 
     # ------------------------------------------------------------------ called by the carrier
 
@@ -439,9 +550,13 @@ class NodeConnection:
         """Store the carrier of the new connection."""
         self._carrier = carrier
 
+    def stirred(self) -> None:
+        """Note that bytes have arrived, also if they complete no payload."""
+        self._heard = True
+
     def received(self, payload: bytes) -> None:
         """Complete the calls whose answers are in this payload."""
-        self._heard = True
+        open_before = len(self._calls) - self._is_probing if self._waiting else 0
         try:
             for message in decode_messages(payload):
                 self._handle_answer(*message)
@@ -449,6 +564,8 @@ class NodeConnection:
             self.failed(error)
             return
         if self._waiting:
+            if self._silence_s and len(self._calls) - self._is_probing < open_before:
+                self._advanced_s = self._loop.time()
             self._wake_waiting()
 
     def failed(self, error: CrdtmemError) -> None:
@@ -461,13 +578,16 @@ class NodeConnection:
             raise decode_error(body)
         call = self._calls.get(number)
         if call is None:
-            return  # The call was forgotten, or this answers a cancellation.
+            # This is a receipt, or the call was forgotten, or this answers a cancellation.
+            self._is_uploading = self._is_uploading or number == 0
+            return
         if kind == EVENT:
             if call.events is not None:
                 call.events.push(body)
             else:
                 # A plain call ignores parts, but they prove that the node is working on it.
-                call.deadline_s = max(call.deadline_s, self._loop.time() + self._patience_s)
+                more_s = max(self._patience_s, self._silence_s)
+                call.deadline_s = max(call.deadline_s, self._loop.time() + more_s)
             return
         if kind not in (RESULT, ERROR):
             raise MalformedFrame(f"an answer of kind {kind!r:.20}", hint="is the node newer?")

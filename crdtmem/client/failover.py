@@ -6,7 +6,10 @@ only after it has joined all of that, so read-your-writes and monotonic reads ho
 can, calls raise ``NotCovered`` until ``forget_seen``. After a loss the nodes are tried in order,
 the lost one last, with jittered pauses between rounds; a client does not move back by itself.
 
-``Calls`` repeats a call where its error allows that, until the call's deadline.
+``Calls`` repeats a call where its error allows that, until the call's deadline. A caller's
+``timeout_ms`` fixes that deadline. Without one, the time that the call has spent on a slow link
+does not count, for ``_RENEWALS`` repetitions: so a long transfer survives a break, and a link that
+always breaks does not carry it again and again.
 """
 
 from __future__ import annotations
@@ -40,6 +43,10 @@ from crdtmem.errors import (
 )
 from crdtmem.ownership import Owner
 
+SILENCE_MS: Final = 10_000
+"""The time-out of a client without ``timeout_ms``, which counts only silence."""
+
+_RENEWALS: Final = 2
 _FIRST_PAUSE_MS: Final = 20
 _LONGEST_PAUSE_MS: Final = 1_000
 _LEAST_SHARE_MS: Final = 100
@@ -88,18 +95,21 @@ class Backoff:
 class Nodes:
     """The nodes of one client, and the connection to the node in use.
 
-    ``timeout_ms`` bounds one search for a usable node.
+    ``timeout_ms`` bounds one search for a usable node; ``None`` stands for ``SILENCE_MS``.
     """
 
     def __init__(
         self,
         addresses: Sequence[Address],
         *,
-        timeout_ms: int,
+        timeout_ms: int | None,
         seen: Context,
         key: str | None = None,
         tls: ClientTls | None = None,
     ) -> None:
+        self.bound_ms = timeout_ms
+        """The caller's bound of every call; ``None`` if only silence counts."""
+        timeout_ms = SILENCE_MS if timeout_ms is None else timeout_ms
         if timeout_ms < 1:
             raise ConfigError("a client's time-out is at least 1 ms", hint="leave it out: 10 s")
         self.addresses = addresses
@@ -271,7 +281,8 @@ class Nodes:
             try:
                 return await self._opened(address)
             except (Unreachable, Overloaded) as error:
-                if isinstance(error, Unreachable) and self.has_several_nodes:
+                is_silent = isinstance(error, Unreachable) and not connection.has_spoken()
+                if is_silent and self.has_several_nodes:
                     # The node may hang, and its kernel would keep the connection in use open.
                     connection.drop(copy_error(error))
                 if is_at_limit(error):
@@ -372,6 +383,7 @@ class Nodes:
 
     async def _opened(self, address: Address) -> NodeConnection:
         times = {"timeout_ms": self._open_ms, "patience_ms": self._patience_ms}
+        times["silence_ms"] = self.timeout_ms if self.bound_ms is None else 0
         return await open_connection(address, **times, key=self.key, tls=self.tls)
 
     async def _await_seen(self, connection: NodeConnection) -> None:
@@ -479,8 +491,8 @@ class Calls:
         """
         nodes = self.nodes
         loop = nodes.check_owner()
-        deadline_s = loop.time() + (wait_ms + self._timeout_ms) / 1_000
-        left_ms = wait_ms
+        allowed_s = (wait_ms + self._timeout_ms) / 1_000
+        deadline_s, left_ms, renewals = loop.time() + allowed_s, wait_ms, _RENEWALS
         pauses: Backoff | None = None
         refusal: CrdtmemError | None = None
         while True:
@@ -489,7 +501,13 @@ class Calls:
                 connection = await self._find(deadline_s, refusal)
                 left_ms = self._left_ms(wait_ms, deadline_s - loop.time())
             try:
-                return await ask(connection, deadline_s, left_ms)
+                try:
+                    return await ask(connection, deadline_s, left_ms)
+                except CrdtmemError:
+                    if renewals and connection.moved_s + allowed_s > deadline_s:
+                        deadline_s, renewals = connection.moved_s + allowed_s, renewals - 1
+                        pauses = None
+                    raise
             except Unreachable:
                 if nodes.closed or not (self.retry and again and connection.lost):
                     raise
@@ -516,8 +534,7 @@ class Calls:
                 if not self.retry or not error.details.keys() & {"left", "retry_after_ms"}:
                     raise
                 if "left" in error.details:
-                    deadline_s = loop.time() + (wait_ms + self._timeout_ms) / 1_000
-                    pauses = None
+                    deadline_s, pauses = loop.time() + allowed_s, None
                 else:
                     pauses = pauses or Backoff(deadline_s)
                     await pauses.after(error)
@@ -581,7 +598,11 @@ class Calls:
             end = events.result
             rest = end[seen_at:] if seen_at is not None and type(end) is tuple else ()
             flat = next((part for part in rest if type(part) is tuple), None)
-            self._saw(await connection.call("context", (), deadline_s) if flat is None else flat)
+            if flat is None:
+                # The parts may have taken longer than one call may.
+                deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+                flat = await connection.call("context", (), deadline_s)
+            self._saw(flat)
             return found, end
 
         return await self._ask(ask)

@@ -129,7 +129,7 @@ class Router:
             home = self._home
             addresses, tls = self._addresses(number)
             nodes = Nodes(
-                addresses, timeout_ms=home.timeout_ms, seen=self.seen, key=home.key, tls=tls
+                addresses, timeout_ms=home.bound_ms, seen=self.seen, key=home.key, tls=tls
             )
             nodes.shard = number
             client = self.clients[number] = ShardClient(nodes, retry=self._retry)

@@ -14,6 +14,7 @@ from crdtmem.api.wire.framing import ANSWER_BYTES, FrameDecoder, frame
 from crdtmem.client.address import Address
 from crdtmem.client.connection import NodeConnection, unreachable
 from crdtmem.client.serving_process import check_user, peer_process_id
+from crdtmem.client.tcp_counts import TcpCounts
 from crdtmem.client.tls import ClientTls
 from crdtmem.errors import CrdtmemError
 
@@ -26,12 +27,14 @@ async def open_connection(
     *,
     timeout_ms: int,
     patience_ms: int,
+    silence_ms: int = 0,
     key: str | None = None,
     tls: ClientTls | None = None,
 ) -> NodeConnection:
     """Connect, greet, and authenticate. Raises ``Unreachable``, or the error of the node.
 
-    While calls are open, a silence of ``patience_ms`` ends the connection.
+    While calls are open, a silence of ``patience_ms`` ends the connection. With ``silence_ms``
+    only silence counts (see ``client.connection``), and each step here has the whole time-out.
     """
     if not address.path:
         # Before the time-out begins: on a busy machine, importing aiohttp takes a second.
@@ -43,7 +46,7 @@ async def open_connection(
     # longer than the read, until a larger one was freed. It also returns free memory to the system
     # beyond twice that size, so each page of events would fault in its buffers again.
     bytes(4 << 20)
-    connection = NodeConnection(str(address), patience_ms=patience_ms)
+    connection = NodeConnection(str(address), patience_ms=patience_ms, silence_ms=silence_ms)
     try:
         if address.path:
             async with asyncio.timeout_at(deadline_s):
@@ -56,11 +59,15 @@ async def open_connection(
                 await connect_websocket(address, connection, key, tls)
     except (OSError, TimeoutError) as error:
         raise unreachable(str(address), error) from error
-    await connection.greet(deadline_s)
+
+    def next_deadline_s() -> float:
+        return loop.time() + timeout_ms / 1_000 if silence_ms else deadline_s
+
+    await connection.greet(next_deadline_s())
     if key is not None:
-        await connection.authenticate(key, deadline_s)
+        await connection.authenticate(key, next_deadline_s())
     elif tls is not None and tls.certificate:
-        await connection.identify(deadline_s)
+        await connection.identify(next_deadline_s())
     return connection
 
 
@@ -99,6 +106,7 @@ class _UnixCarrier(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass each payload that these bytes complete to the connection."""
+        self._connection.stirred()
         self._decoder.feed(data)
         try:
             while (
@@ -123,6 +131,10 @@ class _UnixCarrier(asyncio.Protocol):
     def write(self, payload: bytes) -> None:
         """Send a payload, with its length before it."""
         self._transport.write(frame(payload))
+
+    def tcp_counts(self) -> TcpCounts:
+        """Return zeros: this is no TCP."""
+        return TcpCounts()
 
     def pause_reading(self) -> None:
         """Stop reading from the node."""

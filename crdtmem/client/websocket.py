@@ -15,12 +15,14 @@ import os
 import socket as sockets
 import ssl
 from collections import deque
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import aiohttp
 
 from crdtmem.api.wire.framing import ANSWER_BYTES
 from crdtmem.client.connection import NodeConnection, unreachable
+from crdtmem.client.tcp_counts import TcpCounts, tcp_counts
 from crdtmem.client.tls import untrusted_error
 from crdtmem.errors import CrdtmemError, MalformedFrame, Overloaded, Unauthenticated, Unreachable
 
@@ -50,8 +52,19 @@ async def connect_websocket(
     Raises ``Unreachable``, ``Unauthenticated``, ``Overloaded`` and ``ConfigError``.
     """
     context = True if tls is None else tls.context()
+
+    async def tap(
+        request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        response = await send(request)
+        transport = response.connection and response.connection.transport
+        if transport and response.status == HTTPStatus.SWITCHING_PROTOCOLS:
+            transport.set_protocol(_Tap(transport.get_protocol(), connection))
+        return response
+
     # No time-out of the library, because the caller has a deadline.
-    session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None, connect=None))
+    unlimited = aiohttp.ClientTimeout(total=None, connect=None)
+    session = aiohttp.ClientSession(timeout=unlimited, middlewares=(tap,))
     try:
         socket = await session.ws_connect(
             address.socket_url,
@@ -134,6 +147,30 @@ def _is_plain_text(error: OSError) -> bool:
     return isinstance(error, ssl.SSLError) and error.reason == "WRONG_VERSION_NUMBER"
 
 
+class _Tap(asyncio.Protocol):
+    """Tells a connection of all bytes that arrive: aiohttp shows only complete messages."""
+
+    def __init__(self, tapped: asyncio.BaseProtocol, connection: NodeConnection) -> None:
+        self._tapped = cast("asyncio.Protocol", tapped)
+        self._connection = connection
+
+    def data_received(self, data: bytes) -> None:
+        self._connection.stirred()
+        self._tapped.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self._tapped.eof_received()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._tapped.connection_lost(error)
+
+    def pause_writing(self) -> None:
+        self._tapped.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._tapped.resume_writing()
+
+
 class _WebSocketCarrier:
     """Carries payloads over a WebSocket: see ``client.connection.Carrier``."""
 
@@ -154,7 +191,7 @@ class _WebSocketCarrier:
         self._readable = asyncio.Event()
         self._readable.set()
         # A duplicate, because aiohttp drops its transport before the kernel has sent everything.
-        self._descriptor = descriptor
+        self._duplicate = sockets.socket(fileno=descriptor)
         connection.made(self)
         loop = asyncio.get_running_loop()
         self._tasks = (loop.create_task(self._read_all()), loop.create_task(self._write_all()))
@@ -170,6 +207,10 @@ class _WebSocketCarrier:
         if self._out_bytes > _HIGH_BYTES and not self._paused:
             self._paused = True
             self._connection.pause_writing()
+
+    def tcp_counts(self) -> TcpCounts:
+        """Return how far the written bytes have come."""
+        return tcp_counts(self._duplicate)
 
     def pause_reading(self) -> None:
         """Stop reading from the node."""
@@ -199,7 +240,7 @@ class _WebSocketCarrier:
                     await self._socket.close()
         finally:
             self.abort()
-            with sockets.socket(fileno=self._descriptor) as ended, contextlib.suppress(OSError):
+            with self._duplicate as ended, contextlib.suppress(OSError):
                 ended.shutdown(sockets.SHUT_RDWR)
             try:
                 await self._session.close()

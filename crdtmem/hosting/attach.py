@@ -15,6 +15,7 @@ from typing import Any
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
+from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import FoundSocket, process_at, unresponsive_process_hint
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConfigError, CrdtmemError, StoreReadOnly, Unreachable
@@ -25,7 +26,7 @@ from crdtmem.store import file_of
 
 def attach(
     *urls: str | os.PathLike[str],
-    timeout_ms: int = 10_000,
+    timeout_ms: int | None = None,
     retry: bool = True,
     seen: AnyContext | None = None,
     key: str | None = None,
@@ -52,7 +53,7 @@ def attach(
 async def _attached(
     urls: Sequence[str | os.PathLike[str]],
     *,
-    timeout_ms: int,
+    timeout_ms: int | None,
     retry: bool,
     seen: AnyContext | None,
     key: str | None,
@@ -67,8 +68,9 @@ async def _attached(
         )
     file = _file(stores[0])
     options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen}
+    wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
     try:
-        return await _opened(CANDIDATES.join(file, timeout_ms=timeout_ms), **options)
+        return await _opened(CANDIDATES.join(file, timeout_ms=wait_ms), wait_ms, **options)
     except StoreReadOnly as error:
         if not file.is_file():
             raise
@@ -76,20 +78,20 @@ async def _attached(
         refusal = StoreReadOnly(words, hint=error.hint)
     copy = await asyncio.to_thread(ReadingCopy, file)
     try:
-        candidate = CANDIDATES.join(copy.store, timeout_ms=timeout_ms, refusal=refusal)
-        return await _opened(candidate, copy=copy, **options)
+        candidate = CANDIDATES.join(copy.store, timeout_ms=wait_ms, refusal=refusal)
+        return await _opened(candidate, wait_ms, copy=copy, **options)
     except BaseException:
         copy.delete()
         raise
 
 
 async def _opened(
-    candidate: Candidate, *, timeout_ms: int, copy: ReadingCopy | None = None, **options: Any
+    candidate: Candidate, wait_ms: int, *, copy: ReadingCopy | None = None, **options: Any
 ) -> Client:
     """Return an open client of the candidate's host."""
     try:
-        await _await_host(candidate, timeout_ms)
-        memory = _Attached(candidate, copy, timeout_ms=timeout_ms, **options)
+        await _await_host(candidate, wait_ms)
+        memory = _Attached(candidate, copy, **options)
     except BaseException as error:
         await CANDIDATES.leave(candidate)
         if isinstance(error, CrdtmemError):
@@ -151,7 +153,7 @@ class _Attached(Client):
         candidate: Candidate,
         copy: ReadingCopy | None,
         *,
-        timeout_ms: int,
+        timeout_ms: int | None,
         retry: bool,
         seen: AnyContext | None,
     ) -> None:

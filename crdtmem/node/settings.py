@@ -438,13 +438,13 @@ class HttpSettings(ListenerSettings):
     50 KiB and one descriptor."""
 
     receive_ms: Pause = 10_000
-    """How long the head of a request may take to arrive, and then its body; a pause of the node
-    does not count. A lower value frees the connections of slow or silent clients sooner; a higher
-    one suits bad links."""
+    """How long a client may be silent within a request, or before its first; a pause of the node
+    does not count. A lower value frees the connections of silent clients sooner; a higher one suits
+    links that lose packets. See also admission.least_bytes_per_s."""
 
     stalled_ms: Pause = 30_000
-    """How long a client may leave its answer unread before its connection is closed. An unread
-    answer takes memory."""
+    """How long a client may read nothing of its answer before its connection is closed. An unread
+    answer takes memory. See also admission.least_bytes_per_s."""
 
     idle_ms: Pause = 75_000
     """How long a connection may be idle between two requests. With a higher value clients reconnect
@@ -538,8 +538,14 @@ class AdmissionSettings(Section):
     change feed counted as one more. A quarter is kept for the socket. Each costs one descriptor."""
 
     receive_ms: Pause = 30_000
-    """How long a frame of more than 64 KiB may take to arrive over the control socket, once it was
-    admitted. A lower value frees sooner the memory that is reserved for a stalled client."""
+    """How long a client may be silent within an admitted frame: one of Kafka, or one of more than
+    64 KiB of the control protocol. Also how long a client of Kafka may read nothing of its answer.
+    A lower value frees sooner the memory that is reserved for a stalled client."""
+
+    least_bytes_per_s: Annotated[int, Field(ge=1)] = 2_048
+    """Least rate at which a client must send a request or read an answer; one that falls behind it
+    by its time-out of silence is disconnected. The time-outs are admission.receive_ms,
+    http.receive_ms and http.stalled_ms. A higher value frees memory and connections sooner."""
 
     memory_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
     """Memory limit of the process. Above 85 % of it new writes are refused, and replication from

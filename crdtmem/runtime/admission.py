@@ -20,6 +20,10 @@ the budget; their number is limited, per client and in total.
 *Pace*: the budget shrinks to the work that this machine completes in a quarter of a second, with a
 minimum that lets commits share their syncs. So requests wait little longer than that.
 
+*Slow frames*: a request that arrives over a thin link is no work yet, and would use up a shrunken
+budget for minutes. Such requests have a second budget of bytes, which does not shrink with the
+pace. Those that do not fit into it stay in the first.
+
 *Unread answers* have a limit of their own. Beyond ``unread_bytes``, clients that have read nothing
 for a second are disconnected, those with the most unread bytes first.
 
@@ -83,6 +87,7 @@ class Bounds:
     memory_bytes: int = 0
     receive_ms: int = 30_000
     connections: int = 256
+    least_bytes_per_s: int = 2_048
 
 
 class AdmittedClient(Protocol):
@@ -118,6 +123,9 @@ class AdmissionControl:
         """The current limit of ``operations``: see *Pace*."""
         self.bytes_budget = bounds.in_flight_bytes
         self.size_bytes = 0
+        self.slow_bytes = 0
+        """The part of ``size_bytes`` that does not count against the budget: see *Slow frames*."""
+        self.slow_bytes_budget = bounds.in_flight_bytes
         self.streams = 0
         self.refused = 0
         """Requests refused since the start."""
@@ -204,6 +212,7 @@ class AdmissionControl:
         if bounds.memory_bytes:
             left_bytes = bounds.memory_bytes - self.memory_bytes
             most = min(most, left_bytes // (_HARD * _BYTES_PER_BYTE))
+        self.slow_bytes_budget = most
         soon = int(rate_bytes * _LONGEST_QUEUE_US / 1e6)
         self.bytes_budget = max(SMALL_BYTES, min(most, max(soon, _LEAST_BYTES)))
 
@@ -234,7 +243,7 @@ class AdmissionControl:
             500 * held / rate
             for held, rate in (
                 (self.operations, self._rate),
-                (self.size_bytes, self._rate_bytes),
+                (self.size_bytes - self.slow_bytes, self._rate_bytes),
             )
             if rate >= 1.0
         ]
@@ -297,7 +306,7 @@ class AdmissionControl:
         """Return whether the budget has room for one more operation of ``size_bytes``."""
         return (
             self.operations < self.operations_budget
-            and self.size_bytes + size_bytes <= self.bytes_budget
+            and self.size_bytes - self.slow_bytes + size_bytes <= self.bytes_budget
         )
 
     def wake(self) -> None:
@@ -332,6 +341,7 @@ class Share:
         "_admission",
         "_client",
         "_holder",
+        "_slow_bytes",
         "_turn",
         "operations",
         "size_bytes",
@@ -346,6 +356,7 @@ class Share:
         self._holder = Holder()
         # Whether the client was resumed, and may borrow once although other clients wait.
         self._turn = False
+        self._slow_bytes = 0
         self.operations = 0
         self.size_bytes = 0
         self.streams = 0
@@ -366,6 +377,15 @@ class Share:
         self._count()
         if admission._waiting:
             admission.wake()
+
+    def note_slow(self, size_bytes: int) -> None:
+        """Report that so many of the held bytes are of a slow frame; 0 once that has arrived."""
+        admission, more_bytes = self._admission, size_bytes - self._slow_bytes
+        if more_bytes < 0 or 0 < more_bytes <= admission.slow_bytes_budget - admission.slow_bytes:
+            admission.slow_bytes += more_bytes
+            self._slow_bytes = size_bytes
+            if more_bytes > 0 and admission._waiting:
+                admission.wake()
 
     def room_for(self, size_bytes: int) -> bool:
         """Return whether one more operation of ``size_bytes`` is admitted."""
@@ -411,7 +431,7 @@ class Share:
             operations and (operations + 1) * clients > budget
         ):
             return False
-        held, budget = admission.size_bytes, admission.bytes_budget
+        held, budget = admission.size_bytes - admission.slow_bytes, admission.bytes_budget
         if not self.size_bytes and (held <= budget or size_bytes <= SMALL_BYTES):
             # Also for single requests: else a few endless request bodies would block all clients.
             return True
@@ -517,6 +537,7 @@ class Share:
         admission.streams -= self.streams
         self.streams = 0
         self._end_turn()
+        self.note_slow(0)
         self.hold(0, 0)
 
     def _count(self) -> None:

@@ -94,7 +94,7 @@ class SyncClient(SyncMemory):
 
 def connect_sync(
     *node_urls: str,
-    timeout_ms: int = 10_000,
+    timeout_ms: int | None = None,
     retry: bool = True,
     seen: Context | None = None,
     key: str | None = None,
@@ -114,7 +114,7 @@ def connect_sync(
 
 def attach_sync(
     *urls: str | PathLike[str],
-    timeout_ms: int = 10_000,
+    timeout_ms: int | None = None,
     retry: bool = True,
     seen: Context | None = None,
     key: str | None = None,

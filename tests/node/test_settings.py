@@ -302,7 +302,7 @@ def test_setting_names_end_in_their_unit() -> None:
                     *("_bytes", "_ms", "_days", "deltas", "siblings", "_per_peer", "members"),
                     *("connections", "transactions", "waiters"),
                     *("operations", "streams", "_per_client", "dimensions"),
-                    *("_facts", "calls_per_hour"),
+                    *("_facts", "calls_per_hour", "_bytes_per_s"),
                 )
             ), f"{name} is a number of what?"
 

@@ -459,7 +459,9 @@ _DECLARED: Final = (
     Verb("shards", Access.ANY, Arg("known", NUMBER),
          answer="the map of shards; nil without shards, or unless it is newer than `known`"),
     Verb("hand_over", Access.OPERATOR, Arg("map"), Arg("shard", NUMBER), Arg("heir", TEXT),
-         answer="events: the bytes of a store for a new shard, then their number"),
+         Arg("copy", TEXT, ""), Arg("offset", NUMBER, 0), lengths=(3, 5),
+         answer="events: [id of the copy, offset, size], and the bytes of a store for a new shard "
+         "from that offset on; then the size. The offset is 0 unless the node still has `copy`"),
     Verb("release", Access.OPERATOR, Arg("map_version", NUMBER),
          answer="nil; the shard drops the tenants that its split has given away"),
     Verb("load", Access.OPERATOR,

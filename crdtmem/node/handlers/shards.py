@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import Overloaded
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of, kept_alive
 from crdtmem.node.shards import hand_over
+from crdtmem.node.shards.hand_over import StoreCopy
 from crdtmem.node.shards.keeper import ShardKeeper
+from crdtmem.wall_clock import elapsed_us
+
+_KEPT_US: Final = 600_000_000
+"""How long a copy is kept for an heir that may come back. The erasure that ends a split ends it."""
+
+_POLL_S: Final = 0.05
 
 
 def shard_verbs(memory: Memory, keeper: ShardKeeper) -> Mapping[str, Handler]:
@@ -24,24 +32,49 @@ class _ShardVerbs:
     def __init__(self, memory: Memory, keeper: ShardKeeper) -> None:
         self._memory, self._keeper = memory, keeper
         self._is_handing_over = False
+        self._copy: StoreCopy | None = None
+        self._asked_us = 0
 
     def shards(self, request: VerbRequest, known: int) -> None:
         shard = self._keeper.shard
         newest = None if shard is None else self._keeper.map(shard)
         request.set_result(newest.as_value() if newest and newest.version > known else None)
 
-    async def hand_over(self, request: VerbRequest, after: Any, target: int, heir: str) -> int:
+    async def hand_over(
+        self, request: VerbRequest, after: Any, target: int, heir: str, begun: str, offset: int
+    ) -> int:
         memory, wanted = self._memory, ShardMap.from_value(after)
         if self._is_handing_over:
             raise Overloaded("this node is sending a copy of its shard already", hint="retry")
         self._is_handing_over = True
         try:
             await kept_alive(request, hand_over.close_tenants(memory, wanted, target, heir))
-            path = await kept_alive(request, hand_over.copy_store(memory))
-            return await hand_over.send_file(path, request.emit)
+            copy = self._copy
+            if copy is None or not copy.can_continue(begun, offset):
+                self._drop_copy()
+                copy, offset = await kept_alive(request, hand_over.copy_store(memory)), 0
+                self._copy = copy
+                memory.runtime.spawn(self._keep(copy))
+            await copy.send(offset, request.emit)
+            return copy.size_bytes
         finally:
-            self._is_handing_over = False
-            hand_over.remove_copy(memory)
+            self._is_handing_over, self._asked_us = False, elapsed_us()
+
+    async def _keep(self, copy: StoreCopy) -> None:
+        """Close a copy once it is outdated or has not been asked for, or when the node stops."""
+        try:
+            while self._copy is copy and not self._memory.runtime.closed:
+                is_wanted = copy.is_current and elapsed_us() - self._asked_us < _KEPT_US
+                if not (self._is_handing_over or is_wanted):
+                    self._drop_copy()
+                await asyncio.sleep(_POLL_S)
+        finally:
+            copy.close()
+
+    def _drop_copy(self) -> None:
+        copy, self._copy = self._copy, None
+        if copy is not None:
+            copy.close()
 
     def release(self, _: VerbRequest, version: int) -> Work:
         return hand_over.release(self._memory, version)

@@ -135,16 +135,17 @@ class _StoreVerbs:
                 hint="write its values to a file with: crdtmem export",
             )
         runtime = self._memory.runtime
-        await _with_progress(
-            request,
-            lambda progress: runtime.in_store(
-                lambda: runtime.store.backup(path, progress=progress)
-            ),
-        )
-        size = await asyncio.to_thread(lambda: Path(path).stat().st_size)
-        await note_backup(runtime, path)
-        self._backed_up()
-        return {"path": path, "bytes": size}
+
+        async def copy(progress: Progress) -> dict[str, Any]:
+            # This goes on if the client leaves: receipts of erasures must name every backup.
+            await runtime.in_store(lambda: runtime.store.backup(path, progress=progress))
+            size = await asyncio.to_thread(lambda: Path(path).stat().st_size)
+            await note_backup(runtime, path)
+            self._backed_up()
+            return {"path": path, "bytes": size}
+
+        report: dict[str, Any] = await _with_progress(request, copy)
+        return report
 
 
 def verify_closed(store: Store, *, deep: bool, progress: Progress) -> dict[str, Any]:

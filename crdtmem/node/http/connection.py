@@ -1,9 +1,9 @@
 """HTTP connections, with limits on their number and on the time that each step may take.
 
 aiohttp parses requests and writes responses; this module adds deadlines. One sweep over all
-connections enforces them, instead of a timer per request: it closes connections whose request head
-takes too long, or whose client does not read its response. A connection that waits for the node is
-never closed, and a pause of the node's process counts against no client.
+connections enforces them, instead of a timer per request: it closes connections whose client sends
+a head or reads a response too slowly (``node.pace``). A connection that waits for the node is never
+closed.
 
 At the limit of connections, the one that has been idle the longest is closed for the new one:
 clients keep connections open for reuse, and reconnect.
@@ -18,8 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from typing import Any, Final
 
 from aiohttp.http_exceptions import HttpProcessingError
@@ -28,54 +27,36 @@ from aiohttp.web_request import BaseRequest
 from aiohttp.web_response import Response, StreamResponse
 from aiohttp.web_server import Server
 
+from crdtmem.client.tcp_counts import tcp_counts
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.http.negotiation import encode
 from crdtmem.node.http.problems import MEDIA_TYPE, Refusal, problem_of
 from crdtmem.node.http.websocket_size import MessageMeter, MeteredParser
+from crdtmem.node.pace import CHECK_S, Pace, delivered_bytes
 from crdtmem.runtime.admission import AdmissionControl
 
-_SWEEP_S: Final = 0.25
-_PAUSE_S: Final = 1.0
-"""A timer that is later than this shows that the process was paused, and has unread bytes."""
-
+_LONG_BYTES: Final = 32 * 1024
 _log = logging.getLogger("crdtmem.server")
-
-
-@asynccontextmanager
-async def timeout_unless_paused(seconds: float) -> AsyncIterator[None]:
-    """Like ``asyncio.timeout``, but the time begins anew if it ends during a pause."""
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-
-    def expire(due_s: float) -> None:
-        nonlocal timer
-        if loop.time() - due_s > _PAUSE_S:
-            timer = loop.call_later(seconds, expire, loop.time() + seconds)
-        else:
-            limit.reschedule(loop.time())
-
-    async with asyncio.timeout(None) as limit:
-        timer = loop.call_later(seconds, expire, loop.time() + seconds)
-        try:
-            yield
-        finally:
-            timer.cancel()
 
 
 class HttpConnection(RequestHandler):
     """One client's connection."""
 
     __slots__ = (
+        "_head",
         "_held",
+        "_last_delivered",
         "_meter",
+        "_moved_bytes",
+        "_received_bytes",
+        "_response",
+        "_sent",
         "_taken_bytes",
         "begun_s",
         "busy",
         "last_credential",
         "on_message_bytes",
         "share",
-        "stalled_s",
-        "unsent",
     )
 
     def __init__(
@@ -88,8 +69,11 @@ class HttpConnection(RequestHandler):
         """Whether a request is being handled."""
         self.last_credential: tuple[bytes, Credential] | None = None
         """The last ``Authorization`` with a valid API key, and the key's credential."""
-        self.unsent = 0
-        self.stalled_s = 0.0
+        # The deadlines of the head that is being received, and of the response that is unread.
+        self._head: Pace | None = None
+        self._response: Pace | None = None
+        self._received_bytes = self._moved_bytes = self._last_delivered = 0
+        self._sent: asyncio.Future[None] | None = None
         self.share = manager.admission.share()
         self._taken_bytes = -1
         self._meter: MessageMeter | None = None
@@ -128,6 +112,8 @@ class HttpConnection(RequestHandler):
         """Pass bytes to the parser, and record when a head begins."""
         if not self.begun_s:
             self.begun_s = self._loop.time()
+            self._end_wait_for_sending()
+        self._received_bytes += len(data)
         super().data_received(data)
 
     # ------------------------------------------------------------------ a WebSocket
@@ -140,6 +126,11 @@ class HttpConnection(RequestHandler):
     def awaited_bytes(self) -> int:
         """The greatest possible size of the message that is arriving; 0 if none is."""
         return 0 if self._meter is None else self._meter.awaited_bytes
+
+    @property
+    def arrived_bytes(self) -> int:
+        """The number of bytes of that message that have arrived."""
+        return 0 if self._meter is None else self._meter.arrived_bytes
 
     @property
     def messages(self) -> int:
@@ -182,7 +173,7 @@ class HttpConnection(RequestHandler):
     def begin(self) -> None:
         """Record that a request's head is complete and the request is being handled."""
         self.busy = True
-        self.begun_s = 0.0
+        self.begun_s, self._head = 0.0, None
         self._connections.idle.pop(self, None)
 
     def admit_request(self, size_bytes: int) -> None:
@@ -236,8 +227,7 @@ class HttpConnection(RequestHandler):
             f"HTTP/1.1 {status} {problem['title']}",
             f"Content-Type: {MEDIA_TYPE}",
             f"Content-Length: {len(body)}",
-            "Connection: close",
-            *(f"{name}: {value}" for name, value in headers.items()),
+            *(f"{name}: {value}" for name, value in {**headers, "Connection": "close"}.items()),
         ]
         transport.write("\r\n".join([*lines, "", ""]).encode() + body)
         self.force_close()
@@ -273,31 +263,74 @@ class HttpConnection(RequestHandler):
         answer.force_close()
         return answer
 
-    def excuse(self, now_s: float, paused_s: float) -> None:
-        """Move the deadlines by the length of a pause of the process."""
-        self.begun_s = self.begun_s and min(now_s, self.begun_s + paused_s)
-        self.stalled_s = min(now_s, self.stalled_s + paused_s)
+    async def finish_response(
+        self, request: BaseRequest, resp: StreamResponse, start_time: float | None
+    ) -> tuple[StreamResponse, bool]:
+        """Write the rest of a response. With TLS, wait until a long one has left this machine.
+
+        TLS hides how many bytes wait below it, and discards them soon after the connection is
+        closed. aiohttp closes it when this returns, at once or after ``http.idle_ms``.
+        """
+        finished = await super().finish_response(request, resp, start_time)
+        if request.writer.output_size > _LONG_BYTES and self._has_sealed_bytes_left():
+            self._sent = self._loop.create_future()
+            try:
+                await self._sent
+            finally:
+                self._sent = None
+        return finished
+
+    def _has_sealed_bytes_left(self) -> bool:
+        """Return whether bytes of TLS wait to be sent, and no next request has begun."""
+        transport = self.transport
+        if transport is None or self.begun_s or self._messages:
+            return False
+        is_sealed = transport.get_extra_info("sslcontext") is not None
+        return is_sealed and tcp_counts(transport.get_extra_info("socket")).unsent_bytes > 0
+
+    def _end_wait_for_sending(self) -> None:
+        if self._sent is not None and not self._sent.done():
+            self._sent.set_result(None)
 
     def check(self, now_s: float, receive_s: float, stalled_s: float) -> None:
-        """Close the connection if a head takes too long, or if the client does not read."""
+        """Close the connection if its client sends a head, or reads a response, too slowly."""
         transport = self.transport
+        if self._sent is not None and not self._has_sealed_bytes_left():
+            self._end_wait_for_sending()
         if transport is None:
             return
-        if not self.busy and self.begun_s and now_s - self.begun_s > receive_s:
-            self.refuse(
-                Refusal(
-                    "request_timeout",
-                    f"the head of the request did not arrive within {receive_s:g} s",
-                    hint="send the whole head at once",
-                )
-            )
-            return
+        least = self._connections.admission.bounds.least_bytes_per_s
+        if not self.busy and self.begun_s:
+            self._head = self._head or Pace(receive_s, least, self.begun_s, self._received_bytes)
+            if not self._head.is_kept(now_s, self._received_bytes):
+                self.refuse(too_slow_error("head of the request", receive_s, least))
+                return
         unsent = transport.get_write_buffer_size()
-        if not unsent or unsent != self.unsent:
-            self.unsent, self.stalled_s = unsent, now_s
-        elif now_s - self.stalled_s > stalled_s:
-            _log.info("cut off a client that left %d bytes unread", unsent)
+        if not unsent and self._sent is None:
+            self._response = None
+        elif self._response is None:
+            self._response = Pace(stalled_s, least, now_s, self._delivered_bytes(transport))
+        elif not self._response.is_kept(now_s, self._delivered_bytes(transport)):
+            _log.info("cut off a client that read less than %d bytes a second", least)
             transport.abort()
+
+    def _delivered_bytes(self, transport: asyncio.Transport) -> int:
+        """Return a count that rises as the client reads, also while more is written."""
+        delivered = delivered_bytes(transport)
+        self._moved_bytes += abs(delivered - self._last_delivered)
+        self._last_delivered = delivered
+        return self._moved_bytes
+
+
+def too_slow_error(what: str, timeout_s: float, least_bytes_per_s: int) -> Refusal:
+    """Return the refusal of a request that has fallen behind its ``Pace``."""
+    return Refusal(
+        "request_timeout",
+        f"the {what} stopped for {timeout_s:g} s, or arrived at less than {least_bytes_per_s} "
+        "bytes a second",
+        hint="send it without pauses; on a bad link, raise http.receive_ms",
+        Connection="close",
+    )
 
 
 class HttpConnections(Server):
@@ -319,7 +352,6 @@ class HttpConnections(Server):
         self._receive_s = receive_s
         self._stalled_s = stalled_s
         self._timer: asyncio.TimerHandle | None = None
-        self._due_s = 0.0
         # In the order in which their last requests ended, so the longest idle one is first.
         self.idle: dict[HttpConnection, None] = {}
 
@@ -345,15 +377,12 @@ class HttpConnections(Server):
         return HttpConnection(self, self._loop, **self._kwargs)
 
     def sweep(self) -> None:
-        """Check every connection, and again every ``_SWEEP_S`` until ``stop_sweep``."""
+        """Check every connection, and again every ``CHECK_S`` until ``stop_sweep``."""
         now_s = self._loop.time()
-        late_s, self._due_s = now_s - self._due_s, now_s + _SWEEP_S
         for connection in self.connections:
             assert isinstance(connection, HttpConnection)
-            if late_s > _PAUSE_S:
-                connection.excuse(now_s, late_s)
             connection.check(now_s, self._receive_s, self._stalled_s)
-        self._timer = self._loop.call_later(_SWEEP_S, self.sweep)
+        self._timer = self._loop.call_later(CHECK_S, self.sweep)
 
     def stop_sweep(self) -> None:
         """Stop the periodic check of all connections that ``sweep`` started."""

@@ -45,7 +45,7 @@ from crdtmem.node.access.rules import admit, salted_operation_id
 from crdtmem.node.containers import check_json, check_msgpack
 from crdtmem.node.handlers.request import Handler
 from crdtmem.node.handlers.shard_guard import require_owned
-from crdtmem.node.http.connection import HttpConnection, timeout_unless_paused
+from crdtmem.node.http.connection import HttpConnection, too_slow_error
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.node.http.negotiation import (
     FORM,
@@ -61,6 +61,7 @@ from crdtmem.node.http.negotiation import (
 )
 from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import Route, RouteMatch, space_of, text_of
+from crdtmem.node.pace import paced
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from crdtmem.wall_clock import elapsed_us, now_us
@@ -297,15 +298,14 @@ class HttpExchange:
     async def body_pieces(self, piece_bytes: int) -> AsyncIterator[bytes]:
         """Yield the body as it arrives, in pieces of about ``piece_bytes``, whatever its type is.
 
-        Raises ``Refusal`` if it is compressed, or if a piece takes too long. The caller limits the
-        size.
+        Raises ``Refusal`` if it is compressed, or arrives too slowly. The caller limits the size.
         """
         self._require_uncompressed()
         content = self.request.content
         await self._send_continue()
         while not content.at_eof():
             piece = bytearray()
-            async with self._deadline():
+            async with self._deadline(piece):
                 while len(piece) < piece_bytes and (chunk := await content.readany()):
                     piece += chunk
             yield bytes(piece)
@@ -317,18 +317,16 @@ class HttpExchange:
             await self.request.writer.write(_CONTINUE)
 
     @asynccontextmanager
-    async def _deadline(self) -> AsyncIterator[None]:
-        """Raise ``Refusal`` if receiving takes too long."""
+    async def _deadline(self, received: bytearray) -> AsyncIterator[None]:
+        """Raise ``Refusal`` if ``received`` grows too slowly: see ``node.pace``."""
+        connection, timeout_s = self.request.protocol, self.face.receive_s
+        assert isinstance(connection, HttpConnection)
+        least = self.face.node.admission.bounds.least_bytes_per_s
         try:
-            async with timeout_unless_paused(self.face.receive_s):
+            async with paced(timeout_s, least, received.__len__, connection.share):
                 yield
         except TimeoutError as error:
-            raise Refusal(
-                "request_timeout",
-                f"the body did not arrive within {self.face.receive_s:g} s",
-                hint="send it faster, or in smaller requests",
-                Connection="close",
-            ) from error
+            raise too_slow_error("body", timeout_s, least) from error
 
     async def form(self) -> Any:
         """Return an HTML form as the route's model; raises ``Refusal`` or ``InvalidValue``.
@@ -386,7 +384,7 @@ class HttpExchange:
             credential.rate.admit_write(elapsed_us())
 
     async def _whole_body(self) -> bytes:
-        """Return the whole body; raises ``Refusal`` if it is too large or takes too long."""
+        """Return the whole body; raises ``Refusal`` if it is too large or too slow."""
         request, limit = self.request, self.face.body_bytes
         content = request.content
         if content.is_eof():
@@ -399,7 +397,7 @@ class HttpExchange:
             raise _too_large_error(limit)
         await self._send_continue()
         body = bytearray()
-        async with self._deadline():
+        async with self._deadline(body):
             while chunk := await content.readany():
                 body += chunk
                 if len(body) > limit:

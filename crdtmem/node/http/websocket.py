@@ -163,6 +163,11 @@ class _WebSocketCarrier:
         return self._client.awaited_bytes
 
     @property
+    def arrived_bytes(self) -> int:
+        """The number of bytes of that message that have arrived."""
+        return self._client.arrived_bytes
+
+    @property
     def is_owner(self) -> bool:
         """False: only the Unix socket can prove that a client is the node's owner."""
         return False

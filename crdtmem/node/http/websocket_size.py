@@ -60,6 +60,11 @@ class MessageMeter:
         self.messages = 0
         """The number of complete messages."""
 
+    @property
+    def arrived_bytes(self) -> int:
+        """The bytes of the incomplete message that have arrived; control frames add none."""
+        return max(0, self._message_bytes - self._missing_bytes)
+
     def feed(self, data: bytes) -> None:
         """Follow received bytes."""
         position, end = 0, len(data)

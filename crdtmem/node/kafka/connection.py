@@ -2,7 +2,8 @@
 
 Requests are answered one at a time, in their order, as by Kafka. A frame counts against the node's
 admission before it is read. A frame that is too large, malformed, or of an API that was not
-announced ends the connection, since Kafka has no answer for it.
+announced ends the connection, since Kafka has no answer for it. So does a client that sends a
+frame or reads an answer too slowly (``node.pace``).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from crdtmem.node.kafka.wire.codec import (
 )
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.kafka.wire.tables import APIS
+from crdtmem.node.pace import delivered_bytes, paced, read_paced
 
 _HANDLERS: Final[Mapping[str, Callable[[Caller, Request], Awaitable[Body]]]] = {
     "Produce": produce.produce,
@@ -158,15 +160,15 @@ class Connection:
             await self._resumed.wait()
         self._share.hold(1, size_bytes)
         self._share.rest()
-        async with asyncio.timeout(settings.admission.receive_ms / 1_000):
-            frame = await self._reader.readexactly(size_bytes)
+        pace = settings.admission.receive_ms / 1_000, settings.admission.least_bytes_per_s
+        frame = await read_paced(self._reader, size_bytes, *pace, self._share)
         answer = await self._answer(frame)
         self._is_waiting = False
         self._release()
         self._writer.write(answer)
         if self.unread_bytes():
             self._share.note_unread()
-            async with asyncio.timeout(settings.admission.receive_ms / 1_000):
+            async with paced(*pace, partial(delivered_bytes, self._writer.transport)):
                 await self._writer.drain()
         # Requests that are buffered already would otherwise never let other clients run.
         await asyncio.sleep(0)

@@ -13,12 +13,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.node.kafka.names import place_of
 from crdtmem.node.kafka.wire.codec import Malformed, read_response, write_request
 from crdtmem.node.kafka.wire.codes import Refusal
 from crdtmem.node.kafka.wire.tables import APIS
+from crdtmem.node.pace import delivered_bytes, paced, read_paced
 from crdtmem.node.settings import parse_address
 
 if TYPE_CHECKING:
@@ -156,11 +158,12 @@ class OtherShards:
     ) -> dict[str, Any]:
         (reader, writer), version = link, APIS[api].most if version is None else version
         writer.write(write_request(api, version, 0, PASSED_ON + self.home, body))
-        async with asyncio.timeout(_ANSWER_S):
+        pace = _ANSWER_S, self._node.settings.admission.least_bytes_per_s
+        async with paced(*pace, partial(delivered_bytes, writer.transport)):
             size_bytes = int.from_bytes(await reader.readexactly(4))
-            if size_bytes > _MOST_ANSWER_BYTES:
-                raise Malformed(f"an answer of {size_bytes} bytes")
-            return read_response(api, version, await reader.readexactly(size_bytes))[1]
+        if size_bytes > _MOST_ANSWER_BYTES:
+            raise Malformed(f"an answer of {size_bytes} bytes")
+        return read_response(api, version, await read_paced(reader, size_bytes, *pace))[1]
 
     def close(self) -> None:
         """Close all connections."""

@@ -10,6 +10,9 @@ unanswered, while the client does not read its answers, or while the node is ful
 has its fair share (``runtime.admission``). The greeting states the credits. Every request is
 answered once, or the connection is closed. A malformed frame is answered with one error before
 that.
+
+A client cannot see how much of a long frame has arrived, since proxies and kernels buffer it. One
+that has asked for *receipts* gets an empty event with the id 0 whenever more has arrived.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ from crdtmem.node.access.gate import Credential, Gate
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.containers import LONG_PAYLOAD, messages_in_slices
 from crdtmem.node.handlers.request import KEEP_ALIVE_S, LATER, Handler, Quick
+from crdtmem.node.pace import CHECK_S, Pace
 from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds
 
 UNREAD_BYTES: Final = 1024 * 1024
@@ -76,6 +80,10 @@ class ServerCarrier(Protocol):
     @property
     def awaited_bytes(self) -> int:
         """The size of the payload that is being received, 0 if there is none."""
+
+    @property
+    def arrived_bytes(self) -> int:
+        """The number of bytes of that payload that have arrived."""
 
     @property
     def unread_bytes(self) -> int:
@@ -326,6 +334,7 @@ _QUICK_GROUP: Final = 64
 """Requests of a quick verb that are answered together."""
 
 _RESULTS: Final = repeat(RESULT)
+_RECEIPT: Final = encode_body((0, EVENT, None))
 
 _FRAME_GROUP_BYTES: Final = 4 * 1024
 """Frames are decoded together up to this size."""
@@ -389,7 +398,11 @@ class ControlConnection:
         self._wanted_bytes = 0
         self._reserved_bytes = 0
         self._handled_bytes = 0
-        self._frame_due_s = 0.0
+        # Of the frame that is being received: its deadline, and its bytes at the last check.
+        self._pace: Pace | None = None
+        self._arrived_bytes = 0
+        self._checked_s = 0.0
+        self._wants_receipts = False
         self._done = 0
         self._done_bytes = 0
         self._lacks_room = False
@@ -728,9 +741,14 @@ class ControlConnection:
                 return []
             self._handled_bytes = size
         self._payloads = []
-        self._reserved_bytes = 0
-        self._frame_due_s = 0.0
+        self._reserved_bytes = self._arrived_bytes = 0
+        if self._pace is not None:
+            self._end_pace()
         return payloads
+
+    def _end_pace(self) -> None:
+        self._pace = None
+        self._share.note_slow(0)
 
     def _has_room_for(self, size_bytes: int) -> bool:
         """Return whether there is room for a frame; if not, note the size that is wanted."""
@@ -760,6 +778,10 @@ class ControlConnection:
                 raise body
             if verb == "cancel":
                 self._cancel(request, body)
+                return
+            if verb == "receipts":
+                self._wants_receipts = True
+                request.set_result(None)
                 return
             if verb == "authenticate" and self._service.gate is not None:
                 self._authenticate(request, body, self._service.gate)
@@ -927,14 +949,32 @@ class ControlConnection:
         """Close a connection whose client has left unnoticed, or sends a frame too slowly."""
         if self.lost:
             return
-        if self._paused or not self._reserved_bytes:
-            self._frame_due_s = 0.0
-            if self._paused and self._carrier.is_gone():
+        if self._paused:
+            self._end_pace()
+            if self._carrier.is_gone():
                 self.abort()
-        elif not self._frame_due_s:
-            self._frame_due_s = now_s + self._service.admission.bounds.receive_ms / 1_000
-        elif now_s > self._frame_due_s:
-            self.cut_off(f"a frame of {self._reserved_bytes} bytes did not arrive in time")
+        elif now_s - self._checked_s >= CHECK_S and self._carrier.awaited_bytes:
+            self._checked_s = now_s
+            self._check_frame(now_s, self._carrier.arrived_bytes)
+
+    def _check_frame(self, now_s: float, arrived_bytes: int) -> None:
+        """Send a receipt if more of a frame has arrived; cut its client off if it is too slow."""
+        if arrived_bytes > self._arrived_bytes and self._wants_receipts and self.writable.is_set():
+            self.send(_RECEIPT)
+        self._arrived_bytes = arrived_bytes
+        if not self._reserved_bytes:
+            return
+        bounds = self._service.admission.bounds
+        if self._pace is None:
+            timeout_s = bounds.receive_ms / 1_000
+            self._pace = Pace(timeout_s, bounds.least_bytes_per_s, now_s, arrived_bytes)
+        elif self._pace.is_kept(now_s, arrived_bytes):
+            self._share.note_slow(self._reserved_bytes)
+        else:
+            self.cut_off(
+                f"a frame of {self._reserved_bytes} bytes did not arrive in time: the client was "
+                f"silent, or sent less than {bounds.least_bytes_per_s} bytes a second"
+            )
 
     def abort(self) -> None:
         """Close at once."""
@@ -989,7 +1029,8 @@ class ControlService:
     def greeting(self) -> dict[str, Any]:
         """Return the greeting of a new client, with its credits and this program's features."""
         granted = {"requests": IN_FLIGHT_REQUESTS, "bytes": IN_FLIGHT_BYTES}
-        return {**self._greeting(), "credits": granted, "features": sorted(FEATURES)}
+        offered = {"credits": granted, "features": sorted(FEATURES), "receipts": True}
+        return {**self._greeting(), **offered}
 
     def left(self, connection: ControlConnection) -> None:
         """Remove a closed connection."""

@@ -81,6 +81,11 @@ class _UnixCarrier(asyncio.Protocol):
         return self._decoder.awaited_bytes
 
     @property
+    def arrived_bytes(self) -> int:
+        """The number of bytes of that frame that have arrived."""
+        return self._decoder.buffered_bytes
+
+    @property
     def is_owner(self) -> bool:
         """Always true, since only the owner can open the socket."""
         return True

@@ -1,7 +1,8 @@
 """Gives the first node of a new shard its store: a copy of the shard from which it is split off.
 
 The node asks for the copy when it starts, so the leaving tenants pause only once there is a node to
-take them. The copy gets the store's name when it is whole; after a crash it is fetched again.
+take them. The copy gets the store's name when it is whole. After a lost connection it goes on
+where it was, if the same node of the source still has it; after a crash it is fetched again.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from crdtmem.client.client import connect
+from crdtmem.client.connection import AnswerParts
 from crdtmem.crdt.codec import pack
-from crdtmem.errors import Closed, ConfigError, NotCovered, Overloaded, Unreachable
+from crdtmem.errors import Closed, ConfigError, MalformedFrame, NotCovered, Overloaded, Unreachable
 from crdtmem.node.access.tokens import read_key_file
 from crdtmem.node.service_manager import notify_service_manager
 from crdtmem.node.settings import Settings
@@ -21,9 +23,11 @@ from crdtmem.node.shards.shard_file import Split, read_shard_file
 from crdtmem.runtime.recovery import SHARD
 from crdtmem.store import file_of, open_store
 from crdtmem.store.files import sync_directory, sync_file
+from crdtmem.wall_clock import elapsed_us
 
 _PAUSE_S: Final = 0.5
 _IDLE_MS: Final = 30_000
+_PROGRESS_US: Final = 10_000_000
 _COPYING: Final = "STATUS=copying the shard that is split\nEXTEND_TIMEOUT_USEC=60000000"
 _log = logging.getLogger("crdtmem.shards")
 
@@ -54,10 +58,60 @@ async def copy_source_if_due(settings: Settings, *, found: bool) -> None:
             "the first node of a new shard needs a store of SQLite",
             hint="nodes that join it may use PostgreSQL, and the first one may then leave",
         )
+    if store.exists():
+        return
+    copy = _PartialCopy(store.with_name(store.name + ".copying"))
+    try:
+        _remove(copy.path)
+        copy.path.touch(mode=0o600)
+        await _fetch_until_whole(settings, split, copy)
+        _claim(copy.path, split.target)
+        copy.path.rename(store)
+        sync_directory(store.parent)
+        _log.info("copied shard %d: %d bytes", split.source, store.stat().st_size)
+    except OSError as error:
+        words = f"cannot write the copy of shard {split.source}: {error.strerror or error}"
+        raise ConfigError(words, hint="make room, and start the node again") from error
+    finally:
+        _remove(copy.path)
+
+
+class _PartialCopy:
+    """The file with the bytes that have arrived, and the source's id of that copy."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.id = ""
+
+    async def receive(self, parts: AnswerParts) -> None:
+        """Write an answer of ``hand_over``: from the offset that it names, else from the start."""
+        with self.path.open("r+b") as file:
+            size_bytes, logged_us = None, elapsed_us()
+            async for part in parts:
+                if type(part) is bytes:
+                    file.write(part)
+                elif part:
+                    # Empty parts only show that the source is still at work.
+                    self.id, offset, size_bytes = part
+                    file.truncate(file.seek(offset))
+                if elapsed_us() - logged_us > _PROGRESS_US:
+                    logged_us = elapsed_us()
+                    _log.info("copying the shard: %d of %s bytes", file.tell(), size_bytes or "?")
+                notify_service_manager(_COPYING)
+            file.truncate()
+            file.flush()
+            sync_file(file.fileno())
+
+
+async def _fetch_until_whole(settings: Settings, split: Split, copy: _PartialCopy) -> None:
     said = ""
-    while not store.exists():
+    while True:
         try:
-            await _fetch(settings, split, store)
+            return await _fetch(settings, split, copy)
+        except MalformedFrame:
+            if not copy.id:
+                raise
+            copy.id = ""  # This node of the source is of 0.4.0, and sends only whole copies.
         except (Closed, NotCovered, Overloaded, Unreachable) as error:
             if error.message != said:
                 _log.warning("waiting for shard %d: %s", split.source, error)
@@ -66,7 +120,7 @@ async def copy_source_if_due(settings: Settings, *, found: bool) -> None:
             await asyncio.sleep(_PAUSE_S)
 
 
-async def _fetch(settings: Settings, split: Split, store: Path) -> None:
+async def _fetch(settings: Settings, split: Split, copy: _PartialCopy) -> None:
     tls, key_file = settings.client, settings.http.admin_key_file
     opening = connect(
         split.after.sites[split.source].addresses(settings.region),
@@ -75,32 +129,10 @@ async def _fetch(settings: Settings, split: Split, store: Path) -> None:
         private_key=tls.key or None,
         ca=tls.ca or None,
     )
-    partial = store.with_name(store.name + ".copying")
-    try:
-        _remove(partial)
-        partial.touch(mode=0o600)
-        body = split.after.as_value(), split.target, node_name(settings)
-        async with (
-            opening as source,
-            await source.events("hand_over", body, idle_ms=_IDLE_MS) as parts,
-        ):
-            with partial.open("wb") as file:
-                async for part in parts:
-                    # Other parts only show that the source is still at work.
-                    file.write(part if type(part) is bytes else b"")
-                    notify_service_manager(_COPYING)
-                file.flush()
-                sync_file(file.fileno())
-        _claim(partial, split.target)
-        partial.rename(store)
-        sync_directory(store.parent)
-        _log.info("copied shard %d: %d bytes", split.source, parts.result)
-    except OSError as error:
-        words = f"cannot write the copy of shard {split.source}: {error.strerror or error}"
-        raise ConfigError(words, hint="make room, and start the node again") from error
-    finally:
-        opening.close()
-        _remove(partial)
+    begun = (copy.id, copy.path.stat().st_size) if copy.id else ()
+    body = split.after.as_value(), split.target, node_name(settings), *begun
+    async with opening as source, await source.events("hand_over", body, idle_ms=_IDLE_MS) as parts:
+        await copy.receive(parts)
 
 
 def _claim(path: Path, shard: int) -> None:

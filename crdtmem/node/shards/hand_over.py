@@ -5,7 +5,8 @@
 3. When that write is causally stable, this node has every write to them that was ever accepted.
    The record is written twice more, each time until it is stable, for what members write in
    reaction: one that finds a transaction twice takes its copy back.
-4. The store is copied. The source keeps the tenants' data until ``release``.
+4. The store is copied. The source keeps the tenants' data until ``release``. It also keeps the
+   copy for a while, so that an heir whose connection broke asks only for the rest.
 
 Each step can be repeated, at any member. Of two heirs that ask at once, the record names one.
 """
@@ -13,11 +14,13 @@ Each step can be repeated, at any member. Of two heirs that ask at once, the rec
 from __future__ import annotations
 
 import asyncio
+import os
+import secrets
 import tempfile
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, BinaryIO, Final
 
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import ConditionFailed, NotCovered
@@ -31,7 +34,7 @@ from crdtmem.wall_clock import elapsed_us, now_us
 _ROUNDS: Final = 3
 _STABLE_US: Final = 10_000_000
 _POLL_S: Final = 0.01
-_PART_BYTES: Final = 1 << 20
+_PART_BYTES: Final = 256 << 10
 
 
 def recorded_shard(memory: Memory) -> Shard:
@@ -46,7 +49,7 @@ def recorded_shard(memory: Memory) -> Shard:
 
 
 def copy_path(memory: Memory) -> Path:
-    """Return where the copy lies while it is sent."""
+    """Return where the copy lies while it is written."""
     store = file_of(memory.runtime.store.url)
     if store is None:
         return Path(tempfile.gettempdir(), f"crdtmem-{memory.replica_id:016x}.handover")
@@ -126,28 +129,51 @@ async def _record_until_stable(memory: Memory, shard: Shard) -> None:
         await asyncio.sleep(_POLL_S)
 
 
-async def copy_store(memory: Memory) -> Path:
-    """Copy the store to ``copy_path``. The caller calls ``remove_copy``."""
-    path, runtime = copy_path(memory), memory.runtime
-    await runtime.in_store(partial(path.unlink, missing_ok=True))
-    await runtime.in_store(partial(runtime.store.backup, str(path)))
-    return path
+class StoreCopy:
+    """A copy of the store in a file without a name, which is gone once this is closed."""
+
+    def __init__(self, memory: Memory, file: BinaryIO, erasures: frozenset[str]) -> None:
+        self._memory, self._file, self._erasures = memory, file, erasures
+        self.id = secrets.token_hex(8)
+        self.size_bytes = os.fstat(file.fileno()).st_size
+
+    @property
+    def is_current(self) -> bool:
+        """Whether no erasure has arrived since the copy was made."""
+        return self._erasures == _erasures_in(self._memory)
+
+    def can_continue(self, copy_id: str, offset: int) -> bool:
+        """Return whether an heir that has so many bytes of a copy needs the rest of this one."""
+        return copy_id == self.id and 0 <= offset <= self.size_bytes and self.is_current
+
+    async def send(self, offset: int, emit: Callable[[Any], Awaitable[None]]) -> None:
+        """Send id, offset and size, and then the bytes from the offset on, in parts."""
+        await emit([self.id, offset, self.size_bytes])
+        for at in range(offset, self.size_bytes, _PART_BYTES):
+            await emit(await asyncio.to_thread(os.pread, self._file.fileno(), _PART_BYTES, at))
+
+    def close(self) -> None:
+        """Free the copy's room on the disk."""
+        self._file.close()
 
 
-def remove_copy(memory: Memory) -> None:
-    """Delete the copy; one that is still being written for a client that has left, afterwards."""
-    remove = partial(copy_path(memory).unlink, missing_ok=True)
-    remove()
-    if not memory.runtime.closed:
-        memory.runtime.in_store(remove)
+def _erasures_in(memory: Memory) -> frozenset[str]:
+    return frozenset(memory.engine.replica.erased.erasures)
 
 
-async def send_file(path: Path, emit: Callable[[bytes], Awaitable[None]]) -> int:
-    """Send a file in parts; return its size."""
-    with path.open("rb") as file:
-        while part := await asyncio.to_thread(file.read, _PART_BYTES):
-            await emit(part)
-        return file.tell()
+async def copy_store(memory: Memory) -> StoreCopy:
+    """Copy the store. The caller closes the copy."""
+    path, runtime, erasures = copy_path(memory), memory.runtime, _erasures_in(memory)
+    remove = partial(path.unlink, missing_ok=True)
+    try:
+        await runtime.in_store(remove)
+        await runtime.in_store(partial(runtime.store.backup, str(path)))
+        return StoreCopy(memory, path.open("rb"), erasures)
+    finally:
+        remove()
+        if not runtime.closed:
+            # A copy that is still being written, for a client that has left, is removed afterwards.
+            runtime.in_store(remove)
 
 
 async def release(memory: Memory, version: int) -> None:
