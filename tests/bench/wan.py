@@ -8,27 +8,29 @@ that carries as many random bytes as the values have, from its first packet to i
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
 import time
 import zipfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from crdtmem import Context, connect_sync
+from crdtmem import Context, NotCovered, connect_sync
 from crdtmem.node.peers.keyring import create_ring
 from tests.bench.recall import sentences
 from tests.bench.report import Row, show_progress
 from tests.networks import Internet, Link
-from tests.waiting import wait_until
+from tests.waiting import every, wait_until
 
 REGIONS = ("eu", "us", "ap")
 _THIN = 2
+_QUIET_BYTES = 20_000
 _PORT, _COPY_PORT = 7420, 7499
 _NEAR_MS, _FAR_MS = 20, 85
 """The delays of the links: the third region is 210 ms from the others, there and back."""
@@ -121,10 +123,20 @@ class Regions:
 
     def await_arrival(self, context: Context, limit_s: float) -> float:
         """Return the time at which the third region has a context, or that of giving up."""
-        deadline_s = time.monotonic() + limit_s
-        while not self.clients[_THIN].joined() >= context and time.monotonic() < deadline_s:
-            time.sleep(0.02)
+        with suppress(NotCovered):
+            self.clients[_THIN].wait_for(context, timeout_ms=int(limit_s * 1_000))
         return time.monotonic()
+
+    def await_quiet(self, limit_s: float) -> None:
+        """Wait for a second without bulk data: copies that were requested twice arrive late."""
+
+        async def watch() -> None:
+            before = -_QUIET_BYTES
+            async for elapsed_s in every(1):
+                if elapsed_s > limit_s or before + _QUIET_BYTES > (before := self.received()):
+                    return
+
+        asyncio.run(watch())
 
     def received(self) -> int:
         """Return the bytes that have arrived in the third region, headers included."""
@@ -186,8 +198,7 @@ def thin_link(plan: Plan) -> Iterator[Row]:
         session.space("notes").put("city", "Rome")
         waited_s = time.monotonic() - asked_s
         took_s = nodes.await_arrival(written, 4 * copy_s + 30) - began_s
-        # Copies that were requested twice arrive afterwards.
-        time.sleep(copy_s / 8)
+        nodes.await_quiet(copy_s)
         megabytes = (nodes.received() - before) / 1e6
         yield Row("backlog at 2 Mbit/s", took_s, "s", "TCP", copy_s, 0.8)
         yield Row("its bytes on the link", megabytes, "MB", "TCP", copied / 1e6, 1 / 1.1)
