@@ -100,6 +100,12 @@ class VirtualExecutor(Executor):
         else:
             done(result, None)
 
+    def stop_for(self, fault: BaseException) -> None:
+        """Let the end of the run pass through an outer handler of defects."""
+        if isinstance(fault, MachineFailed):
+            raise fault
+        super().stop_for(fault)
+
     def log(self, alarm: Alarm, fault: BaseException | None = None) -> None:
         """Report an alarm to the world; an unexpected error ends the run with ``MachineFailed``."""
         if fault is not None and not isinstance(fault, CrdtmemError):

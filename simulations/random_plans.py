@@ -134,7 +134,7 @@ def draw_thin_plan(seed: int) -> Plan:
     machines, random = _machines(chance("swarm/machines"))[:4], chance("swarm/lines")
     regions, safety_us = {place.name: place.region for place in machines}, 90 * _SECOND
     shape = Shape(tuple(regions), regions, safety_us)
-    names = ["thin", *["routers"] * (random.random() < 0.5)]
+    names = ["thin", *["routers"] * (random.random() < 0.7)]
     lasting = [(name, FAULTS[name].draw(random, shape) | {"for_us": safety_us}) for name in names]
     injections = [Injection(0, name, arguments) for name, arguments in lasting]
     if random.random() < 0.6:

@@ -47,6 +47,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 from simulations.errors import BadPlan, SafetyViolation
 from simulations.workloads import WORKLOADS
+from simulations.workloads.bulky import LARGE_VALUES, noise
 
 FINAL_S: Final = 180.0
 """The time limit for convergence after a scenario has ended and all faults are healed."""
@@ -108,6 +109,14 @@ class Stage(ABC):
         ``sync__…`` for those of ``Limits`` and ``SyncConfig``.
         """
         self._refuse("settings")
+
+    def allow_large_values(self, **settings: int) -> None:
+        """Like ``settings``, with a node's default limits; ``traffic`` then counts bytes."""
+        self.settings(**LARGE_VALUES | settings)
+
+    def write_noise(self, machine: str, key: str, size: int) -> None:
+        """Write a text of about so many letters that hardly compresses."""
+        self.write(machine, key, noise(Random(key), size))
 
     @abstractmethod
     def regions(self, *names: str, machines: int = 1, by: str = PEERS) -> list[str]:

@@ -1,9 +1,6 @@
 """Large values and backlogs cross thin links. The checker ``traffic`` counts their bytes."""
 
-from random import Random
-
 from simulations.stage import Stage, scenario
-from simulations.workloads.bulky import LARGE_VALUES, noise
 
 _COUNTS_BYTES = "it counts bytes, and shares one line among links"
 _REGIONS = ("eu-west", "us-east", "ap-south")
@@ -22,7 +19,7 @@ def _break(stage: Stage, machine: str) -> None:
 
 def _write_pages(stage: Stage, machine: str, count: int) -> None:
     for number in range(count):
-        stage.write(machine, f"page {number}", noise(Random(number), 100_000))
+        stage.write_noise(machine, f"page {number}", 100_000)
 
 
 @scenario("A large value on a line of 128 kbit/s", simulator_only=_COUNTS_BYTES)
@@ -32,11 +29,11 @@ def large_value_on_thin_line(stage: Stage) -> None:
     What must hold: the connection stays; the value and the write after it arrive; and when the
     connection breaks, the value goes on where it was.
     """
-    stage.settings(**LARGE_VALUES)
+    stage.allow_large_values()
     stage.regions("eu-west", "ap-south")
     stage.start()
     _thin(stage, "ap-south", 16)
-    stage.write("eu-west", "scan", noise(Random(1), 1_000_000))
+    stage.write_noise("eu-west", "scan", 1_000_000)
     stage.write("eu-west", "city", "Rome")
     stage.run(40)
     stage.say("the connection breaks")
@@ -52,7 +49,7 @@ def backlog_on_thin_line(stage: Stage) -> None:
     What must hold: the third region does not ask the second for what the first is sending, and its
     own writes are acknowledged within two seconds meanwhile, also over the full connection.
     """
-    stage.settings(**LARGE_VALUES)
+    stage.allow_large_values()
     stage.regions(*_REGIONS)
     stage.start()
     _thin(stage, "ap-south", 125)
@@ -69,7 +66,7 @@ def return_and_join_on_thin_lines(stage: Stage) -> None:
 
     What must hold: each gets the data once.
     """
-    stage.settings(**LARGE_VALUES)
+    stage.allow_large_values()
     stage.regions(*_REGIONS)
     stage.start()
     stage.stop("ap-south")
@@ -90,7 +87,7 @@ def snapshot_over_breaking_line(stage: Stage) -> None:
     What must hold: the transfer goes on where it was, although no connection lasts for a fifth of
     it.
     """
-    stage.settings(**LARGE_VALUES | {"checkpoint_bytes": 1 << 16, "sync_log_bytes": 0})
+    stage.allow_large_values(checkpoint_bytes=1 << 16, sync_log_bytes=0)
     stage.regions("eu-west", "us-east")
     stage.start()
     _write_pages(stage, "eu-west", 30)
@@ -110,7 +107,7 @@ def laptops_behind_routers(stage: Stage) -> None:
 
     What must hold: a reachable machine forwards the large values of each to the other, once.
     """
-    stage.settings(**LARGE_VALUES)
+    stage.allow_large_values()
     stage.regions(*_REGIONS)
     stage.start()
     hidden = [[one, laptop] for one in _REGIONS for laptop in _REGIONS[1:] if one != laptop]
@@ -119,5 +116,5 @@ def laptops_behind_routers(stage: Stage) -> None:
     _thin(stage, "ap-south", 125)
     stage.run(5)
     _write_pages(stage, "us-east", 20)
-    stage.write("ap-south", "scan", noise(Random(1), 1_000_000))
+    stage.write_noise("ap-south", "scan", 1_000_000)
     stage.agree(within_s=25)

@@ -20,6 +20,7 @@ from simulations.plan import Injection
 from simulations.random_plans import draw_plan
 from simulations.rare_paths import LONG, SELDOM, SOMETIMES, SURE, Coverage
 from simulations.runner import Outcome, run
+from simulations.simulated_stage import run_scenario
 from simulations.worker_pool import Lost
 from tests.simulations.ground import admitted, put_and_wait, run_short_plan, short_plan, world_of
 from tests.simulations.worlds import Recipe
@@ -173,6 +174,11 @@ def test_special_plan_reaches_path_too_rare_for_campaigns(
     outcome = run(plan)
     assert outcome.passed, outcome.message
     assert outcome.reached[path]
+
+
+@pytest.mark.slow
+def test_scenario_reaches_a_resumed_snapshot() -> None:
+    assert run_scenario("snapshot_over_breaking_line").reached["a snapshot resumed"]
 
 
 def test_cluster_without_members_is_founded_again() -> None:

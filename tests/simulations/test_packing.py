@@ -29,7 +29,7 @@ def test_tables_are_packed_during_every_long_procedure() -> None:
     losses = [Injection(0, "lost_entry", {"machine": "eu-west", "which": 1})]
     plans = replace(transfers, injections=(*losses, *transfers.injections)), WORLDS["shelves"](1)
     reached: set[str] = set()
-    for plan in (*plans, WORLDS["packed_persons"](1)):
+    for plan in (*plans, WORLDS["packed_transfers"](4), WORLDS["packed_persons"](1)):
         outcome = run(plan)
         assert outcome.passed, outcome.message
         reached |= outcome.reached.keys()

@@ -9,7 +9,9 @@ from crdtmem.crdt.datatypes import DATATYPES
 from simulations.client import STEPS, Clients
 from simulations.client_steps import KEYED, Step
 from simulations.ground_truth import History
+from simulations.plan import world_config
 from simulations.workloads import WORKLOADS, replays
+from simulations.workloads.bulky import LARGE_VALUES, bulky
 from tests.capabilities import needs
 from tests.depth import quick_first
 from tests.simulations.ground import world_of
@@ -40,7 +42,8 @@ def test_workload_draws_equal_json_steps_from_a_seed(name: str) -> None:
 @pytest.mark.smoke
 @pytest.mark.parametrize("name", quick_first(DRAWN, 6))
 def test_workload_runs_on_a_node(name: str) -> None:
-    world = world_of(1, start=False)
+    limits = world_config(LARGE_VALUES if name == bulky.name else {}).limits
+    world = world_of(1, start=False, limits=limits)
     history = History(world)
     clients = Clients(world, history)
     world.start()

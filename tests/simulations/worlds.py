@@ -330,12 +330,12 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
     ),
     "growing": Recipe(
         ("registers",),
-        ("join", "lost_disk"),
-        2,
-        rate_per_s=100.0,
+        ("split", "reset"),
+        3,
+        rate_per_s=60.0,
         machines=3,
         steady_per_s=10,
-        config={"sync_us": 10_000},
+        config={"limits.early_batches_per_peer": 24},
     ),
     "thin": draw_thin_plan,
     "crowd": Recipe(

@@ -24,6 +24,7 @@ from crdtmem.sync.requests import Requests
 from crdtmem.sync.send import BatchSender
 from crdtmem.sync.session import PeerSession
 from crdtmem.sync.synchronizer import Sync
+from gossip.wire.sealed_streams import _Checked
 from tests.simulations.planted.vocabulary import Patches
 
 # ------------------------------------------------------------------ acknowledgements
@@ -125,7 +126,7 @@ def gaps_are_ignored(patches: Patches) -> None:
 
 def credit_is_never_returned(patches: Patches) -> None:
     """A peer gets no new credit for the bytes that it has sent."""
-    patches.replace(PeerSession, "grant", lambda self: 0)
+    patches.replace(PeerSession, "grant", lambda self, at_once=False: 0)
 
 
 def batches_are_joined_without_memory(patches: Patches) -> None:
@@ -159,12 +160,13 @@ class _Fits(int):
 
 
 def takes_frames_unchecked(patches: Patches) -> None:
-    """Frames are accepted with a wrong checksum."""
+    """Records and frames are accepted with a wrong checksum."""
 
     def fitting(payload: bytes) -> int:
         return _Fits(crc32(payload))
 
     crc32 = patches.replace(framing, "crc32", fitting)
+    patches.replace(_Checked, "open", lambda self, number, closed, _: closed[: -self.overhead])
 
 
 # ------------------------------------------------------------------ forks
