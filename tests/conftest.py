@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import sys
 import tempfile
@@ -188,6 +189,16 @@ def _refuse_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
     if not is_legitimate_skip(reason):
         report.outcome = "failed"
         report.longrepr = f"skipped in CI, which has installed all that it can: {reason}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol() -> Generator[None, object, object]:
+    """Restore the level of the log, which a node that reloads its settings sets for its process."""
+    level = logging.root.level
+    try:
+        return (yield)
+    finally:
+        logging.root.setLevel(level)
 
 
 @pytest.fixture(scope="session")

@@ -31,9 +31,10 @@ from tests.simulations.ground import put_and_wait, world_of
 
 pytestmark = pytest.mark.smoke
 
-# What ``crdtmem.runtime.executor`` asks of a world, and an effect that a machine may die before.
+# What ``crdtmem.runtime.executor`` asks of a world, and what a machine overrides besides: an
+# effect that it may die before, and the handler of defects, which the end of a run passes through.
 WORLDS_VERBS = {"wall_us", "elapsed_us", "draw_id", "after", "run_in_store", "run_at_once", "log"}
-STATED = {"__init__", "carry_out"}
+STATED = {"__init__", "carry_out", "stop_for"}
 
 
 def own_methods(of: type) -> set[str]:

@@ -119,7 +119,15 @@ def _not_cancelled(found: Any) -> Any:
 
 
 def _positive(found: Any) -> Any:
-    return replace(found, hits=[hit for hit in found.hits if hit.score > 0])
+    """Return the hits above 0. A fact that only a verdict lifts there is brought, not found."""
+    hits = [
+        replace(hit, parts={"verdict": hit.score})
+        if hit.parts.get("verdict", 0) >= hit.score
+        else hit
+        for hit in found.hits
+        if hit.score > 0
+    ]
+    return replace(found, hits=hits)
 
 
 def _without_guesses(found: Any) -> Any:

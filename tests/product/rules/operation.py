@@ -239,7 +239,9 @@ def join_with_memories(step: Step) -> None:
     ):
         try:
             joined = json.loads(laptop.stdout.readline() or "{}")
-            assert joined.get("copied") == 4, (joined, (folder / "log").read_text())
+            # The last line comes first: the summary of a run shows only the start of a message.
+            log = (folder / "log").read_text().splitlines()
+            assert joined.get("copied") == 4, "\n".join([*reversed(log), str(joined)])
             where = {"node": store.with_suffix(".sock"), "timeout_ms": PATIENCE_MS}
             (status,) = run_command("status", **where)
             run_command("leave", **where)
