@@ -13,7 +13,7 @@ from typing import Any
 
 from tests.capabilities import RELEASES
 from tests.compatibility.released_node import WHEELS
-from tests.integrations.postgres.server import Postgres
+from tests.integrations.postgres.server import DECODING, Postgres
 from tests.product.doors.released import released_doors
 from tests.product.known_faults import KNOWN_FAULTS
 from tests.product.machine import run_machine
@@ -51,7 +51,7 @@ def main() -> None:
         released_doors(
             Path(folder), WHEELS if given.released and RELEASES.is_dir() else ()
         ) as released,
-        Postgres("wal_level=logical") if given.postgres else nullcontext() as server,
+        Postgres(*DECODING) if given.postgres else nullcontext() as server,
     ):
         record = Record(() if given.strict else KNOWN_FAULTS, [*DOORS, *released], server)
         try:

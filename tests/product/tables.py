@@ -54,6 +54,22 @@ class Table:
             query(self._server, sql, *row.values(), *row.values())
         return kind
 
+    def migrate(self, row: dict[str, Any]) -> str:
+        """Like ``put``, within a migration that replaces the primary key and drops a column."""
+        if self._server is None:
+            return self.put(row)
+        key, kind = row["id"], "update" if row["id"] in self.rows else "insert"
+        self.rows[key], name = row, self._name
+        query(self._server, f"ALTER TABLE {name} DROP CONSTRAINT {name}_pkey, ADD spare int")
+        names, marks = ", ".join(f'"{name}"' for name in row), ", ".join(["%s"] * len(row))
+        statement = f"UPDATE {name} SET ({names}) = ({marks}) WHERE id = '{key}'"
+        if kind == "insert":
+            statement = f"INSERT INTO {name}({names}) VALUES ({marks})"
+        query(self._server, f"ALTER TABLE {name} DROP spare")
+        query(self._server, statement, *row.values())
+        query(self._server, f"ALTER TABLE {name} ADD PRIMARY KEY (id)")
+        return kind
+
     def delete(self, key: str) -> None:
         del self.rows[key]
         self._listed.add(SourceItem(key, None, "delete"))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.integrations.postgres.server import Postgres
+from tests.integrations.postgres.server import DECODING, Postgres
 
 if __name__ == "__main__":
-    with Postgres("wal_level=logical") as server:
+    with Postgres(*DECODING) as server:
         desk = sys.executable, "-m", "simulations", "desk", "--kafka", "--postgres", server.url
         sys.exit(subprocess.run([*desk, *sys.argv[1:]], check=False).returncode)

@@ -44,5 +44,3 @@ def way(request: pytest.FixtureRequest, tables: Any) -> Iterator[str]:
     limit("-1")
     wait_until(lambda: not rows(tables, "SELECT 1 FROM pg_replication_slots WHERE active"), "end")
     tables.execute("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
-    for name in rows(tables, "SELECT pubname FROM pg_publication"):
-        tables.execute(f"DROP PUBLICATION {name}")

@@ -23,6 +23,9 @@ from tests.waiting import wait_until
 USER = "nobody" if os.geteuid() == 0 else None
 """The account of the servers: PostgreSQL refuses to run as root."""
 
+DECODING = ("wal_level=logical", "max_slot_wal_keep_size=2GB")
+"""The settings of a server on which takes decode."""
+
 REVOKE_AS_MANAGED = """DO $$ DECLARE found regprocedure; BEGIN
     FOR found IN SELECT oid FROM pg_proc
         WHERE proname ~ '^pg_(control_|walfile_|(current|last)_wal_|wal_lsn_diff|last_xact_replay)'

@@ -56,7 +56,7 @@ def test_large_values_that_the_wal_leaves_out_are_those_of_their_time(
         assert len(decoded) == 7
 
     taken(server, body)
-    assert rows(tables, PLUGINS) == ["pgoutput"]
+    assert rows(tables, PLUGINS) == ["test_decoding"]
 
 
 def test_owner_with_replication_decodes_on_a_managed_server(server: Postgres, tables: Any) -> None:
@@ -77,7 +77,7 @@ def test_owner_with_replication_decodes_on_a_managed_server(server: Postgres, ta
             owner.execute("SET synchronous_commit = off; INSERT INTO tickets VALUES (1, 'new')")
             await taker().run(once=True)
             assert await events(memory) == [("insert", "1", "new")]
-            assert (rows(owner, TRIGGERS), rows(owner, PLUGINS)) == ([0], ["pgoutput"])
+            assert (rows(owner, TRIGGERS), rows(owner, PLUGINS)) == ([0], ["test_decoding"])
             await taker().remove()
 
     taken(server, body)
@@ -85,11 +85,15 @@ def test_owner_with_replication_decodes_on_a_managed_server(server: Postgres, ta
 
 
 @pytest.mark.parametrize(
-    "change", ["REPLICA IDENTITY NOTHING", "ADD twice int GENERATED ALWAYS AS (2 * id) STORED"]
+    "change",
+    ["REPLICA IDENTITY NOTHING", "SET UNLOGGED", "ADD twice int GENERATED ALWAYS AS (2 * id)"],
 )
 def test_table_that_no_longer_suits_decoding_gets_triggers(
     server: Postgres, tables: Any, change: str
 ) -> None:
+    if "twice" in change and tables.info.server_version < 180_000:
+        change = "REPLICA IDENTITY NOTHING"
+
     async def body(memory: Memory, take: Take) -> None:
         await take()
         tables.execute(f"UPDATE tickets SET title = 'before'; ALTER TABLE tickets {change}")
@@ -101,10 +105,9 @@ def test_table_that_no_longer_suits_decoding_gets_triggers(
 
     taken(server, body)
     assert (rows(tables, TRIGGERS), rows(tables, PLUGINS)) == ([2], [])
-    assert not rows(tables, "SELECT pubname FROM pg_publication")
 
 
-def test_running_bridge_frees_a_table_without_key_and_waits(server: Postgres, tables: Any) -> None:
+def test_running_bridge_waits_for_a_table_without_key(server: Postgres, tables: Any) -> None:
     async def body(memory: Memory, _: Take) -> None:
         async with running(taker_of(memory, server)) as taker:
             await eventually(lambda: taker.progress.written == 1, "copy")
@@ -116,7 +119,7 @@ def test_running_bridge_frees_a_table_without_key_and_waits(server: Postgres, ta
         assert (await events(memory))[1] == ("update", "1", "keyless")
 
     taken(server, body)
-    assert (rows(tables, TRIGGERS), rows(tables, PLUGINS)) == ([0], ["pgoutput"])
+    assert (rows(tables, TRIGGERS), rows(tables, PLUGINS)) == ([0], ["test_decoding"])
 
 
 def test_slot_warns_of_its_wal_and_is_replaced_once_lost(
@@ -152,3 +155,104 @@ def test_slot_warns_of_its_wal_and_is_replaced_once_lost(
 
     taken(server, body)
     assert rows(tables, TRIGGERS) == [0]
+
+
+def test_value_that_no_longer_fits_is_rejected_alone_and_then_compared(
+    server: Postgres, tables: Any
+) -> None:
+    tables.execute("""CREATE TYPE spot AS (x int); CREATE DOMAIN email AS text;
+        ALTER TABLE tickets ADD at spot, ADD mail email DEFAULT 'unknown'""")
+
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        tables.execute("""ALTER DOMAIN email ADD CHECK (VALUE LIKE '%@%') NOT VALID;
+            UPDATE tickets SET title = 'kept';
+            INSERT INTO tickets VALUES (2, 'unfit', '', ROW(1), NULL), (3, 'fit', '', NULL, NULL);
+            ALTER TYPE spot ADD ATTRIBUTE y int""")
+        await take()
+        assert [one[1:] for one in await events(memory)][1:] == [
+            ("1", "kept"), ("3", "fit"), ("2", "unfit")
+        ]  # fmt: skip
+        assert await rejections(memory) == [("2", "a value no longer fits its type")]
+
+    taken(server, body)
+
+
+@pytest.mark.parametrize(
+    "redaction",
+    [
+        """ADD fresh text; UPDATE tickets SET fresh = replace(body, 'card', '****');
+        ALTER TABLE tickets DROP body; ALTER TABLE tickets RENAME fresh TO body""",
+        "ALTER body TYPE text USING replace(body, 'card', '****')",
+    ],
+    ids=["replaced", "rewritten"],
+)
+def test_redacted_long_value_never_returns(server: Postgres, tables: Any, redaction: str) -> None:
+    tables.execute(f"UPDATE tickets SET body = 'card' || {LARGE.format('a')}")
+
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        for title in ("closed", "archived"):
+            tables.execute(f"ALTER TABLE tickets {redaction}" if title == "closed" else "SELECT")
+            tables.execute(f"UPDATE tickets SET title = '{title}'")
+            await take()
+        page = await memory.space("support").stream("tickets").read()
+        later = [(one.value["title"], one.value["body"][:4]) for one in page.events]
+        assert later[-2:] == [("closed", "****"), ("archived", "****")]
+        assert ("closed", "card") not in later
+        assert {*await rejections(memory)} == {("1", "the WAL omits the long value of")}
+
+    taken(server, body)
+
+
+async def rejections(memory: Memory) -> list[tuple[str, str]]:
+    page = await memory.space("support", "bridges").stream("rejected").read()
+    return [(one.value["key"], one.value["reason"][:31]) for one in page.events]
+
+
+def test_large_transaction_has_the_time_of_its_commit(server: Postgres, tables: Any) -> None:
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        tables.execute(
+            "INSERT INTO tickets SELECT i, '', repeat('x', 1000) FROM generate_series(2, 3000) AS i"
+        )
+        source = PostgresSource(server.url, "tickets", name="events")
+        await source.begin()
+        await source.next(wait=False)
+        await source.close()
+        times = "SELECT count(*), count(DISTINCT changed_at) FROM crdtmem.crdtmem_outbox"
+        assert rows(tables, times) == [(2_999, 1)]
+
+    taken(server, body)
+
+
+def test_slot_that_another_program_advanced_causes_a_comparison(
+    server: Postgres, tables: Any
+) -> None:
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        tables.execute("UPDATE tickets SET title = 'skipped'")
+        wait_until(lambda: not rows(tables, f"{PLUGINS} WHERE active"), "free slot")
+        tables.execute(
+            "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) "
+            "FROM pg_replication_slots"
+        )
+        await take()
+        assert (await events(memory))[1:] == [("update", "1", "skipped")]
+
+    taken(server, body)
+
+
+def test_taker_frees_the_slot_of_a_suspended_one(server: Postgres, tables: Any) -> None:
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        suspended = PostgresSource(server.url, "tickets", name="events")
+        await suspended.begin()
+        await suspended.next(wait=False)
+        tables.execute("UPDATE crdtmem.crdtmem_takes SET held_until = now()")
+        tables.execute("UPDATE tickets SET title = 'new'")
+        await take()
+        await suspended.close()
+        assert (await events(memory))[1:] == [("update", "1", "new")]
+
+    taken(server, body)

@@ -128,8 +128,8 @@ class Drawn:
         self._key = draw(st.permutations(names[: len(keyed)]))
         columns = ", ".join(map("{} {}".format, names, keyed + others))
         made = f"CREATE TABLE other.t({columns}, n serial, PRIMARY KEY ({', '.join(self._key)}))"
-        self._is_parted = draw(st.booleans())
-        if self._is_parted:
+        self.is_parted = draw(st.booleans())
+        if self.is_parted:
             first = self._values[self._key[0]][0]
             made += f""" PARTITION BY LIST ({self._key[0]});
                 CREATE TABLE other.one PARTITION OF other.t FOR VALUES IN ({first});
@@ -156,9 +156,9 @@ class Drawn:
             "rename": f"{table} RENAME {name} TO renamed",
             "extend": f"{keyless}, ADD PRIMARY KEY (n, {name})",
             "retype": f"{keyless}, ADD PRIMARY KEY (n), ALTER n TYPE numeric(9,1)",
-            "empty": f"TRUNCATE other.{'rest' if self._is_parted else 't'}",
+            "empty": f"TRUNCATE other.{'rest' if self.is_parted else 't'}",
         }
-        if self._is_parted:
+        if self.is_parted:
             del choices["retype"]
         choice = self._draw(st.sampled_from(list(choices)))
         self._tables.execute(choices[choice])
@@ -195,7 +195,8 @@ async def compare(server: Postgres, tables: Any, table: Drawn, draw: Any) -> Non
                 assert sorted(repr(exact(one)) for one in copy.rows.values()) == expected
             assert copies[0].rows == copies[1].rows
             assert phase == 2 or copies[0].items == copies[1].items
-        assert rows(tables, "SELECT count(*) FROM pg_replication_slots") == [1]
+        slots = rows(tables, "SELECT count(*) FROM pg_replication_slots")
+        assert slots == [0 if table.is_parted else 1]
         for copy in copies:
             report = VerificationReport()
             await copy.source.verify(report)

@@ -109,6 +109,17 @@ def take_row(step: Step) -> None:
 
 
 @rule
+def migrate_taken_table(step: Step) -> None:
+    """Write a row within a migration: it arrives once, and no erased or undone row returns."""
+    become = step.one_of("values", "facts", "events")
+    table, row = _table(step, become), _row(step, become)
+    kind = table.migrate(row)
+    _take(step, become)
+    _note(step, become, row["id"], row, kind)
+    _verify(step, become)
+
+
+@rule
 def take_deletion(step: Step) -> None:
     become = step.one_of("values", "facts", "events")
     table = _table(step, become)

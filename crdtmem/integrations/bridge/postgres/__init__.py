@@ -14,7 +14,9 @@ From a table to the memory, which is called a *take*:
 - ``source`` returns the table's rows and changes in pages, from an outbox.
 - ``take`` holds the state and the lease of a take.
 - ``recording`` chooses and repairs the way in which changes reach the outbox: by ``triggers``, or
-  by a replication ``slot``, whose output ``messages`` parses.
+  by a replication ``slot``.
+- ``slot_reader`` streams the slot over a connection for ``replication``; ``messages`` parses the
+  stream, and ``decoded`` writes its changes to the outbox.
 - ``ledger`` compares the table with what was taken, for the first copy and for lost changes.
 - ``shape`` reads the table's definition from the catalogue, and builds the queries for its rows.
 """

@@ -1,4 +1,4 @@
-"""The migration that gives takes their ledger, and the functions that run inside PostgreSQL.
+"""The latest migrations of takes, and the functions that run inside PostgreSQL.
 
 ``crdtmem_take`` runs in the transactions of the application, so it must neither fail nor wait:
 
@@ -6,6 +6,8 @@
   serializable transactions do not conflict by it.
 - All that depends on the table runs in a block that catches errors. That block writes nothing, so
   it takes no transaction id. What it cannot record becomes a *gap*, which makes a comparison due.
+- Every role may execute it, since ``CREATE TABLE … PARTITION OF`` needs that. It runs with the
+  bridge's rights, so it looks at no row unless table and trigger are those of the take.
 
 PostgreSQL writes some types as the session's settings say. ``crdtmem_takes.settings`` fixes them,
 so that a key has one name. A take of 0.3.0 keeps the settings of the bridge's session.
@@ -105,9 +107,31 @@ BEGIN
     END LOOP;
 END
 $$;
-CREATE FUNCTION {schema}.crdtmem_gap(taker text, why text) RETURNS void LANGUAGE sql AS $$
+"""
+
+_GUARDS: Final = """
+SET LOCAL lock_timeout = '900ms';
+ALTER TABLE {schema}.crdtmem_takes
+    ADD relation oid NOT NULL DEFAULT 0,
+    ADD trigger_name text NOT NULL DEFAULT '',
+    ADD kept_columns text[] NOT NULL DEFAULT '{}',
+    ADD compared_columns text[] NOT NULL DEFAULT '{}';
+ALTER TABLE {schema}.crdtmem_outbox ADD refusal text;
+UPDATE {schema}.crdtmem_takes AS take SET relation = tgrelid, trigger_name = tgname FROM (
+    SELECT DISTINCT ON (name) name, tgrelid, tgname FROM {schema}.crdtmem_takes, pg_trigger
+    WHERE tgfoid = '{schema}.crdtmem_take'::regproc AND tgparentid = 0 AND tgname !~ '_all$'
+        AND position(convert_to(name, 'UTF8') || decode('00', 'hex') IN tgargs) = 1
+    ORDER BY name, pg_trigger.oid DESC) AS found
+WHERE found.name = take.name;
+DROP TABLE {schema}.crdtmem_beats;
+-- Two serializable transactions that both read and insert here would conflict. So they only
+-- insert, until the table has a size that a gap must have caused.
+CREATE OR REPLACE FUNCTION {schema}.crdtmem_gap(taker text, why text) RETURNS void
+LANGUAGE sql AS $$
     INSERT INTO {schema}.crdtmem_gaps SELECT taker, why
-    WHERE NOT EXISTS (SELECT FROM {schema}.crdtmem_gaps WHERE take = taker AND reason = why)
+    WHERE CASE WHEN current_setting('transaction_isolation') = 'serializable'
+        AND pg_relation_size('{schema}.crdtmem_gaps') < 1 << 20 THEN true
+        ELSE NOT EXISTS (SELECT FROM {schema}.crdtmem_gaps WHERE take = taker AND reason = why) END
 $$;
 """
 
@@ -128,7 +152,7 @@ BEGIN
     RETURN parts::text;
 END
 $$;
-CREATE FUNCTION {schema}.crdtmem_key_of(given anyelement, whole jsonb, columns text[])
+CREATE OR REPLACE FUNCTION {schema}.crdtmem_key_of(given anyelement, whole jsonb, columns text[])
 RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF whole IS NULL THEN
@@ -154,12 +178,29 @@ DECLARE
     before text;
     after text;
     size int;
+    virtual text;
 BEGIN
-    SELECT settings, names_included, has_ledger, is_deferrable, oldest + most_changes AS last
-    INTO state FROM {schema}.crdtmem_takes WHERE name = taker;
-    IF NOT FOUND THEN
+    BEGIN
+        SELECT settings, names_included, has_ledger, is_deferrable,
+            (SELECT last_value FROM {schema}.crdtmem_outbox_id_seq) > oldest + most_changes
+                AS is_full,
+            has_table_privilege('{schema}.crdtmem_outbox', 'INSERT')
+                AND has_table_privilege('{schema}.crdtmem_gaps', 'INSERT') AS may_record
+        INTO state FROM {schema}.crdtmem_takes
+        WHERE name = taker AND TG_NAME IN (trigger_name, trigger_name || '_all')
+            AND CASE WHEN relation = TG_RELID THEN true ELSE TG_OP <> 'TRUNCATE'
+                AND relation IN (SELECT pg_partition_ancestors(TG_RELID)) END;
+        IF NOT FOUND THEN
+            RETURN NULL;
+        ELSIF NOT state.may_record THEN
+            RAISE insufficient_privilege;
+        END IF;
+    EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+        RAISE WARNING 'crdtmem cannot record this change, so drop the trigger %: %',
+            TG_NAME, SQLERRM;
         RETURN NULL;
-    ELSIF (SELECT last_value FROM {schema}.crdtmem_outbox_id_seq) > state.last THEN
+    END;
+    IF state.is_full THEN
         -- The outbox of a bridge that does not return must not fill the disk.
         PERFORM {schema}.crdtmem_gap(taker, 'the outbox was full');
         RETURN NULL;
@@ -190,6 +231,19 @@ BEGIN
         END IF;
         IF TG_OP <> 'DELETE' THEN
             after := {schema}.crdtmem_key_of(NEW, becomes, columns);
+        END IF;
+        IF becomes @? 'strict $.* ? (@ == null)' THEN
+            -- A trigger sees NULL in a virtual column.
+            SELECT string_agg(format('(%s)::%s AS %I',
+                pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod), attname), ', ')
+            INTO virtual FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+            WHERE adrelid = TG_RELID AND attgenerated = 'v';
+        END IF;
+        IF virtual IS NOT NULL THEN
+            EXECUTE format(
+                'SELECT $2 || to_jsonb(made.*) FROM (SELECT %s FROM (SELECT ($1).*) given) made',
+                virtual)
+            INTO becomes USING NEW, becomes;
         END IF;
         IF before IS NULL AND after IS NULL THEN
             RAISE EXCEPTION 'the row has no key';
@@ -226,13 +280,15 @@ BEGIN
     RETURN NULL;
 END
 $$;
+GRANT EXECUTE ON FUNCTION {schema}.crdtmem_take() TO PUBLIC;
 """
 
 _PAGE: Final = """
 -- The ids of the next page: mends if there are any, else changes. NULL if nothing waits; none if
 -- the caller should ask again. All earlier changes have left the outbox, so the ledger has the row
 -- that a decoded change began from.
-CREATE FUNCTION {schema}.crdtmem_page(taker text, mends_after bigint, most int, most_bytes bigint)
+CREATE OR REPLACE FUNCTION {schema}.crdtmem_page(
+    taker text, mends_after bigint, most int, most_bytes bigint)
 RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     entry {schema}.crdtmem_outbox;
@@ -275,9 +331,11 @@ BEGIN
                 FROM {schema}.crdtmem_outbox WHERE take = taker AND id = earlier;
             END IF;
             IF entry.unchanged IS NOT NULL AND (was ?& entry.unchanged) IS NOT TRUE THEN
-                PERFORM {schema}.crdtmem_gap(taker, 'the WAL lacked a value of a row');
-                DELETE FROM {schema}.crdtmem_outbox WHERE take = taker AND id = entry.id;
-                CONTINUE;
+                PERFORM {schema}.crdtmem_gap(taker, 'a change was rejected');
+                UPDATE {schema}.crdtmem_outbox SET unchanged = NULL, value = NULL, refusal = format(
+                    'the WAL omits the long value of %s, and the ledger has no copy',
+                    array_to_string(entry.unchanged, ', '))
+                WHERE take = taker AND id = entry.id RETURNING value INTO entry.value;
             ELSIF entry.unchanged IS NOT NULL THEN
                 UPDATE {schema}.crdtmem_outbox SET unchanged = NULL, value = {schema}.crdtmem_value(
                     value || (SELECT jsonb_object_agg(name, was -> name)
@@ -303,5 +361,6 @@ END
 $$;
 """
 
-LEDGER: Final = _TABLES + _ROWS + _TRIGGER + _PAGE
-"""The statements of the migration."""
+LEDGER: Final = _TABLES + _ROWS
+GUARDS: Final = _GUARDS + _TRIGGER + _PAGE
+"""The statements of two migrations. The second replaces the functions that the first once made."""

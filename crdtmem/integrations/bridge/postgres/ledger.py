@@ -217,7 +217,7 @@ async def _end_stage(work: TakeTransaction, shape: TableShape) -> None:
     elif state.stage == "rows" and not shape.hides_rows:
         await work.set("stage = 'ledger', has_ledger = true")
     else:
-        await work.set("stage = '', has_ledger = true")
+        await work.set("stage = '', has_ledger = true, kept_columns = compared_columns")
 
 
 async def confirm(work: TakeTransaction) -> list[tuple[str, str, int | None]]:

@@ -1,138 +1,101 @@
-"""Reads the messages of ``pgoutput``, in version 1 of its protocol with values as text."""
+"""Reads the messages of the plugin ``test_decoding``, and keeps those about one table.
+
+A change is a line such as ``table public.t: UPDATE: id[integer]:1 name[text]:'it''s'``, with the
+names that table, columns and types had at its time.
+"""
 
 from __future__ import annotations
 
-import struct
-from typing import Any, Final, NamedTuple
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
-_EPOCH_US: Final = 946_684_800_000_000
-"""The start of the year 2000, from which PostgreSQL counts."""
-
-
-class WalColumn(NamedTuple):
-    """The definition of a column at the time of a change, as the WAL describes it."""
-
-    name: str
-    type: int
-    modifier: int
-    is_identity: bool
+_QUOTED: Final = r'"[^"]*+"'
+_FIELD: Final = re.compile(
+    rf" ((?:{_QUOTED}|\w++)++)\[((?:{_QUOTED}|[^\"])+?)\]:(?:B?((?:'[^']*+')++)|(\S++))"
+)
+_TRUNCATION: Final = re.compile(rf"table ((?:{_QUOTED}|[^\":])++): TRUNCATE:[^:]*".encode())
+_TABLE: Final = re.compile(rf"(?:{_QUOTED}|[^\", ])++".encode())
+_TRUNCATION_ENDS: Final = (b"(no-flags)", b"restart_seqs", b"cascade")
+_UNCHANGED: Final = "unchanged-toast-datum"
 
 
 class RowChange(NamedTuple):
-    """An insert, update or delete of one row, decoded from the WAL.
+    """An insert, update or delete of one row; a truncation of the table has no ``kind``.
 
-    ``old`` and ``new`` are the column values as text; ``old`` may have only the key columns.
-    ``unchanged`` names the TOASTed columns that the WAL omits because the update did not touch
-    them.
+    ``old`` and ``new`` have the values as text, by column; ``old`` may have only the key, and lacks
+    NULLs. ``unchanged`` names the long values that the WAL omits because an update left them alone.
     """
 
-    relation: int
-    columns: tuple[WalColumn, ...]
     xid: int
-    time_us: int
-    old: list[str | None] | None
-    new: list[str | None] | None
-    unchanged: list[str]
-
-
-class Truncation(NamedTuple):
-    """A ``TRUNCATE`` statement decoded from the WAL, with the OIDs of its tables."""
-
-    relations: list[int]
-    xid: int
-    time_us: int
+    kind: str = ""
+    types: tuple[tuple[str, str], ...] = ()
+    """Each column with the name of its type."""
+    old: dict[str, str | None] | None = None
+    new: dict[str, str | None] | None = None
+    unchanged: Sequence[str] = ()
 
 
 class Commit(NamedTuple):
-    """The end of a transaction, and the position in the WAL after it."""
+    """The end of a transaction: its time as text, and the position in the WAL after it."""
 
     xid: int
-    lsn: str
-
-
-class _ByteReader:
-    def __init__(self, data: bytes) -> None:
-        self._data, self._at = data, 0
-
-    def take(self, layout: str) -> tuple[Any, ...]:
-        """Return the next numbers, in a layout of ``struct``."""
-        found = struct.unpack_from(f"!{layout}", self._data, self._at)
-        self._at += struct.calcsize(f"!{layout}")
-        return found
-
-    def text(self, size: int) -> str:
-        """Return the next bytes as text."""
-        self._at += size
-        return self._data[self._at - size : self._at].decode()
-
-    def name(self) -> str:
-        """Return the text up to the next zero."""
-        return self.text(self._data.index(0, self._at) + 1 - self._at)[:-1]
-
-    def row(self) -> tuple[list[str | None], list[int]]:
-        """Return the texts of a row, and the places of those that are left out."""
-        texts: list[str | None] = []
-        absent = []
-        for at in range(*self.take("H")):
-            kind = self.text(1)
-            texts.append(self.text(*self.take("I")) if kind == "t" else None)
-            if kind == "u":
-                absent.append(at)
-        return texts, absent
+    time: str
+    lsn: int
 
 
 class MessageParser:
-    """Parses ``pgoutput`` messages from one read of a replication slot.
+    """Parses the messages of a slot, in their order, for the tables that hold a table's rows."""
 
-    Messages must be passed in order, because earlier ones describe the tables and the transaction
-    of later ones.
-    """
+    def __init__(self, tables: Sequence[str]) -> None:
+        self._tables = {name.encode() for name in tables}
+        self._starts = tuple(b"table %s: " % name for name in self._tables)
+        self._xid = 0
 
-    def __init__(self) -> None:
-        self._columns: dict[int, tuple[WalColumn, ...]] = {}
-        self._xid = self._time_us = 0
-
-    def read(self, message: bytes) -> RowChange | Truncation | Commit | None:
-        """Return what a message says; ``None`` if it only describes later ones."""
-        data = _ByteReader(message)
-        kind = data.text(1)
-        if kind == "B":
-            _, time_us, self._xid = data.take("QqI")
-            self._time_us = time_us + _EPOCH_US
-        elif kind == "C":
-            _, _, high, low = data.take("BQII")
-            return Commit(self._xid, f"{high:X}/{low:X}")
-        elif kind == "R":
-            self._describe(data)
-        elif kind == "T":
-            count, _ = data.take("IB")
-            return Truncation(list(data.take(f"{count}I")), self._xid, self._time_us)
-        elif kind in "IUD":
-            return self._change(kind, data)
+    def read(self, lsn: int, message: bytes) -> RowChange | Commit | None:
+        """Return what a message says; ``None`` if it concerns other tables or begins something."""
+        if message.endswith(_TRUNCATION_ENDS) and (found := _TRUNCATION.fullmatch(message)):
+            # The fingerprint notices if only some partitions were emptied.
+            return RowChange(self._xid) if self._tables <= {*_TABLE.findall(found[1])} else None
+        if message.startswith(self._starts):
+            start = next(filter(message.startswith, self._starts))
+            return self._change(message[len(start) :].decode())
+        if message.startswith(b"BEGIN "):
+            self._xid = int(message[6:])
+        elif message.startswith(b"COMMIT "):
+            return Commit(self._xid, message.partition(b"(at ")[2][:-1].decode(), lsn)
         return None
 
-    def _describe(self, data: _ByteReader) -> None:
-        (relation,), _, _, (_, count) = data.take("I"), data.name(), data.name(), data.take("BH")
-        columns = []
-        for _ in range(count):
-            (flags,), name, (kind, modifier) = data.take("B"), data.name(), data.take("Ii")
-            columns.append(WalColumn(name, kind, modifier, bool(flags & 1)))
-        self._columns[relation] = tuple(columns)
+    def _change(self, text: str) -> RowChange:
+        kind, at = text[:6].lower(), len("INSERT:")
+        types: dict[str, str] = {}
+        if kind == "delete":
+            old, _, _ = _row(text, at, types)
+            return RowChange(self._xid, kind, tuple(types.items()), old)
+        before = None
+        if text.startswith(" old-key:", at):
+            before, _, at = _row(text, at + len(" old-key:"), {})
+            at += len(" new-tuple:")
+        new, absent, _ = _row(text, at, types)
+        new |= {name: (before or {}).get(name) for name in absent}
+        if kind == "update" and before is None:
+            before = new
+        unchanged = [name for name in absent if new[name] is None]
+        return RowChange(self._xid, kind, tuple(types.items()), before, new, unchanged)
 
-    def _change(self, kind: str, data: _ByteReader) -> RowChange:
-        (relation,) = data.take("I")
-        columns, old, new, unchanged = self._columns[relation], None, None, []
-        if data.text(1) != "N":
-            old, _ = data.row()
-            data.text(kind == "U")
-        if kind != "D":
-            new, absent = data.row()
-            for at in absent:
-                new[at] = None if old is None else old[at]
-            unchanged = [columns[at].name for at in absent if new[at] is None]
-        if kind == "U" and old is None:
-            old = [
-                text if one.is_identity else None
-                for text, one in zip(new or (), columns, strict=True)
-            ]
-        return RowChange(relation, columns, self._xid, self._time_us, old, new, unchanged)
+
+def _row(text: str, at: int, types: dict[str, str]) -> tuple[dict[str, str | None], list[str], int]:
+    """Return the values from a place on, the omitted columns, and the end; fill in ``types``."""
+    values: dict[str, str | None] = {}
+    absent = []
+    while field := _FIELD.match(text, at):
+        name, kind, quoted, bare = field.groups()
+        name = name[1:-1].replace('""', '"') if name[0] == '"' else name
+        types[name], at = kind, field.end()
+        if quoted:
+            values[name] = quoted[1:-1].replace("''", "'")
+        elif bare == _UNCHANGED:
+            absent.append(name)
+        else:
+            values[name] = None if bare == "null" else bare
+    return values, absent, at

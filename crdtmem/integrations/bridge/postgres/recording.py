@@ -8,11 +8,13 @@ first, and a comparison with the ledger begins afterwards, so that no change fal
 from __future__ import annotations
 
 import logging
+from typing import Final
 
-from crdtmem.errors import ConfigError
 from crdtmem.integrations.bridge.postgres.ledger import SET_OLDEST, begin_round
+from crdtmem.integrations.bridge.postgres.replication import ReplicationFailed
 from crdtmem.integrations.bridge.postgres.shape import TableShape, shape_of
 from crdtmem.integrations.bridge.postgres.slot import ReplicationSlot
+from crdtmem.integrations.bridge.postgres.slot_reader import SlotReader
 from crdtmem.integrations.bridge.postgres.take import LAST_ID, Take, TakeTransaction
 from crdtmem.integrations.bridge.postgres.triggers import (
     OUTBOX_FULL,
@@ -21,6 +23,9 @@ from crdtmem.integrations.bridge.postgres.triggers import (
 )
 
 _logger = logging.getLogger(__name__)
+
+_MOST_FAILURES: Final = 5
+"""How often in a row replication may fail, on a server that answers, before triggers take over."""
 
 
 class Recording:
@@ -31,7 +36,10 @@ class Recording:
 
     def __init__(self, take: Take, *, decode: bool) -> None:
         self._take, self._decode = take, decode
-        self.slot = ReplicationSlot(take)
+        self.slot, self.reader = ReplicationSlot(take), SlotReader(take)
+        self._is_upgraded = False
+        # The latest failure of replication, and how many there were at the same position.
+        self._failure, self._failures, self._failed_at = "", 0, self.reader.position
 
     async def ensure_recording(self, table: str) -> TableShape | None:
         """Make sure that the table's changes are being captured, and return its definition.
@@ -39,18 +47,17 @@ class Recording:
         Returns ``None`` if the table is gone or has no primary key.
         """
         slot = self.slot
+        if not self._is_upgraded:
+            await slot.upgrade(table)
+            self._is_upgraded = True
         async with self._take.transaction_with_lease() as work:
             state, shape = work.state, await shape_of(work, table)
             is_new = state.has_ledger and not state.fingerprint
-            refusal, is_readable = "", False
-            if state.decodes:
-                is_readable = await slot.is_readable(work)
-            if shape is not None and (state.decodes or is_new):
-                refusal = await slot.refusal(work, shape) if self._decode else "it was asked for"
-            if state.decodes and (shape is None or refusal):
-                await slot.unpublish(work)
+            is_readable = state.decodes and await slot.is_readable(work)
             if shape is None:
+                await self.reader.close()
                 return None
+            refusal = await self._refusal(work, shape) if state.decodes or is_new else ""
             is_working = not state.decodes or (is_readable and not refusal)
             gap = "SELECT 1 FROM {schema}.crdtmem_gaps WHERE take = %(take)s LIMIT 1"
             # Gaps wait for the end of a round, or many of them would never let it end.
@@ -59,39 +66,50 @@ class Recording:
             )
             if is_working and not is_due:
                 return shape
-            is_published = await slot.tables(work) == [shape.oid]
-        decodes = (state.decodes or is_new) and not refusal
-        if is_readable:
-            is_readable = await self._drain_slot(shape)
-        if decodes and not (is_readable and is_published):
-            refusal = await self._start(shape)
+        try:
+            if is_readable:
+                await self.reader.catch_up(shape)
+            elif (state.decodes or is_new) and not refusal:
+                await self.reader.close()
+                if not (refusal := await slot.start()):
+                    # The slot has to be read after the definition that the round begins with.
+                    return await self.ensure_recording(table)
+        except ReplicationFailed as error:
+            if not (refusal or is_new):
+                self._count(error)
+                raise
+            refusal = refusal or error.message
         async with self._take.transaction_with_lease() as work:
             if refusal:
+                await self.reader.close()
                 await slot.stop(work)
                 await work.set("decodes = false")
                 log = _logger.info if is_new else _logger.warning
                 log("triggers record the changes of %s, since %s", table, refusal)
-            return await self._repair_triggers_and_begin_round(work, shape)
+            return await self._repair_triggers_and_begin_round(work, shape, refusal)
 
-    async def _drain_slot(self, shape: TableShape) -> bool:
-        """Read the slot's pending changes into the outbox; return whether that worked."""
-        try:
-            await self.slot.catch_up(shape)
-        except ConfigError as error:
-            _logger.warning("the slot of %s cannot be read: %s", shape.table, error.message)
-            return False
-        return True
+    async def _refusal(self, work: TakeTransaction, shape: TableShape) -> str:
+        if not self._decode:
+            return "it was asked for"
+        has_failed = self._failures >= _MOST_FAILURES
+        return await self.slot.refusal(work, shape) or (self._failure if has_failed else "")
 
-    async def _start(self, shape: TableShape) -> str:
-        """Begin to decode; return why the server refuses that after all, if it does."""
+    async def catch_up(self, shape: TableShape) -> None:
+        """Put the slot's changes that are committed now into the outbox."""
         try:
-            await self.slot.start(shape)
-        except ConfigError as error:
-            return error.message
-        return ""
+            await self.reader.catch_up(shape)
+        except ReplicationFailed as error:
+            self._count(error)
+            raise
+        self._failures = 0
+
+    def _count(self, error: ReplicationFailed) -> None:
+        is_stuck = self._failed_at == self.reader.position
+        self._failures = self._failures + 1 if is_stuck else 1
+        self._failure, self._failed_at = error.message, self.reader.position
 
     async def _repair_triggers_and_begin_round(
-        self, work: TakeTransaction, shape: TableShape
+        self, work: TakeTransaction, shape: TableShape, refusal: str
     ) -> TableShape:
         """Recreate the triggers if necessary, and start comparing the table with the ledger."""
         state = work.state
@@ -106,16 +124,22 @@ class Recording:
             OUTBOX_FULL in reasons
             or not await triggers_are_intact(work, shape, always=shape.is_owned)
         ):
-            await add_triggers(work, shape)
+            await add_triggers(work, shape, refusal)
         now = await shape_of(work, shape.table)
         is_same = now is not None and (now.oid, now.names) == (shape.oid, shape.names)
+        if now is not None and state.decodes:
+            # Changes from before a migration may still be in the slot.
+            is_same = now.fingerprint == shape.fingerprint
         await work.set(
-            f"fingerprint = %(print)s, is_deferrable = %(defers)s, is_full = false, {SET_OLDEST}",
+            "fingerprint = %(print)s, is_deferrable = %(defers)s, is_full = false, "
+            f"relation = %(oid)s, compared_columns = %(columns)s, {SET_OLDEST}",
             print=now.fingerprint if now and is_same else "changed meanwhile",
-            defers=shape.is_deferrable,
-        )
+            defers=shape.is_deferrable, oid=shape.oid, columns=[*shape.columns.values()],
+        )  # fmt: skip
         if is_first and state.is_copying:
-            await work.set(f"stage = 'rows', round_after = {LAST_ID}")
+            await work.set(
+                f"stage = 'rows', round_after = {LAST_ID}, kept_columns = compared_columns"
+            )
             return now or shape
         if not is_first:
             why = ", and ".join(sorted(reasons)) or "the table or its recording has changed"

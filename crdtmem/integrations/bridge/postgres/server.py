@@ -105,7 +105,17 @@ class Server:
             raise self._not_writable_error(error) from None
         except psycopg.errors.ProgramLimitExceeded as error:
             raise self._refused(error) from None
-        except (psycopg.OperationalError, psycopg.InterfaceError) as error:
+        except psycopg.errors.LockNotAvailable:
+            raise Unreachable(
+                "another transaction keeps a table locked",
+                hint="the bridge tries again; pg_stat_activity shows long transactions",
+                answered=True,
+            ) from None
+        except (
+            psycopg.OperationalError,
+            psycopg.InterfaceError,
+            psycopg.errors.IdleInTransactionSessionTimeout,
+        ) as error:
             raise Unreachable(
                 f"the PostgreSQL server fails: {self._redacted_message(error)}",
                 hint="check host, port, database and user; PGPASSWORD or ~/.pgpass has a password",
@@ -113,11 +123,14 @@ class Server:
                 answered=(error.sqlstate or "").startswith("40"),
             ) from None
         except psycopg.errors.InsufficientPrivilege as error:
-            raise ConfigError(
-                f"PostgreSQL refuses: {self._redacted_message(error)}",
-                hint=f"grant the user the tables of the schema {self.schema}, or have it own that "
-                f"schema: CREATE SCHEMA {self.schema} AUTHORIZATION …",
-            ) from None
+            cause = self._redacted_message(error)
+            hint = (
+                f"grant the user the tables of the schema {self.schema}, or have it own that "
+                f"schema: CREATE SCHEMA {self.schema} AUTHORIZATION …"
+            )
+            if not re.search(rf"crdtmem_|database|schema {self.schema}\b", cause):
+                hint = "grant the user what the message names; a take needs SELECT on its table"
+            raise ConfigError(f"PostgreSQL refuses: {cause}", hint=hint) from None
         except psycopg.Error as error:
             raise self._refused(error) from None
 

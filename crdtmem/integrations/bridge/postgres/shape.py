@@ -1,9 +1,9 @@
 """Reads the definition of a taken table from the catalogue, and builds queries for its rows.
 
 The *fingerprint* changes whenever rows may have changed without being recorded. It covers the
-table's partitions, their files, the primary key, and the triggers or the publication. It includes
-the transaction ids of the catalogue's rows, so a trigger that was disabled and enabled again
-changes it too.
+table's partitions, their files, the primary key, the columns with their enums and composite types,
+and the triggers; with decoding also the names and the replica identity. It includes the transaction
+ids of the catalogue's rows, so a trigger that was disabled and enabled again changes it too.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ from crdtmem.integrations.bridge.postgres.take import (
     quote_literal,
 )
 
+GIVE_WAY: Final = "SET LOCAL lock_timeout = '500ms'"
+"""Ends a wait for a lock before the server looks for a deadlock, which may hit the application."""
+
 _SHAPE: Final = """
 WITH RECURSIVE root AS (SELECT * FROM pg_class WHERE oid = to_regclass(%(table)s)),
 tree(oid, attached) AS (
@@ -25,19 +28,30 @@ tree(oid, attached) AS (
     UNION SELECT inhrelid, pg_inherits.xmin::text
     FROM pg_inherits JOIN tree ON inhparent = tree.oid),
 member AS (
-    SELECT pg_class.*, attached, relreplident = 'f' OR coalesce(
+    SELECT pg_class.*, pg_class.xmin::text AS version, attached, relreplident = 'f' OR coalesce(
         indimmediate AND indisvalid AND (relreplident = 'd' OR indisreplident),
         false) AS has_identity
     FROM tree JOIN pg_class USING (oid)
     LEFT JOIN pg_index ON indrelid = pg_class.oid AND indisprimary),
-key AS (SELECT pg_index.* FROM pg_index JOIN root ON indrelid = root.oid WHERE indisprimary),
+key AS (
+    SELECT pg_index.*, pg_index.xmin::text AS version
+    FROM pg_index JOIN root ON indrelid = root.oid WHERE indisprimary),
 part(place, type, namespace, family) AS (
     SELECT place, atttypid, opcnamespace, opcfamily
     FROM key, unnest(indkey, indclass) WITH ORDINALITY AS one(number, class, place),
         pg_attribute, pg_opclass
     WHERE (attrelid, attnum) = (indrelid, number) AND pg_opclass.oid = class
     UNION ALL SELECT place, typbasetype, namespace, family FROM part JOIN pg_type ON oid = type
-    WHERE typtype = 'd')
+    WHERE typtype = 'd'),
+field AS (
+    SELECT attname::text AS name, attnum, atttypid, attgenerated, attisdropped,
+        concat_ws(' ', relfilenode, attnum, pg_attribute.xmin) AS version
+    FROM pg_attribute JOIN root ON attrelid = root.oid WHERE attnum > 0),
+used(type) AS (
+    SELECT atttypid FROM field
+    UNION SELECT unnest(ARRAY[typbasetype, typelem]
+        || array(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0))
+    FROM used JOIN pg_type ON oid = type)
 SELECT oid, {schema}.crdtmem_key_columns(oid, %(included)s),
     array(SELECT format_type(type, -1) FROM part JOIN pg_type ON pg_type.oid = type
         WHERE typtype <> 'd' ORDER BY place),
@@ -49,24 +63,34 @@ SELECT oid, {schema}.crdtmem_key_columns(oid, %(included)s),
     pg_has_role(relowner, 'USAGE'), row_security_active(oid),
     relkind = 'r' AND (SELECT count(*) > 1 FROM member),
     array(SELECT oid FROM member ORDER BY 1),
-    array(SELECT oid FROM member WHERE relkind = 'r' ORDER BY 1),
+    format('%%s.%%I', relnamespace::regnamespace, relname),
+    array(SELECT format('%%I.%%I', nspname, relname)
+        FROM member JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'r'),
+    (SELECT jsonb_object_agg(name, version) FROM field WHERE NOT attisdropped),
+    array(SELECT name FROM field WHERE attgenerated = 'v'),
     NOT EXISTS (SELECT FROM member WHERE relkind = 'r' AND relreplident <> 'f'),
-    CASE WHEN EXISTS (SELECT FROM member WHERE relkind = 'r' AND NOT has_identity)
+    CASE WHEN relkind = 'p' THEN 'the WAL does not say which table a partition belongs to'
+        WHEN EXISTS (SELECT FROM member WHERE NOT has_identity)
             THEN 'the primary key is not the replica identity of the table'
-        WHEN EXISTS (SELECT FROM member WHERE relpersistence <> 'p' OR relkind NOT IN ('r', 'p'))
-            THEN 'the WAL does not have all rows of the table'
-        WHEN EXISTS (SELECT FROM pg_attribute JOIN member ON attrelid = member.oid
-                WHERE attgenerated <> '' AND NOT attisdropped)
-            THEN 'the WAL does not have the generated columns of the table'
+        WHEN relpersistence <> 'p' THEN 'the table is not logged'
+        WHEN EXISTS (SELECT FROM field WHERE attgenerated = 'v')
+            THEN 'the WAL does not have the virtual columns of the table'
         ELSE '' END,
     concat(
         array(SELECT (oid, relfilenode, attached) FROM member ORDER BY oid),
         array(SELECT indexrelid FROM key),
+        array(SELECT version FROM field ORDER BY attnum),
+        array(SELECT (oid, xmin::text) FROM pg_enum
+            WHERE enumtypid = ANY(array(SELECT type FROM used)) ORDER BY oid),
+        array(SELECT (attrelid, attnum, pg_attribute.xmin::text)
+            FROM pg_type JOIN pg_attribute ON attrelid = typrelid
+            WHERE oid = ANY(array(SELECT type FROM used)) ORDER BY attrelid, attnum),
         array(SELECT (oid, xmin::text) FROM pg_trigger
-            WHERE tgname IN (%(trigger)s::text, %(trigger)s::text || '_all') ORDER BY oid),
-        array(SELECT (listed.oid, publication.xmin::text) FROM pg_publication AS publication
-            JOIN pg_publication_rel AS listed ON prpubid = publication.oid
-            WHERE pubname = %(publication)s ORDER BY listed.oid))
+            WHERE tgrelid = ANY(array(SELECT oid FROM member)) AND starts_with(tgname, %(trigger)s)
+            ORDER BY oid)),
+    concat(
+        array(SELECT version FROM member ORDER BY oid), array(SELECT version FROM key),
+        (SELECT xmin FROM pg_namespace WHERE oid = relnamespace))
 FROM root
 """
 
@@ -91,7 +115,14 @@ class TableShape(NamedTuple):
     is_inherited: bool
     members: list[int]
     """The table with all its partitions."""
-    leaves: list[int]
+    written: str
+    """The table's name as the WAL writes it; ``table`` may have needless quotes."""
+    leaves: list[str]
+    """The names of the members that hold rows."""
+    columns: dict[str, str]
+    """By name, a version that changes whenever a column may have got other values unrecorded."""
+    virtual: list[str]
+    """The generated columns that are not stored."""
     logs_old_rows: bool
     undecodable: str
     """Why logical decoding does not suit the table, if it does not."""
@@ -148,12 +179,12 @@ class TableShape(NamedTuple):
 
 
 def trigger_name(work: TakeTransaction) -> str:
-    """Return the name of the row-level trigger that this bridge puts on its table."""
+    """Return how the names of the take's triggers begin."""
     return f"crdtmem_take_{_digest(work.take)}"
 
 
 def publication_name(work: TakeTransaction) -> str:
-    """Return the name of the publication that this bridge uses for logical decoding."""
+    """Return the name of the take's publication in 0.4.0, with which that of its slot begins."""
     return f"crdtmem_take_{_digest(f'{work.schema} {work.take}')}"
 
 
@@ -163,13 +194,13 @@ def _digest(text: str) -> str:
 
 async def shape_of(work: TakeTransaction, table: str) -> TableShape | None:
     """Read a table's definition; return ``None`` if it is gone or has no primary key."""
-    names = {"trigger": trigger_name(work), "publication": publication_name(work)}
-    row: Any = await work.one(_SHAPE, table=table, included=work.state.names_included, **names)
+    given = {"trigger": trigger_name(work), "included": work.state.names_included}
+    row: Any = await work.one(_SHAPE, table=table, **given)
     if row is None or not row[1]:
         return None
-    shape = TableShape(table, *row)
+    shape, in_wal = TableShape(table, *row[:-1]), row[-1]
     covered = shape.fingerprint, shape.names, shape.types, shape.is_deferrable, shape.hides_rows
-    return shape._replace(fingerprint=_digest(repr(covered)))
+    return shape._replace(fingerprint=_digest(repr((covered, work.state.decodes and in_wal))))
 
 
 async def locked_shape(work: TakeTransaction, table: str) -> TableShape | None:
@@ -180,6 +211,7 @@ async def locked_shape(work: TakeTransaction, table: str) -> TableShape | None:
     """
     from psycopg import errors
 
+    await work.all(GIVE_WAY)
     try:
         async with work.cursor.connection.transaction():
             # Unlike LOCK TABLE, this needs no more than the rights on columns.

@@ -46,8 +46,6 @@ _MENDS_BYTES: Final = 128 << 20
 
 _FIRST_PAUSE_S: Final = 0.02
 _LONGEST_PAUSE_S: Final = 0.5
-_DECODED_PAUSE_S: Final = 1.0
-"""The pause of a taker that decodes: each read of a slot reads some WAL again."""
 
 _KINDS: Final = {"row": "insert", "changed": "update", "gone": "delete"}
 _DIFFERENCES: Final[dict[str, Kind]] = {"row": "missing", "changed": "changed", "gone": "surplus"}
@@ -70,7 +68,7 @@ WHERE %(name)s || ' ' || candidate IN (SELECT name FROM {schema}.crdtmem_takes) 
 """
 
 _ITEMS: Final = """
-SELECT id, key, kind, value::text, (extract(epoch FROM changed_at) * 1e6)::bigint
+SELECT id, key, kind, value::text, (extract(epoch FROM changed_at) * 1e6)::bigint, refusal
 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id = ANY(%(ids)s::bigint[]) ORDER BY id
 """
 
@@ -117,6 +115,8 @@ class PostgresSource:
 
     async def begin(self) -> str:
         """Take the lease; return the context of what was taken: see ``Source``."""
+        # A server that shuts down waits for its slots' readers, and another taker needs the slot.
+        await self._recording.reader.close()
         if not self._take.name:
             self._table = await self._find_table()
             self._take.name = f"{self._name} {self._table}"
@@ -197,7 +197,7 @@ class PostgresSource:
                 state = work.state
                 page, is_busy = await self._page(work)
             if page is None and not is_busy and state.decodes:
-                await self._recording.slot.catch_up(shape)
+                await self._recording.catch_up(shape)
                 async with self._take.transaction_with_lease() as work:
                     page, is_busy = await self._page(work)
             if page is not None:
@@ -206,7 +206,7 @@ class PostgresSource:
                 continue
             if not wait:
                 return None
-            await asyncio.sleep(_DECODED_PAUSE_S if state.decodes else pause_s)
+            await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
     async def _page(self, work: TakeTransaction) -> tuple[SourcePage | None, bool]:
@@ -241,7 +241,9 @@ class PostgresSource:
             await work.set("page = page + 1, ids = %(ids)s", ids=ids)
         return ids is not None
 
-    def _item(self, number: int, key: str, kind: str, text: str | None, time_us: int) -> SourceItem:
+    def _item(
+        self, number: int, key: str, kind: str, text: str | None, time_us: int, why: str = ""
+    ) -> SourceItem:
         kind, value, refusal = _KINDS.get(kind, kind), None, ""
         try:
             if text is not None:
@@ -249,7 +251,7 @@ class PostgresSource:
                     text, parse_int=_parse_int_losslessly, parse_float=_parse_float_losslessly
                 )
             elif kind != "delete":
-                refusal = _UNREADABLE
+                refusal = why or _UNREADABLE
         except RecursionError:
             refusal = "the row is nested too deeply"
         origin = f"{self._table}/{number}/{key}"
@@ -283,7 +285,7 @@ class PostgresSource:
             if work.state.step_after is None:
                 return
         if work.state.decodes:
-            await self._recording.slot.catch_up(shape)
+            await self._recording.catch_up(shape)
         async with self._take.transaction_with_lease() as work:
             mends = await ledger.confirm(work)
         for key, kind, size in mends:
@@ -384,7 +386,7 @@ class PostgresSource:
             removed = await drop_triggers(work) + await self._recording.slot.stop(work)
         async with self._take.transaction_with_lease(renew=False) as work:
             await work.all(LOCK_TABLES)
-            for table in ("outbox", "ledger", "gaps", "beats"):
+            for table in ("outbox", "ledger", "gaps"):
                 await work.all(f"DELETE FROM {{schema}}.crdtmem_{table} WHERE take = %(take)s")
             await work.all("DELETE FROM {schema}.crdtmem_takes WHERE name = %(take)s")
             removed.append(f"the outbox and the ledger of {self._table}")
@@ -396,10 +398,11 @@ class PostgresSource:
         """Give the lease back. Idempotent."""
         try:
             if self._take.name:
-                await self._take.release()
+                await self._recording.reader.release()
         except (ConfigError, Unreachable) as error:
             _logger.info("the lease ends by itself in %d s: %s", LEASE_S, error)
         finally:
+            await self._recording.reader.close()
             await self._take.server.close()
 
 

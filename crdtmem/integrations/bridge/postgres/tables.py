@@ -6,7 +6,7 @@ import logging
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.integrations.bridge.postgres.functions import LEDGER
+from crdtmem.integrations.bridge.postgres.functions import GUARDS, LEDGER
 
 if TYPE_CHECKING:
     from psycopg import AsyncCursor
@@ -169,7 +169,7 @@ UPDATE {schema}.crdtmem_versions SET made_schema = true WHERE version = 1 AND EX
         AND pg_type.xmin = pg_namespace.xmin);
 """
 
-MIGRATIONS: Final[list[str]] = [_TABLES, _OUTBOX, _MADE_SCHEMA, LEDGER]
+MIGRATIONS: Final[list[str]] = [_TABLES, _OUTBOX, _MADE_SCHEMA, LEDGER, GUARDS]
 """The SQL that brings the tables from each version to the next."""
 
 _IS_USED: Final = """
@@ -198,10 +198,10 @@ async def drop_unused_tables(cursor: AsyncCursor[Any], schema: str) -> list[str]
     is_used, made_schema = await run(_IS_USED)
     made = "".join(MIGRATIONS)
     tables = ", ".join(re.findall(r"CREATE TABLE (\S+?)\(", made))
-    functions = ", ".join(re.findall(r"CREATE FUNCTION (\S+?)\(", made))
+    functions = ", ".join({*re.findall(r"CREATE (?:OR REPLACE )?FUNCTION (\S+?)\(", made)})
     # The second statement also reaches triggers on tables that this role does not own.
     drop = (
-        f"DROP TABLE {tables}, {schema}.crdtmem_versions; "
+        f"DROP TABLE IF EXISTS {tables}, {schema}.crdtmem_versions; "
         f"DROP FUNCTION {schema}.crdtmem_take CASCADE; DROP FUNCTION IF EXISTS {functions}"
     )
     if is_used or not await _drop(cursor, drop.replace("{schema}", schema)):

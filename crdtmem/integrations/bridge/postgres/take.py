@@ -6,6 +6,7 @@ at its end, so a second taker cannot take over during a statement, however long 
 
 from __future__ import annotations
 
+import json
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -23,9 +24,15 @@ LAST_ID: Final = "(SELECT last_value - (NOT is_called)::int FROM {schema}.crdtme
 
 _UNTIL: Final = f"held_until = clock_timestamp() + interval '{LEASE_S} seconds'"
 
+_FIXED_SETTINGS: Final = {
+    "search_path": "pg_catalog, pg_temp", "jit": "off", "xmloption": "content", "array_nulls": "on",
+    "quote_all_identifiers": "off",
+    # A suspended bridge must not keep its lock on the application's table.
+    "idle_in_transaction_session_timeout": f"{LEASE_S}s",
+}  # fmt: skip
+
 _SETTINGS: Final = """
 SELECT set_config(key, value, true) FROM jsonb_each_text(%(settings)s::jsonb || jsonb_build_object(
-    'search_path', 'pg_catalog, pg_temp', 'jit', 'off', 'xmloption', 'content', 'array_nulls', 'on',
     -- A page and a position in the WAL have to outlive a crash of the server.
     'synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'local')))
 """
@@ -58,13 +65,17 @@ class TakeState(NamedTuple):
     step_after: int | None
     """The id after which the mends of the latest step begin, until that step is confirmed."""
     decodes: bool
-    lsn: str | None
+    lsn: int | None
     """The position in the WAL up to which the outbox has the slot's changes."""
+    relation: int
+    trigger_name: str
+    """The taken table, and the name of its triggers. Other triggers record nothing."""
+    kept_columns: list[str]
+    """The versions of the columns (``TableShape.columns``) whose copies in the ledger are right."""
 
 
-_FIELDS: Final = ", ".join(
-    f"{name}::text" if name in ("settings", "lsn") else name for name in TakeState._fields
-)
+_AS_READ: Final = {"settings": "settings::text", "lsn": "(lsn - '0/0')::bigint"}
+_FIELDS: Final = ", ".join(_AS_READ.get(name, name) for name in TakeState._fields)
 
 
 class TakeTransaction:
@@ -77,6 +88,11 @@ class TakeTransaction:
 
     def __init__(self, cursor: AsyncCursor[Any], schema: str, take: str) -> None:
         self.cursor, self.schema, self.take = cursor, schema, take
+
+    @property
+    def settings(self) -> str:
+        """The settings of the take's sessions, as an object of JSON."""
+        return json.dumps(json.loads(self.state.settings) | _FIXED_SETTINGS)
 
     async def all(self, sql: str, **values: Any) -> list[Any]:
         """Run a statement and return its rows; it may use ``{schema}`` and ``%(take)s``."""
@@ -96,6 +112,15 @@ class TakeTransaction:
         """Change the row of the take."""
         sql = f"UPDATE {{schema}}.crdtmem_takes SET {assignments} WHERE name = %(take)s"
         self.state = TakeState(*await self.one(f"{sql} RETURNING {_FIELDS}", **values))
+
+    async def set_lsn(self, lsn: int) -> None:
+        """Store the position in the WAL."""
+        await self.set("lsn = '0/0'::pg_lsn + %(lsn)s::numeric", lsn=lsn)
+
+    async def note_loss(self, reason: str) -> None:
+        """Record a gap after which the ledger's copies of long values may be outdated."""
+        await self.note_gap(reason)
+        await self.set("kept_columns = '{}', compared_columns = '{}'")
 
     async def note_gap(self, reason: str) -> None:
         """Record that changes were missed, which causes a comparison of table and ledger."""
@@ -140,7 +165,7 @@ class Take:
             if row is None:
                 raise LeaseLost("another bridge has taken over", hint="this one waits")
             work.state = TakeState(*row)
-            await work.all(_SETTINGS, settings=work.state.settings)
+            await work.all(_SETTINGS, settings=work.settings)
             yield work
             if renew:
                 await work.set(_UNTIL)
@@ -165,14 +190,18 @@ class Take:
             raise LeaseLost("another bridge takes this table", hint="this one waits")
         return str(row[0])
 
-    async def release(self) -> None:
-        """Give the lease back, if this taker has it."""
+    async def release(self) -> int | None:
+        """Give the lease back, if this taker has it; then return the id of that transaction."""
         async with self.transaction_without_lease(migrate=False) as work:
-            await work.all(
+            # A slot sends only what has been flushed.
+            await work.all(_SETTINGS, settings="{}")
+            row = await work.one(
                 "UPDATE {schema}.crdtmem_takes SET holder = '' "
-                "WHERE name = %(take)s AND holder = %(holder)s",
+                "WHERE name = %(take)s AND holder = %(holder)s "
+                "RETURNING pg_current_xact_id()::text::bigint",
                 holder=self._holder,
             )
+        return None if row is None else int(row[0])
 
 
 def quote_literal(text: str) -> str:
