@@ -38,7 +38,7 @@ api.streams.stream Stream
 api.streams.subscription Subscription
 api.streams.views CountBy LastEvents Summary count_events latest_per_key open_calls
 api.streams.windows DayWindows SessionWindows TimeWindows TopicWindows Window
-api.tasks Task TaskCounts Tasks
+api.tasks.tasks Task TaskCounts Tasks
 api.versions KeyHistory Version
 api.undo Undone
 client.client Client connect

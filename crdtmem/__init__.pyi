@@ -53,9 +53,9 @@ from crdtmem.api.streams.windows import SessionWindows as SessionWindows
 from crdtmem.api.streams.windows import TimeWindows as TimeWindows
 from crdtmem.api.streams.windows import TopicWindows as TopicWindows
 from crdtmem.api.streams.windows import Window as Window
-from crdtmem.api.tasks import Task as Task
-from crdtmem.api.tasks import TaskCounts as TaskCounts
-from crdtmem.api.tasks import Tasks as Tasks
+from crdtmem.api.tasks.tasks import Task as Task
+from crdtmem.api.tasks.tasks import TaskCounts as TaskCounts
+from crdtmem.api.tasks.tasks import Tasks as Tasks
 from crdtmem.api.undo import Undone as Undone
 from crdtmem.api.versions import KeyHistory as KeyHistory
 from crdtmem.api.versions import Version as Version

@@ -78,7 +78,9 @@ crdtmem crdtmem.sync sync_telling=acknowledgements sync_transfer=snapshot_send
 crdtmem crdtmem.sync transfer_messages=messages
 crdtmem simulations.workloads editing=text_editing
 crdtmem.api crdtmem.api.importing import_events=writing
+crdtmem.api crdtmem.api.shards shard_answers=answers tenants
 crdtmem.api crdtmem.api.streams audit views windows
+crdtmem.api crdtmem.api.tasks task_reads=reads task_requests=requests task_worker=worker
 crdtmem.api.files crdtmem.api.files view=files
 crdtmem.api.files crdtmem.api.texts texts=updates words
 crdtmem.api.wire crdtmem.api.wire events=streams
@@ -238,6 +240,7 @@ MOVED: Final = {
 
 NOW_PACKAGES: Final = {
     "crdtmem.api.streams": "crdtmem.api.streams.stream",
+    "crdtmem.api.tasks": "crdtmem.api.tasks.tasks",
     "crdtmem.integrations.bridge.postgres": "crdtmem.integrations.bridge.postgres.target",
     "crdtmem.integrations.mcp": "crdtmem.integrations.mcp.server",
     "crdtmem.node.http.routes": "crdtmem.node.http.route_table",

@@ -37,7 +37,7 @@ _CLASSES = {
     "api/streams/subscription.py": ("Subscription",),
     "api/streams/shared.py": ("SharedSubscription",),
     "api/streams/stream.py": ("Stream",),
-    "api/tasks.py": ("Tasks",),
+    "api/tasks/tasks.py": ("Tasks",),
     "api/space.py": ("Space",),
     "api/backend.py": ("ChangeFeed",),
     "api/session.py": ("OpenTransaction", "Session", "MemoryProtocol"),

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from crdtmem.api.backend import Backend
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE

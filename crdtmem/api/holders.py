@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.version_vector import Context, VersionVector

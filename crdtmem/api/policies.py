@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy, policy_keys

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.facts import Facts
     from crdtmem.api.files.files import Files
     from crdtmem.api.streams.stream import Stream
-    from crdtmem.api.tasks import Tasks
+    from crdtmem.api.tasks.tasks import Tasks
 
 H = TypeVar("H", bound=Handle[Any])
 
@@ -225,7 +225,7 @@ class Space(Generic[R]):
     @property
     def tasks(self) -> Tasks[R]:
         """The task queue of this space: each task is held by one worker at a time."""
-        from crdtmem.api.tasks import Tasks
+        from crdtmem.api.tasks.tasks import Tasks
 
         return Tasks(
             self._backend,

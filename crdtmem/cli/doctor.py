@@ -177,7 +177,7 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
 
 async def _problems_of_shards(client: Client, where: dict[str, Any]) -> list[dict[str, Any]]:
     """Return what is wrong with the nodes of all shards, in the form of alarms."""
-    from crdtmem.api.shard_answers import LACKING
+    from crdtmem.api.shards.answers import LACKING
     from crdtmem.cli.shards.survey import problems_of, survey
     from crdtmem.crdt.shard_map import ShardMap
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.api.shard_answers import LACKING
+from crdtmem.api.shards.answers import LACKING
 from crdtmem.api.subject_entries import entries_about
 from crdtmem.cli.base import ask, node_options
 from crdtmem.cli.exit_codes import (

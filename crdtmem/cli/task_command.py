@@ -17,7 +17,7 @@ from crdtmem.api.export import from_text
 from crdtmem.cli.exit_codes import json_text
 
 if TYPE_CHECKING:
-    from crdtmem.api.tasks import Task
+    from crdtmem.api.tasks.tasks import Task
 
 _KILL_AFTER_S: Final = 1.0
 """How long a command may take to end after SIGTERM."""

@@ -22,7 +22,7 @@ from crdtmem.errors import UnknownName
 from crdtmem.replica.tasks import STATES
 
 if TYPE_CHECKING:
-    from crdtmem.api.tasks import Task, Tasks
+    from crdtmem.api.tasks.tasks import Task, Tasks
 
 T = TypeVar("T")
 
@@ -240,7 +240,7 @@ def _work(space: str, command: tuple[str, ...], worker: str, as_json: bool, **gi
     failure. If the task is cancelled or its lease is lost, the command gets SIGTERM, and a second
     later SIGKILL.
     """
-    from crdtmem.api.task_worker import stop_flag
+    from crdtmem.api.tasks.worker import stop_flag
     from crdtmem.cli.task_command import run_command
 
     if shutil.which(command[0]) is None:

@@ -18,7 +18,7 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.backend import NO_ERASURES
-from crdtmem.api.shard_answers import (
+from crdtmem.api.shards.answers import (
     LACKING,
     merged_erasures,
     merged_keys,

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from crdtmem.api.shard_answers import own_parts
+from crdtmem.api.shards.answers import own_parts
 from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router

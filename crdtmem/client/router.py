@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from crdtmem.api.shard_answers import own_parts
+from crdtmem.api.shards.answers import own_parts
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.failover import Backoff, Nodes

@@ -53,8 +53,8 @@ from crdtmem.api.streams.shared import SharedSubscription
 from crdtmem.api.streams.stream import Stream
 from crdtmem.api.streams.subscription import AnyOpenTransaction, Subscription
 from crdtmem.api.streams.views import Fold, Summarize, Summary, V
-from crdtmem.api.task_worker import StopFlag
-from crdtmem.api.tasks import Task, TaskCounts, Tasks
+from crdtmem.api.tasks.tasks import Task, TaskCounts, Tasks
+from crdtmem.api.tasks.worker import StopFlag
 from crdtmem.api.undo.run import Undone
 from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt.batch import SpaceName

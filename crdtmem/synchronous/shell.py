@@ -21,8 +21,8 @@ from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
-from crdtmem.api.task_worker import stop_flag
-from crdtmem.api.tasks import Tasks, meant_error
+from crdtmem.api.tasks.tasks import Tasks, meant_error
+from crdtmem.api.tasks.worker import stop_flag
 from crdtmem.errors import Closed, LocalError
 from crdtmem.ownership import Owner
 

@@ -19,7 +19,7 @@ from random import Random
 from typing import Final
 
 from crdtmem import Committed, CrdtmemError, HistoryGap, InvalidValue, Unauthenticated
-from crdtmem.api.shard_answers import own_parts
+from crdtmem.api.shards.answers import own_parts
 from crdtmem.cli.demo.cluster import REGIONS, until
 from simulations.desk.app import SPACE, TOPICS, Desk, user_of
 from simulations.desk.console import OF_CUSTOMERS

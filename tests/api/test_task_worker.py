@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Closed, InvalidValue, Memory, SyncMemory, Task, connect
-from crdtmem.api.task_worker import stop_flag
+from crdtmem.api.tasks.worker import stop_flag
 from tests.memories import fresh_url, with_memory
 from tests.node.processes import NodeProcess
 from tests.waiting import PATIENCE_S, eventually

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from crdtmem import ConditionFailed, Forbidden, Task, Unreachable
-from crdtmem.api.task_worker import TaskWorker
+from crdtmem.api.tasks.worker import TaskWorker
 
 
 class _JumpingSelector(selectors.DefaultSelector):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem import ConditionFailed, Forbidden, InvalidValue, Policy, connect, connect_sync
-from crdtmem.api.tasks import claim_for_person
+from crdtmem.api.tasks.tasks import claim_for_person
 from tests.access.keyed import make_key
 from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode

@@ -113,6 +113,7 @@ def test_old_module_path_gives_the_same_classes_with_a_warning() -> None:
     ("package", "module", "name"),
     [
         ("api.streams", "api.streams.stream", "Stream"),
+        ("api.tasks", "api.tasks.tasks", "Tasks"),
         ("integrations.bridge.postgres", "integrations.bridge.postgres.target", "Server"),
         ("integrations.mcp", "integrations.mcp.server", "MemoryServer"),
         ("node.http.routes", "node.http.route_table", "ROUTES"),

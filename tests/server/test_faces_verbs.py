@@ -20,7 +20,7 @@ from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.export import from_json
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.select import encode_query
-from crdtmem.api.task_reads import RegisterTaskReads
+from crdtmem.api.tasks.reads import RegisterTaskReads
 from crdtmem.api.versions import Version
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.queries import encode_fact_query, encode_page, encode_recall_query

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtmem import Task, connect
-from crdtmem.api.tasks import TaskCounts
+from crdtmem.api.tasks.tasks import TaskCounts
 from crdtmem.node.http.routes.tasks import TaskAnswer, TaskCountsAnswer
 from tests.access.keyed import bearer, make_key
 from tests.server.serving import Served, run

@@ -22,7 +22,7 @@ from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.space_names import space_text

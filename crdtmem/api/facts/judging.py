@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.nearest import are_of_one_replica
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES

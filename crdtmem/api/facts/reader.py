@@ -28,7 +28,7 @@ from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.datatypes.fact import FactType

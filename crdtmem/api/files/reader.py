@@ -25,7 +25,7 @@ from crdtmem.api.files.records import (
     resolve,
 )
 from crdtmem.api.listing import keys_of
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.api.texts.words import union
 from crdtmem.crdt.batch import SpaceName

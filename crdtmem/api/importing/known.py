@@ -72,7 +72,7 @@ from crdtmem.api.importing.records import (
     value_in,
 )
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.tenants import tenant_of
+from crdtmem.api.shards.tenants import tenant_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from crdtmem.api.backend import Backend
 from crdtmem.api.places import page_size
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.streams.groups import StreamPlace, count_events
-from crdtmem.api.tenants import backend_of
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector

@@ -17,7 +17,7 @@ from crdtmem.api.bridge_records import BRIDGES, is_record
 from crdtmem.api.files.records import is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
-from crdtmem.api.tenants import backends_of, tenant_of
+from crdtmem.api.shards.tenants import backends_of, tenant_of
 from crdtmem.api.undo.find import AuthorKeys, Key, Progress, UndoBackend, find_keys
 from crdtmem.api.undo.keys import KeyPlanner
 from crdtmem.api.undo.places import GAP_REASON, UndoContext

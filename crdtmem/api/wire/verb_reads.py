@@ -33,7 +33,7 @@ from crdtmem.telemetry import traces_reads
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
-    from crdtmem.api.task_reads import TaskReads
+    from crdtmem.api.tasks.reads import TaskReads
     from crdtmem.api.versions import KeyHistory
     from crdtmem.crdt.streams.event import EventsRead
     from crdtmem.replica.facts.index import FactPage, FactQuery
@@ -74,7 +74,7 @@ class VerbReads(Backend):
     def task_reads(self) -> TaskReads:
         """Internal: the reads on which ``Tasks`` is built."""
         if self._task_reads is None:
-            from crdtmem.api.task_reads import VerbTaskReads
+            from crdtmem.api.tasks.reads import VerbTaskReads
 
             self._task_reads = VerbTaskReads(self, self._answer, self._saw)
         return self._task_reads

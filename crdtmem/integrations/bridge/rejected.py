@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from crdtmem.api.bridge_records import BRIDGES
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.tenants import tenant_of
+from crdtmem.api.shards.tenants import tenant_of
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.space_names import space_text

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.tasks import Task, Tasks, claim_for_person
+from crdtmem.api.tasks.tasks import Task, Tasks, claim_for_person
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import ConditionFailed

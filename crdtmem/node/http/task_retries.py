@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.session import OpenTransaction, Session
-from crdtmem.api.tasks import Tasks
+from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.node.access.rules import salted_operation_id
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange, key_reused_error

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
-from crdtmem.api.shard_answers import BY_SHARD, merged_receipt
+from crdtmem.api.shards.answers import BY_SHARD, merged_receipt
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.stream import BEGIN, StreamType

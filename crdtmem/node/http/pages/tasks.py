@@ -8,7 +8,7 @@ from typing import Final, Literal
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.tasks import Task
+from crdtmem.api.tasks.tasks import Task
 from crdtmem.errors import UnknownName
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.cluster_map import answers

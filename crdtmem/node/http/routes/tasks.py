@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.tasks import Tasks
+from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, QueryModel, ReplicaText, Value

@@ -2,7 +2,7 @@
 
 ``space.tasks`` is a ``Tasks``. Each task has a *home*, the replica that alone decides which worker
 has it: see ``coordination.tasks``. A method that needs a decision writes a request into a register,
-and waits for the answer in that register (``api.task_requests``). So it works the same embedded,
+and waits for the answer in that register (``api.tasks.requests``). So it works the same embedded,
 with a client and over HTTP.
 """
 
@@ -18,10 +18,10 @@ from typing import Any, Final, Generic
 from crdtmem.api.backend import Backend
 from crdtmem.api.handles import R, Register, Write
 from crdtmem.api.places import listed, page_size
-from crdtmem.api.task_reads import LARGEST_PAGE, task_reads_of
-from crdtmem.api.task_requests import TaskRequest, await_settled
-from crdtmem.api.task_worker import StopFlag, TaskWorker
-from crdtmem.api.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of
+from crdtmem.api.tasks.reads import LARGEST_PAGE, task_reads_of
+from crdtmem.api.tasks.requests import TaskRequest, await_settled
+from crdtmem.api.tasks.worker import StopFlag, TaskWorker
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.bounded import parse_replica

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from crdtmem.api.handles import Register
-from crdtmem.api.task_reads import TaskReads
+from crdtmem.api.tasks.reads import TaskReads
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import ConditionFailed, CrdtmemError, Unreachable, error_from_code
 from crdtmem.replica.tasks import (

@@ -1,0 +1,3 @@
+"""What the API knows of shards: ``tenants`` finds a space's shard, ``answers`` merges answers."""
+
+__all__: list[str] = []
