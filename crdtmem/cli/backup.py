@@ -56,19 +56,16 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     """
     if store.exists():
         raise InvalidValue(f"{store} exists", hint="name a new file, or move the old store away")
-    from crdtmem.store.files import sync_directory, sync_file
+    from crdtmem.store.files import replacing
 
-    partial = store.with_name(store.name + ".partial")
     try:
-        shutil.copyfile(backup, partial)
-        partial.chmod(0o600)
-        records = _verified(partial)
-        with partial.open("rb+") as copied:
-            sync_file(copied.fileno())
-        partial.rename(store)
-        sync_directory(store.parent)
+        with backup.open("rb") as read, replacing(store, suffix=".partial") as copy:
+            shutil.copyfileobj(read, copy)
+            copy.flush()
+            records = _verified(Path(copy.name))
     finally:
-        for leftover in store.parent.glob(partial.name + "*"):
+        # SQLite's own files beside the copy.
+        for leftover in store.parent.glob(f"{store.name}.partial*"):
             leftover.unlink(missing_ok=True)
     text = f"{store}: {counted(records, 'record')}; start it with --store sqlite:///{store}"
     print_result({"store": f"sqlite:///{store}", "records": records}, text, as_json=as_json)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import gzip
 import io
-import os
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -93,23 +91,16 @@ def _output(path: Path) -> Iterator[TextIO]:
     if str(path) == "-":
         yield sys.stdout
         return
-    from crdtmem.store.files import sync_file
+    from crdtmem.store.files import replacing
 
-    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(handle, "wb") as file:
-            with _packed(file) if path.suffix == ".gz" else nullcontext(file) as written:
-                lines = io.TextIOWrapper(written, encoding="utf-8")
-                yield lines
-                lines.flush()
-                lines.detach()
-            file.flush()
-            sync_file(file.fileno())
+    with replacing(path) as file:
+        with _packed(file) if path.suffix == ".gz" else nullcontext(file) as written:
+            lines = io.TextIOWrapper(written, encoding="utf-8")
+            yield lines
+            lines.flush()
+            lines.detach()
         if path.exists():
             raise _exists(path)
-        Path(name).replace(path)
-    finally:
-        Path(name).unlink(missing_ok=True)
 
 
 def _packed(file: BinaryIO) -> gzip.GzipFile:

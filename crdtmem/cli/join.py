@@ -16,7 +16,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from itertools import count
@@ -274,6 +273,7 @@ def _write_settings(
 
     from crdtmem.node.settings import is_loopback
     from crdtmem.node.settings_loader import load_settings
+    from crdtmem.store.files import copy_durably, replacing
 
     place, reached = welcome.place, welcome.reached
     document["region"], document["node_name"] = place.region, place.name
@@ -298,11 +298,10 @@ def _write_settings(
     if _SETTINGS_MARK not in text:
         text = f"# {_SETTINGS_MARK}\n{text}"
         if file.exists():
-            shutil.copy2(file, _settings_backup_path(file))
-    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")
-    with os.fdopen(descriptor, "w", encoding="utf-8") as written:
-        written.write(text)
-    Path(name).replace(file)
+            copy_durably(file, _settings_backup_path(file))
+            shutil.copystat(file, _settings_backup_path(file))
+    with replacing(file) as written:
+        written.write(text.encode())
     return settings
 
 

@@ -14,7 +14,6 @@ import os
 import re
 import shutil
 import sys
-import tempfile
 import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -231,21 +230,18 @@ def _write(path: Path, text: str, *, is_registered: bool) -> Path | None:
 
     If the file has crdtmem's entry already, an earlier backup is kept: it is from before that.
     """
+    from crdtmem.store.files import copy_durably, replacing
+
     backup = None
     if path.exists():
         backup = path.with_name(f"{path.name}.before-crdtmem")
         if not (is_registered and backup.exists()):
-            shutil.copy2(path, backup)
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(text.encode("utf-8"))
+            copy_durably(path, backup)
+            shutil.copystat(path, backup)
+    with replacing(path) as file:
+        file.write(text.encode())
         if backup is not None:
-            shutil.copymode(path, name)
-        Path(name).replace(path)
-    except BaseException:
-        Path(name).unlink(missing_ok=True)
-        raise
+            shutil.copymode(path, file.name)
     return backup
 
 

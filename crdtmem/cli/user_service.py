@@ -48,13 +48,17 @@ class Service(NamedTuple):
 
     def register(self) -> None:
         """Write the file and start the service. Raises ``ConfigError``."""
-        if self.file.exists() and self.file.read_text(encoding="utf-8") != self.content:
+        from crdtmem.store.files import BY_UMASK, replacing
+
+        if not self.file.exists():
+            self.file.parent.mkdir(parents=True, exist_ok=True)
+            with replacing(self.file.resolve(), mode=BY_UMASK) as file:
+                file.write(self.content.encode())
+        elif self.file.read_text(encoding="utf-8") != self.content:
             raise ConfigError(
                 f"{self.file} runs another node",
                 hint="run `crdtmem leave` for that node, or join with --no-service",
             )
-        self.file.parent.mkdir(parents=True, exist_ok=True)
-        self.file.write_text(self.content, encoding="utf-8")
         for command in self.start:
             _run(command)
 

@@ -31,7 +31,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.errors import StoreCorrupt, StoreError, StoreVersion
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.store.error_translation import translated
-from crdtmem.store.files import create_private, sync_directory, sync_file
+from crdtmem.store.files import replacing
 
 _MAGIC: Final = b"crdtvec"
 _FORMAT: Final = 1
@@ -53,18 +53,11 @@ def save_vectors(index: VectorIndex, path: Path, stamp: bytes = b"") -> None:
     for array in arrays:
         body += bytes(-(_CHECKSUM_END + len(body)) % _ALIGNMENT)
         body += array.tobytes()
-    beside = path.with_name(f"{path.name}.new")
     with translated("writing the index of vectors", str(path)):
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        beside.unlink(missing_ok=True)
-        create_private(beside)
-        with beside.open("wb") as file:
+        with replacing(path, suffix=".new") as file:
             file.write(_MAGIC + bytes([_FORMAT]) + zlib.crc32(body).to_bytes(4, "little"))
             file.write(body)
-            file.flush()
-            sync_file(file.fileno())
-        beside.replace(path)
-        sync_directory(path.parent)
 
 
 def load_vectors(path: Path) -> tuple[VectorIndex, bytes]:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 from crdtmem.errors import InvalidValue
 from crdtmem.store.error_translation import IO_ERRORS, store_error
-from crdtmem.store.files import create_private, sync_directory
+from crdtmem.store.files import replacing
 from crdtmem.store.identity_check import BootState
 from crdtmem.store.sql.database import BOOT, metadata_seal
+
+_PARTIAL = ".partial"
 
 
 def write_backup(
@@ -25,25 +27,18 @@ def write_backup(
     """
     if target.exists():
         raise InvalidValue(f"{target} exists", hint="give a new path for the backup")
-    partial = target.with_name(target.name + ".partial")
     try:
-        partial.unlink(missing_ok=True)
-        create_private(partial)
-        fill(partial)
-        with closing(sqlite3.connect(partial, isolation_level=None)) as copy:
-            _mark_as_backup(copy)
-        partial.replace(target)
-        sync_directory(target.parent)
+        with replacing(target, suffix=_PARTIAL) as file:
+            fill(Path(file.name))
+            with closing(sqlite3.connect(file.name, isolation_level=None)) as copy:
+                _mark_as_backup(copy)
     except IO_ERRORS as error:
         # SQLite has removed what it wrote, so the error needs the size of the whole copy.
-        failure = store_error(error, "writing a backup", str(partial), needed_bytes())
+        failure = store_error(error, "writing a backup", f"{target}{_PARTIAL}", needed_bytes())
         raise type(failure)(
             failure.message,
             hint="name a file in an existing directory with room for it; the store goes on",
         ) from error
-    finally:
-        with suppress(OSError):
-            partial.unlink(missing_ok=True)
 
 
 def _mark_as_backup(copy: sqlite3.Connection) -> None:

@@ -19,7 +19,10 @@ import fcntl
 import os
 import shutil
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from crdtmem.errors import StoreFailed, StoreLocked
 from crdtmem.ownership import in_children
@@ -28,6 +31,9 @@ from crdtmem.store.error_translation import translated
 # The memory is confidential, so files are created readable by their owner only.
 _PRIVATE = 0o600
 _PIECE_BYTES = 1 << 20
+
+BY_UMASK = 0o666
+"""The ``mode`` of a file without secrets, of which the umask alone decides who may read it."""
 
 
 def require_no_folder(path: Path) -> None:
@@ -138,17 +144,42 @@ def create_private(path: Path) -> None:
     sync_directory(path.parent)
 
 
+@contextmanager
+def replacing(path: Path, *, mode: int = _PRIVATE, suffix: str = "") -> Iterator[BinaryIO]:
+    """Open a new file beside ``path``, which takes its place when the block ends.
+
+    After a power loss, ``path`` has its old or its new content, and after the block the new one. An
+    error in the block leaves ``path`` as it was, and no other file. Raises ``OSError``.
+
+    The new file has a random name, so that several processes may replace ``path`` at once. If only
+    one does, pass a ``suffix`` for the name: the next call then removes what a crash has left.
+    """
+    name = path.name + suffix if suffix else f".{path.name}.{os.urandom(4).hex()}"
+    new = path.with_name(name)
+    if suffix:
+        new.unlink(missing_ok=True)
+    with open(new, "xb", opener=lambda named, flags: os.open(named, flags, mode)) as file:
+        try:
+            yield file
+            file.flush()
+            sync_file(file.fileno())
+            new.replace(path)
+        except BaseException:
+            with suppress(OSError):  # The first error names the cause.
+                new.unlink()
+            raise
+    try:
+        sync_directory(path.parent)
+    except OSError as error:
+        # A folder may be writable but not readable, and some file systems cannot sync folders.
+        if error.errno not in (errno.EACCES, errno.EINVAL):
+            raise
+
+
 def copy_durably(source: Path, target: Path) -> None:
     """Copy the bytes of ``source`` to ``target``, replacing it atomically and durably."""
-    partial = target.with_name(target.name + ".partial")
-    partial.unlink(missing_ok=True)
-    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _PRIVATE)
-    with open(descriptor, "wb") as written, open(source, "rb") as read:
+    with open(source, "rb") as read, replacing(target, suffix=".partial") as written:
         shutil.copyfileobj(read, written, _PIECE_BYTES)
-        written.flush()
-        sync_file(written.fileno())
-    partial.replace(target)
-    sync_directory(target.parent)
 
 
 def rewrite_durably(path: Path) -> None:

@@ -6,14 +6,13 @@ file out, so a node on a copy of a store cannot impersonate the original.
 
 from __future__ import annotations
 
-import os
 import secrets
 import stat
 from pathlib import Path
 from typing import Final
 
 from crdtmem.errors import ConfigError
-from crdtmem.store.files import sync_directory, sync_file
+from crdtmem.store.files import replacing
 
 SUFFIX: Final = ".identity"
 SECRET_BYTES: Final = 32
@@ -24,7 +23,8 @@ def secret_of(path: Path) -> bytes:
     """Return the secret in a file, which is created if it is missing. Raises ``ConfigError``."""
     try:
         if not path.exists():
-            _create(path, secrets.token_bytes(SECRET_BYTES))
+            with replacing(path) as file:
+                file.write(_MAGIC + secrets.token_bytes(SECRET_BYTES))
         mode, content = path.stat().st_mode, path.read_bytes()
     except OSError as error:
         raise ConfigError(
@@ -41,14 +41,3 @@ def secret_of(path: Path) -> bytes:
             hint="delete the file: the node makes another, and announces it",
         )
     return content[len(_MAGIC) :]
-
-
-def _create(path: Path, secret: bytes) -> None:
-    """Write a new secret atomically."""
-    temporary = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
-    with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(_MAGIC + secret)
-        file.flush()
-        sync_file(file.fileno())
-    temporary.replace(path)
-    sync_directory(path.parent)

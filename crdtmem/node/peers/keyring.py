@@ -22,12 +22,12 @@ import os
 import secrets
 import stat
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.errors import ConfigError
 from crdtmem.node.secret_files import is_mounted_read_only, ring_path, world_access_error
 from crdtmem.node.settings import Settings
-from crdtmem.store.files import sync_directory, sync_file
+from crdtmem.store.files import replacing, sync_file
 from crdtmem.store.identity_file import secret_of
 from crdtmem.wall_clock import now_us
 from gossip.errors import KeyringError
@@ -119,7 +119,9 @@ def create_ring(path: Path) -> Keyring:
     ring = Keyring([new_key()])
     try:
         with open(path, "xb", opener=_open_private) as file:
-            _write(file, ring.dump())
+            file.write(ring.dump())
+            file.flush()
+            sync_file(file.fileno())
     except FileExistsError:
         raise ConfigError(
             f"there is a key ring at {path} already",
@@ -155,17 +157,11 @@ def save_ring(path: Path, dumped: bytes) -> None:
     group is kept.
     """
     path = path.resolve()
-    temporary = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
     try:
-        with open(temporary, "xb", opener=_open_private) as file:
-            _write(file, dumped)
+        with replacing(path) as file:
+            file.write(dumped)
             _copy_group_access(file.fileno(), path)
-        temporary.replace(path)
-        sync_directory(path.parent)
     except OSError as error:
-        # A read-only file system refuses to unlink even a missing file.
-        if temporary.exists():
-            temporary.unlink()
         raise _unwritable(path, error) from error
 
 
@@ -181,12 +177,6 @@ def _copy_group_access(descriptor: int, path: Path) -> None:
     # Raises if this process is not in the group: the file at ``path`` then stays.
     os.fchown(descriptor, -1, former.st_gid)
     os.fchmod(descriptor, stat.S_IMODE(former.st_mode) & 0o660 | 0o600)
-
-
-def _write(file: BinaryIO, content: bytes) -> None:
-    file.write(content)
-    file.flush()
-    sync_file(file.fileno())
 
 
 def _unwritable(path: Path, error: OSError) -> ConfigError:

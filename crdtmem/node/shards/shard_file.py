@@ -17,7 +17,7 @@ from crdtmem.client.address import parse_address
 from crdtmem.crdt.placement import Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site, require_names
 from crdtmem.errors import ConfigError, InvalidValue
-from crdtmem.store.files import sync_directory, sync_file
+from crdtmem.store.files import BY_UMASK, replacing
 
 
 class Split(NamedTuple):
@@ -117,15 +117,10 @@ def write_shard_file(path: Path, content: ShardFile) -> None:
     document = tomlkit.parse(text_of(path.read_bytes(), str(path)) if path.exists() else "")
     _update(document, wanted)
     path = path.resolve()
-    partial = path.with_name(path.name + ".partial")
-    with partial.open("w", encoding="utf-8") as file:
+    with replacing(path, mode=BY_UMASK, suffix=".partial") as file:
         if path.exists():
             os.fchmod(file.fileno(), path.stat().st_mode & 0o777)
-        file.write(tomlkit.dumps(document))
-        file.flush()
-        sync_file(file.fileno())
-    partial.replace(path)
-    sync_directory(path.parent)
+        file.write(tomlkit.dumps(document).encode())
 
 
 def _update(table: Any, wanted: Mapping[str, Any], depth: int = 0) -> None:
