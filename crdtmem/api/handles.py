@@ -20,6 +20,7 @@ from crdtmem.api.backend import Backend
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
+from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -394,7 +395,7 @@ class BoundedCounter(Handle[R]):
     async def _consume_with_retries(self, consumed: Any, amount: int, timeout_ms: int) -> Any:
         """Await a ``consume``; while it is refused, request rights from other members and retry."""
         clock = asyncio.get_running_loop().time
-        ends_s, pause_s = clock() + timeout_ms / 1_000, 0.0
+        ends_s, pauses = clock() + timeout_ms / 1_000, Backoff(0.01, 1.01)
         while True:
             try:
                 return await consumed
@@ -403,8 +404,8 @@ class BoundedCounter(Handle[R]):
                 if left_s <= 0 or not error.details.get("holders"):
                     raise
                 lacking = error.details["needed"] - error.details["held"]
-            await asyncio.sleep(min(pause_s, left_s))
-            pause_s = min(2 * pause_s + 0.01, 1)
+            # The first request leaves at once, and later ones after 10 ms, 30 ms, up to a second.
+            await asyncio.sleep(min(pauses.take_s() - 0.01, left_s))
             with suppress(TimeoutError):
                 async with asyncio.timeout(left_s):
                     await self._request_rights(lacking, int(left_s * 1_000) + 1_000)

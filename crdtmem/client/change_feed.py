@@ -21,7 +21,7 @@ from typing import Protocol
 from crdtmem.api.wire.feeds import decode_part
 from crdtmem.api.wire.values import encode_context
 from crdtmem.client.connection import AnswerParts, NodeConnection
-from crdtmem.client.failover import Backoff, Nodes, is_at_limit
+from crdtmem.client.failover import CallBackoff, Nodes, is_at_limit
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, MalformedFrame, Overloaded, Unreachable, WrongShard
@@ -107,7 +107,7 @@ class ClientFeed(ChangeReader):
                     if isinstance(error, Overloaded | Unreachable):
                         raise
                 elif isinstance(error, Overloaded):
-                    await Backoff(self._deadline_s()).after(error)
+                    await CallBackoff(self._deadline_s()).after(error)
                 continue
             if isinstance(part, Lagging):
                 return part
@@ -135,7 +135,7 @@ class ClientFeed(ChangeReader):
         """Subscribe at a node, with retries until the client's time-out. Raises its error."""
         nodes = self._client.nodes
         deadline_s = self._deadline_s()
-        pauses = Backoff(deadline_s)
+        pauses = CallBackoff(deadline_s)
         while True:
             try:
                 first = await self._subscribe(await nodes.apart(deadline_s), deadline_s)

@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from crdtmem.api.wire.values import decode_context, encode_context
+from crdtmem.backoff import Backoff
 from crdtmem.client.address import Address
 from crdtmem.client.connection import AnswerParts, NodeConnection, copy_error
 from crdtmem.client.tls import ClientTls
@@ -47,8 +48,8 @@ SILENCE_MS: Final = 10_000
 """The time-out of a client without ``timeout_ms``, which counts only silence."""
 
 _RENEWALS: Final = 2
-_FIRST_PAUSE_MS: Final = 20
-_LONGEST_PAUSE_MS: Final = 1_000
+_FIRST_PAUSE_S: Final = 0.02
+_LONGEST_PAUSE_S: Final = 1.0
 _LEAST_SHARE_MS: Final = 100
 _LEAST_PATIENCE_MS: Final = 1_000
 """Least silence that counts as a loss: a busy node may need almost as long."""
@@ -66,14 +67,14 @@ def is_at_limit(error: CrdtmemError) -> bool:
     return "setting" in error.details
 
 
-class Backoff:
+class CallBackoff(Backoff):
     """Jittered pauses between the attempts of one call, doubling, until a deadline."""
 
-    __slots__ = ("_deadline_s", "_pause_ms")
+    __slots__ = ("_deadline_s",)
 
     def __init__(self, deadline_s: float) -> None:
+        super().__init__(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, jitter=(0.5, 1.5))
         self._deadline_s = deadline_s
-        self._pause_ms = _FIRST_PAUSE_MS
 
     async def after(self, error: CrdtmemError) -> None:
         """Wait before the next attempt. Raises ``error`` if the pause would pass the deadline.
@@ -81,8 +82,7 @@ class Backoff:
         An overloaded node names the pause itself.
         """
         loop = asyncio.get_running_loop()
-        pause_s = self._pause_ms * random.uniform(0.5, 1.5) / 1_000  # noqa: S311 - jitter
-        self._pause_ms = min(2 * self._pause_ms, _LONGEST_PAUSE_MS)
+        pause_s = self.take_s()
         asked_ms = error.details.get("retry_after_ms")
         if isinstance(asked_ms, int | float) and asked_ms >= 0:
             # Never early, and jittered so that not all clients return at once.
@@ -160,7 +160,7 @@ class Nodes:
         A node that names a time to retry, because it has not caught up yet, is waited for.
         """
         self.check_owner()
-        pauses = Backoff(asyncio.get_running_loop().time() + self.timeout_ms / 1_000)
+        pauses = CallBackoff(asyncio.get_running_loop().time() + self.timeout_ms / 1_000)
         while True:
             try:
                 await self._round()
@@ -245,7 +245,7 @@ class Nodes:
         ``NotCovered``, ``Overloaded``, or the error with which every node refuses.
         """
         loop = asyncio.get_running_loop()
-        pauses = Backoff(deadline_s)
+        pauses = CallBackoff(deadline_s)
         while True:
             if self.closed:
                 raise _closed()
@@ -274,7 +274,7 @@ class Nodes:
 
     async def apart(self, deadline_s: float) -> NodeConnection:
         """Open a separate connection to the node in use. Raises the errors of ``live``."""
-        pauses = Backoff(deadline_s)
+        pauses = CallBackoff(deadline_s)
         while True:
             connection = await self.live(deadline_s)
             address = self.addresses[self._index]
@@ -317,10 +317,10 @@ class Nodes:
 
     async def _connect(self, deadline_s: float) -> NodeConnection:
         """Search for a usable node, in rounds with growing pauses, until the deadline."""
-        pauses = Backoff(deadline_s)
+        pauses = CallBackoff(deadline_s)
         if self.has_several_nodes and self._connection is not None and self._connection.lost:
             # Jitter: all clients of the lost node reconnect to the next one now.
-            await asyncio.sleep(random.uniform(0, _FIRST_PAUSE_MS) / 1_000)  # noqa: S311
+            await asyncio.sleep(random.uniform(0, _FIRST_PAUSE_S))  # noqa: S311
         while True:
             try:
                 return await self._round()
@@ -493,7 +493,7 @@ class Calls:
         loop = nodes.check_owner()
         allowed_s = (wait_ms + self._timeout_ms) / 1_000
         deadline_s, left_ms, renewals = loop.time() + allowed_s, wait_ms, _RENEWALS
-        pauses: Backoff | None = None
+        pauses: CallBackoff | None = None
         refusal: CrdtmemError | None = None
         while True:
             connection = nodes.current
@@ -525,7 +525,7 @@ class Calls:
                 if not (self.retry and again and nodes.has_several_nodes):
                     raise
                 refusal = error
-                pauses = pauses or Backoff(deadline_s)
+                pauses = pauses or CallBackoff(deadline_s)
                 await pauses.after(error)
                 await nodes.leave(connection, deadline_s)
             except Overloaded as error:
@@ -536,7 +536,7 @@ class Calls:
                 if "left" in error.details:
                     deadline_s, pauses = loop.time() + allowed_s, None
                 else:
-                    pauses = pauses or Backoff(deadline_s)
+                    pauses = pauses or CallBackoff(deadline_s)
                     await pauses.after(error)
             except CrdtmemError:
                 # A replica knows the operation ids that it has committed, so a refusal proves
@@ -621,7 +621,7 @@ class Calls:
         Before the first part has arrived, the request can be repeated.
         """
         deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
-        pauses = Backoff(deadline_s)
+        pauses = CallBackoff(deadline_s)
         while True:
             events = await self.events(verb, body, idle_ms=self._timeout_ms, apart=True)
             try:

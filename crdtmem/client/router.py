@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from crdtmem.api.shards.answers import own_parts
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
-from crdtmem.client.failover import Backoff, Nodes
+from crdtmem.client.failover import CallBackoff, Nodes
 from crdtmem.client.tls import ClientTls, client_tls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.shard_map import ShardMap
@@ -163,7 +163,7 @@ class Router:
 
     async def at(self, space: SpaceName, work: Work[T], *, closed: bool = False) -> T:
         """Make a call at the shard that owns a space; with ``closed`` in any region."""
-        pauses: Backoff | None = None
+        pauses: CallBackoff | None = None
         while True:
             number = (self.map or await self.current_map()).placement.owner(space)
             if not closed:
@@ -176,12 +176,12 @@ class Router:
                 if (await self.current_map()).placement.owner(space) == number:
                     await self._pause(pauses, error)
 
-    async def _pause(self, pauses: Backoff, refusal: WrongShard) -> None:
+    async def _pause(self, pauses: CallBackoff, refusal: WrongShard) -> None:
         """Wait before a call is repeated. At its deadline, an earlier attempt may have counted."""
         await pauses.after(Unreachable(refusal.message, hint="retry", **refusal.details))
 
-    def _backoff(self) -> Backoff:
-        return Backoff(asyncio.get_running_loop().time() + self._home.timeout_ms / 1_000)
+    def _backoff(self) -> CallBackoff:
+        return CallBackoff(asyncio.get_running_loop().time() + self._home.timeout_ms / 1_000)
 
     async def owner(self, space: SpaceName) -> ShardClient:
         """Return the connected client of the shard that owns a space."""

@@ -19,13 +19,13 @@ import atexit
 import concurrent.futures.thread  # noqa: F401 - registers its own call at exit
 import logging
 import os
-import random
 import threading
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.api.wire.framing import SOCKET_PATH_BYTES
+from crdtmem.backoff import Backoff
 from crdtmem.client.address import parse_address
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.serving_process import FoundSocket
@@ -139,13 +139,13 @@ class Candidate:
 
         Raises errors only until ``settled`` is done.
         """
-        pause_s = _PAUSE_S
+        pauses = Backoff(_PAUSE_S, _LONGEST_PAUSE_S, jitter=(0.5, 1.0))
         holder: Any = -1
         locked_until_s = 0.0
         while True:
             try:
                 if await self._follow():
-                    pause_s = _PAUSE_S
+                    pauses.reset()
                 elif self._may_host:
                     await self._host()
             except StoreLocked as error:
@@ -162,8 +162,7 @@ class Candidate:
                 if self.trouble is None or self.trouble.message != error.message:
                     _log.warning("%s cannot be opened here: %s", self.store, error)
                 self.trouble = error
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))  # noqa: S311 - jitter
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            await pauses.wait()
 
     def _not_shared(self, error: StoreLocked) -> StoreLocked:
         return StoreLocked(

@@ -12,12 +12,12 @@ reading, until one transaction can delete it.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, REGISTER
 from crdtmem.crdt.datatypes.document import visible
@@ -62,14 +62,12 @@ class Interrupted:
     """
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[bytes, bool] = OrderedDict()
+        self._kept: BoundedDict[bytes, bool] = BoundedDict(_INTERRUPTED)
 
     def keep(self, identity: bytes | None) -> None:
         """Add an interrupted delete."""
         if identity is not None:
-            self._kept[identity] = True
-            if len(self._kept) > _INTERRUPTED:
-                self._kept.popitem(last=False)
+            self._kept.put(identity, True)
 
     def take(self, identity: bytes | None) -> bool:
         """Remove a delete; return whether it was interrupted."""

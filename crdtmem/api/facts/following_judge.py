@@ -23,6 +23,7 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.shards.tenants import backend_of
+from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.space_names import space_text
@@ -72,7 +73,7 @@ class FollowingJudge:
         self._lease = lease
         self._calls_s: deque[float] = deque(maxlen=calls_per_hour)
         self._progress = progress
-        self._pause_s = lease.pause_s
+        self._pauses = Backoff(lease.pause_s, _LONGEST_PAUSES * lease.pause_s)
 
     async def run(self) -> None:
         """Judge until cancelled, or until the memory is closed or refuses the caller."""
@@ -95,9 +96,8 @@ class FollowingJudge:
         self._judging.counts.failure = str(error)
         self._report()
         space = space_text(self._judging.space)
-        _log.warning("judging %s goes on in %.0f s: %s", space, self._pause_s, error)
-        await asyncio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSES * self._lease.pause_s)
+        _log.warning("judging %s goes on in %.0f s: %s", space, self._pauses.pause_s, error)
+        await self._pauses.wait()
 
     def _report(self) -> None:
         if self._progress is not None:
@@ -188,7 +188,8 @@ class FollowingJudge:
             except CrdtmemError as error:
                 await self._pause_after(error)
                 continue
-            self._pause_s, self._judging.counts.failure = self._lease.pause_s, ""
+            self._pauses.reset()
+            self._judging.counts.failure = ""
             self._report()
             return True
         return False

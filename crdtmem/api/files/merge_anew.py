@@ -17,11 +17,12 @@ from crdtmem.api.files.records import content_hash
 from crdtmem.api.files.writer import FileWriter, RecordChanged, record_value
 from crdtmem.api.texts.updates import text_of, text_update
 from crdtmem.api.texts.words import merge
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.errors import CrdtmemError
 
 _MOST_CHECKED: Final = 10_000
 
-_checked: Final[dict[frozenset[str], None]] = {}
+_checked: Final = BoundedDict[frozenset[str], None](_MOST_CHECKED)
 """The sets of concurrent records that need no correction, so that the history is read once."""
 
 
@@ -64,12 +65,5 @@ async def correct_merge(
                 # The file is being changed, or this session or store may not write now. A read must
                 # not fail for that: the document is read as it is, and another session merges it.
                 return []
-    _remember_no_correction_needed(dots)
+    _checked.put(dots, None)
     return []
-
-
-def _remember_no_correction_needed(dots: frozenset[str]) -> None:
-    """Remember that a set of concurrent records needs no correction, in a bounded cache."""
-    if len(_checked) >= _MOST_CHECKED:
-        del _checked[next(iter(_checked))]
-    _checked[dots] = None

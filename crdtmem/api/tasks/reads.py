@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 from crdtmem.api.backend import Backend
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.listing import keys_of
+from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import ConditionFailed, Forbidden, MalformedFrame, NotCaughtUp, UnknownName
@@ -195,13 +196,13 @@ class VerbTaskReads(RegisterTaskReads):
 
     async def settled(self, space: SpaceName, key: str, timeout_ms: int) -> Awaited:
         loop = asyncio.get_running_loop()
-        ends_s, pause_s = loop.time() + timeout_ms / 1_000, _FIRST_PAUSE_S
+        ends_s = loop.time() + timeout_ms / 1_000
+        pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, factor=4)
         while self._waits >= _MOST_WAITS:
             awaited: Awaited = await self._ask("await_task", super().settled, space, key, 0)
             if is_settled(key, awaited[0]) or loop.time() >= ends_s:
                 return awaited
-            await asyncio.sleep(min(pause_s, ends_s - loop.time()))
-            pause_s = min(4 * pause_s, _LONGEST_PAUSE_S)
+            await asyncio.sleep(min(pauses.take_s(), ends_s - loop.time()))
             timeout_ms = max(int((ends_s - loop.time()) * 1_000), 0)
         self._waits += 1
         try:

@@ -23,6 +23,7 @@ from types import FrameType
 from typing import Any, ClassVar, Final, Protocol, TypeVar
 
 from crdtmem.api.places import listed
+from crdtmem.backoff import Backoff
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
@@ -412,7 +413,7 @@ class TaskWorker:
 
     async def _retrying(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call, after growing pauses, for as long as its error may pass with time."""
-        pause_s = _FIRST_PAUSE_S
+        pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         while True:
             try:
                 result = await call()
@@ -423,8 +424,7 @@ class TaskWorker:
             else:
                 self._is_waiting_for_node = False
                 return result
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            await pauses.wait()
 
 
 async def _wait_for_slots(slots: list[asyncio.Task[None]], timeout_s: float) -> None:

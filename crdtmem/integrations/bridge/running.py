@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, Protocol
 
+from crdtmem.backoff import Backoff
 from crdtmem.errors import (
     ConfigError,
     CrdtmemError,
@@ -196,7 +197,8 @@ async def keep_working(
     seconds. A wait for the lease always lasts long enough for a killed bridge's lease to expire.
     """
     loop = asyncio.get_running_loop()
-    pause_s, written, since_s = _FIRST_PAUSE_S, -1, loop.time()
+    pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
+    written, since_s = -1, loop.time()
     while True:
         try:
             await work()
@@ -204,7 +206,8 @@ async def keep_working(
             raise
         except PASSING as error:
             if progress.written != written:
-                pause_s, written, since_s = _FIRST_PAUSE_S, progress.written, loop.time()
+                pauses.reset()
+                written, since_s = progress.written, loop.time()
             is_held = isinstance(error, LeaseLost)
             progress.works = progress.works or bool(error.details.get("answered"))
             # The lease of a bridge that was killed ends by itself.
@@ -221,9 +224,7 @@ async def keep_working(
                 raise
             _note_failure(progress, error)
             notify(progress)
-            await asyncio.sleep(_LEASE_POLL_S if is_held else pause_s)
-            if not is_held:
-                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            await asyncio.sleep(_LEASE_POLL_S if is_held else pauses.take_s())
         else:
             return
 

@@ -31,6 +31,7 @@ from mcp.shared.exceptions import MCPError
 from pydantic import ValidationError
 
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
@@ -96,7 +97,7 @@ class MemoryServer:
         self._turns = asyncio.Lock()
         self._bus = InMemorySubscriptionBus()
         self._listen = ListenHandler(self._bus)
-        self._subscribers: dict[tuple[str, int], Any] = {}
+        self._subscribers: BoundedDict[tuple[str, int], Any] = BoundedDict(_SUBSCRIBERS_AT_MOST)
         self._watching: asyncio.Task[None] | None = None
         self.sdk: Server[Any] = Server(
             "crdtmem",
@@ -199,9 +200,7 @@ class MemoryServer:
     async def _subscribe(self, ctx: Any, params: Any) -> types.EmptyResult:
         uri = str(params.uri)
         _require_resource(uri)
-        self._subscribers[uri, id(ctx.session.client_params)] = ctx.session
-        while len(self._subscribers) > _SUBSCRIBERS_AT_MOST:
-            del self._subscribers[next(iter(self._subscribers))]
+        self._subscribers.put((uri, id(ctx.session.client_params)), ctx.session)
         await self._watch()
         return types.EmptyResult()
 

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.errors import ConfigError, InvalidValue, Unauthenticated
 from crdtmem.memory import Memory
@@ -205,7 +205,7 @@ class Gate:
         self._reads = reads
         self.handlers: Mapping[str, Handler] = {}
         self.quick: Mapping[str, Quick] = {}
-        self._known: OrderedDict[str, Credential] = OrderedDict()
+        self._known: BoundedDict[str, Credential] = BoundedDict(_MOST_CACHED)
         # By the common name of a client certificate: the revision of the records, and its key then.
         self._certified: dict[str, tuple[object, Credential]] = {}
         self._key_file = key_file
@@ -358,9 +358,7 @@ class Gate:
                 record.grant(), record.digest, slot, ends_us, verbs, self._reads, rate
             )
         found.grant.has_ended = partial(self.has_ended, key_id)
-        self._known[key_id] = found
-        if len(self._known) > _MOST_CACHED:
-            self._known.popitem(last=False)
+        self._known.put(key_id, found)
         return found
 
     def _rate_of(self, record: KeyRecord) -> Rate | None:

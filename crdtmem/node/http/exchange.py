@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
@@ -33,6 +32,7 @@ from pydantic import ValidationError
 from crdtmem.api.export import value_of_json
 from crdtmem.api.moments import parse_as_of
 from crdtmem.api.wire.values import decode_context, encode_context, encode_write_options
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import is_long
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import SYSTEM_SPACE
@@ -112,17 +112,14 @@ class IdempotencyKeys:
     """
 
     def __init__(self, most: int = 10_000) -> None:
-        self._most = most
-        self._sent: OrderedDict[bytes, bytes] = OrderedDict()
+        self._sent: BoundedDict[bytes, bytes] = BoundedDict(most)
 
     def __len__(self) -> int:
         return len(self._sent)
 
     def wrote(self, key: bytes, fingerprint: bytes) -> None:
         """Remember the request that wrote under a key."""
-        self._sent[key] = fingerprint
-        if len(self._sent) > self._most:
-            self._sent.popitem(last=False)
+        self._sent.put(key, fingerprint)
 
     def repeated(self, key: bytes, fingerprint: bytes) -> None:
         """Raise ``Refusal`` if the key is known to belong to another request."""

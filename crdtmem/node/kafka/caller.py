@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from crdtmem import errors
 from crdtmem.api.wire.values import encode_write_options
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS
@@ -35,6 +36,8 @@ Body: TypeAlias = dict[str, Any]
 
 FAILURES: Final = (Refusal, errors.CrdtmemError)
 """The errors that become the code of a topic, partition or group."""
+
+_MOST_REFUSED: Final = 1_000
 
 _CODES: Final[Mapping[type[errors.CrdtmemError], Code]] = {
     errors.QuotaExceeded: Code.POLICY_VIOLATION,
@@ -75,7 +78,9 @@ class Caller:
         self.shards = OtherShards(service.node)
         self.passed: dict[tuple[str, int], tuple[int, int]] = {}
         """By partition: the offset of the next fetch, and up to where no event follows it."""
-        self.refused: dict[tuple[str, int, int, int], tuple[int, int, Refusal]] = {}
+        self.refused: BoundedDict[tuple[str, int, int, int], tuple[int, int, Refusal]] = (
+            BoundedDict(_MOST_REFUSED)
+        )
         """By partition and producer: the batch that is to come again, until when, and why."""
 
     @property

@@ -98,7 +98,7 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
             if writer and (offset >= held or is_known or not body.get("member_id")):
                 metadata = part.get("committed_metadata") or ""
                 positions.commit(writer, bucket, max(offset, NO_OFFSET), metadata)
-                service.note_offset((place, group, index), offset)
+                service.known_offsets.put((place, group, index), offset)
         if "member_id" not in body and not positions.has_offset:
             await caller.change(place, ("forget", group))
             return
@@ -248,7 +248,7 @@ def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
         start = caller.service.logs.of(place, writer).start
         offset, _, metadata = positions.of(writer, index % BUCKETS, start)
         if every:
-            caller.service.note_offset((place, group, index), offset)
+            caller.service.known_offsets.put((place, group, index), offset)
         if every or offset != NO_OFFSET:
             told = {"committed_offset": offset, "metadata": metadata}
             partitions.append({"partition_index": index, **told})

@@ -42,7 +42,6 @@ _RECORDS_PER_BATCH: Final = 20
 """A transaction costs as much as so many records."""
 
 _HELD_BACK_MS: Final = 5_000
-_MOST_REFUSED: Final = 1_000
 _FIRST_SERVED_VERSION: Final = 3
 _CHECKSUM: Final = slice(17, 21)
 _RETRIED: Final = frozenset({
@@ -166,10 +165,8 @@ async def _write(caller: Caller, body: Body, topic: str, batch: _Batch, answer: 
         refusal = caller.refusal(error)
         _refuse(answer, refusal)
         if operation_id is not None and refusal.code in _RETRIED:
-            if len(caller.refused) >= _MOST_REFUSED:
-                del caller.refused[next(iter(caller.refused))]
             copy = Refusal(refusal.code, refusal.message)  # Its traceback would keep the batch.
-            caller.refused[source] = batch.sequence, now_ms() + _HELD_BACK_MS, copy
+            caller.refused.put(source, (batch.sequence, now_ms() + _HELD_BACK_MS, copy))
         return
     first = unpack_dot(committed.first)
     answer["base_offset"] = first.sequence if first.replica == writer else -1

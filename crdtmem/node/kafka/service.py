@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakValueDictionary
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.node.kafka.coordinator import Coordinator, GroupId
@@ -61,7 +62,7 @@ class Service:
         self.errors: Counter[str] = Counter()
         self.reading = asyncio.Semaphore(_READS_AT_ONCE)
         self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
-        self.known_offsets: OrderedDict[tuple[Place, str, int], int] = OrderedDict()
+        self.known_offsets: BoundedDict[tuple[Place, str, int], int] = BoundedDict(_MOST_KNOWN)
         """By topic, group and partition, the offset that a client has last fetched or committed."""
         self._brokers: dict[str, Brokers] = {}
         self._sleepers: dict[Place, set[asyncio.Event]] = {}
@@ -94,13 +95,6 @@ class Service:
     def has_members(self, group: GroupId) -> bool:
         """Return whether a group has members at this node."""
         return bool(self.coordinator.summary(group)["group_state"] != "Empty")
-
-    def note_offset(self, partition: tuple[Place, str, int], offset: int) -> None:
-        """Add to ``known_offsets``, of which the oldest are dropped."""
-        self.known_offsets[partition] = offset
-        self.known_offsets.move_to_end(partition)
-        if len(self.known_offsets) > _MOST_KNOWN:
-            self.known_offsets.popitem(last=False)
 
     def is_decided(self, group: GroupId) -> bool:
         """Return whether a group works here, stands by, or has lost its members."""

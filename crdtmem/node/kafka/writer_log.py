@@ -12,12 +12,12 @@ and is remembered: a bucket without events costs one pass over its writer's even
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -67,7 +67,7 @@ class Logs:
     def __init__(self, memory: Memory) -> None:
         self.memory = memory
         self.ahead = PagesAhead[Page]()
-        self._ends: OrderedDict[tuple[Place, int], _Ends] = OrderedDict()
+        self._ends: BoundedDict[tuple[Place, int], _Ends] = BoundedDict(_MOST_ENDS)
 
     def of(self, place: Place, writer: int) -> WriterLog:
         """Return the log of a writer."""
@@ -102,12 +102,10 @@ class Logs:
         """Return what is known of a log's ends; an erasure or an eviction may have moved them."""
         engine = self.memory.engine
         version = engine.replica.erased.digest, engine.epoch.settled.get(writer)
-        ends = self._ends.pop((place, writer), None)
+        ends = self._ends.get((place, writer))
         if ends is None or ends.version != version:
             ends = _Ends(version)
-        self._ends[place, writer] = ends
-        if len(self._ends) > _MOST_ENDS:
-            self._ends.popitem(last=False)
+        self._ends.put((place, writer), ends)
         return ends
 
 

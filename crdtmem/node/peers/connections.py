@@ -23,12 +23,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import secrets
 import socket
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
+from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, Overloaded, Unreachable
 from crdtmem.node.peers.sealed_connection import RECORD_BYTES, SealedConnection
 from crdtmem.node.settings import Settings, parse_address
@@ -347,7 +347,6 @@ class PeerConnections:
         self._closing = False
         self._paused = False
         self._connection_ended = asyncio.Event()
-        self._random = random.Random()  # noqa: S311 - jitter
         self.buffer_bytes = settings.streams.credit_window_bytes + 2 * settings.limits.frame_bytes
         self.address = settings.listen
         # ``adopter`` takes over connections for the mesh. ``on_change`` is called after a peer has
@@ -543,8 +542,10 @@ class PeerConnections:
     async def _keep_dialling(self, target: _Target) -> None:
         """Dial one target whenever there is no connection to it, until the task is cancelled."""
         loop = asyncio.get_running_loop()
-        shortest_ms = self._settings.reconnect.minimum_ms
-        pause_ms = shortest_ms
+        reconnect = self._settings.reconnect
+        pauses = Backoff(
+            reconnect.minimum_ms / 1_000, reconnect.maximum_ms / 1_000, jitter=(0.5, 1.0)
+        )
         while not self._closing:
             if target.replica and target.replica in self._runtime.engine.sync.by_replica:
                 # The connection that the peer dialled stays: check again after a connection has
@@ -571,9 +572,8 @@ class PeerConnections:
                 target.error = str(error) or "no answer"
             target.connection = None
             if loop.time() - began_s > _STABLE_S:
-                pause_ms = shortest_ms
-            await asyncio.sleep(pause_ms * self._random.uniform(0.5, 1.0) / 1_000)
-            pause_ms = min(2 * pause_ms, self._settings.reconnect.maximum_ms)
+                pauses.reset()
+            await pauses.wait()
 
     def opened(self, connection: PeerConnection) -> bool:
         """Announce a proven connection to the engine; return whether it may stay."""

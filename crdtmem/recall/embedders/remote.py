@@ -30,6 +30,7 @@ from typing import Any, Final
 
 import aiohttp
 
+from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
 from crdtmem.recall.embedders.base import FunctionEmbedder
 
@@ -38,6 +39,7 @@ _REQUEST_BYTES: Final = 256 * 1024
 """The most text per request: fewer bytes than the tokens that OpenAI accepts."""
 _TRIES: Final = 3
 _FIRST_PAUSE_S: Final = 0.5
+_LONGEST_PAUSE_S: Final = 1.0
 _ANSWER_BYTES: Final = 64 * 1024 * 1024
 _CHUNK_BYTES: Final = 64 * 1024
 _TRANSIENT: Final = frozenset({408, 409, 425, 429, 500, 502, 503, 504})
@@ -167,7 +169,7 @@ class RemoteEmbedder(FunctionEmbedder):
         )
 
     async def _embed_part(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> list[Any]:
-        pause_s = _FIRST_PAUSE_S
+        pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         for left in reversed(range(_TRIES)):
             try:
                 return self._vectors(await self._ask(session, texts), len(texts))
@@ -177,8 +179,7 @@ class RemoteEmbedder(FunctionEmbedder):
                         f"{self._url} gives no vectors: {type(error).__name__} {error}",
                         hint="the texts are kept; they are embedded when the service is back",
                     ) from error
-            await asyncio.sleep(pause_s)
-            pause_s *= 2
+            await pauses.wait()
         raise AssertionError("the last try returns or raises")
 
     async def _ask(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> bytes:

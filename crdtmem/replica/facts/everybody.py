@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from heapq import heappush, heappushpop
 from typing import Final
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot
@@ -81,13 +82,13 @@ class NewestOfUsers:
     def __init__(self, state: State, users: UserSpaces) -> None:
         self._state = state
         self._users = users
-        self._kept: dict[tuple[SpaceName, str, Position | None], list[int]] = {}
+        self._kept: BoundedDict[tuple[SpaceName, str, Position | None], list[int]] = BoundedDict(
+            _LISTINGS_KEPT
+        )
 
     def keep(self, scan: UserScan, after: Position) -> None:
         """Keep the bounds of a finished search for the page that follows a position."""
-        self._kept[scan.home, scan.name, after] = scan.bounds
-        if len(self._kept) > _LISTINGS_KEPT:
-            del self._kept[next(iter(self._kept))]
+        self._kept.put((scan.home, scan.name, after), scan.bounds)
 
     def forget(self) -> None:
         """Drop the kept bounds: a move has brought old facts to a table, which may exceed them."""

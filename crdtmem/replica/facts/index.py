@@ -25,6 +25,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
@@ -249,7 +250,9 @@ class _Updates:
     def __init__(self) -> None:
         self._latest: deque[tuple[int, SpaceName, str, Slot]] = deque(maxlen=_UPDATES_KEPT)
         self._count = 0
-        self._listings: dict[tuple[SpaceName, int], _EarlierClaims] = {}
+        self._listings: BoundedDict[tuple[SpaceName, int], _EarlierClaims] = BoundedDict(
+            _LISTINGS_KEPT
+        )
 
     def note(self, segment: Segment, users: UserSpaces, moment: int) -> None:
         """Note a segment of facts before its publication at ``moment``."""
@@ -267,12 +270,10 @@ class _Updates:
 
         They are kept for the next pages of the latest listings.
         """
-        listing = self._listings.pop((space, begun), None)
+        listing = self._listings.get((space, begun))
         if listing is None or len(listing.claims) > _UPDATES_KEPT:
             listing = _EarlierClaims(self, space, begun)
-        self._listings[space, begun] = listing
-        if len(self._listings) > _LISTINGS_KEPT:
-            del self._listings[next(iter(self._listings))]
+        self._listings.put((space, begun), listing)
         return listing
 
     def since(self, count: int, begun: int) -> tuple[int, list[tuple[int, SpaceName, str, Slot]]]:

@@ -36,6 +36,7 @@ from jsonschema_rs import ReferencingError, RegexOptions, validator_for
 from jsonschema_rs import Registry as Resources
 
 from crdtmem.api.export import from_json, to_json
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import freeze
 from crdtmem.errors import ConfigError, InvalidValue, LimitExceeded, Unreachable
 
@@ -272,10 +273,10 @@ class Registry:
         self._url = url.rstrip("/")
         self._certificates = certificates
         self._session: ClientSession | None = None
-        self._schemas: dict[int, Schema] = {}
+        self._schemas: BoundedDict[int, Schema] = BoundedDict(_MOST_SCHEMAS)
         # Caches, whose entries begin with the time at which they expire.
-        self._subjects: dict[str, tuple[float, int | None]] = {}
-        self._unusable: dict[int, tuple[float, str, str]] = {}
+        self._subjects: BoundedDict[str, tuple[float, int | None]] = BoundedDict(_MOST_SUBJECTS)
+        self._unusable: BoundedDict[int, tuple[float, str, str]] = BoundedDict(_MOST_SCHEMAS)
 
     def clear_cache(self) -> None:
         """Discard the cached latest schema id of each subject, and the cached schema errors."""
@@ -330,7 +331,7 @@ class Registry:
         if until_s <= now_s:
             found = await self._get(f"/subjects/{quote(subject, safe='')}/versions/latest")
             number = None if found is None else int(found["id"])
-            _put_in_cache(self._subjects, subject, (now_s + _LATEST_S, number), _MOST_SUBJECTS)
+            self._subjects.put(subject, (now_s + _LATEST_S, number))
         return number
 
     async def _schema_by_id(self, number: int) -> Schema:
@@ -346,9 +347,9 @@ class Registry:
         except ConfigError as error:
             if is_schema_error(error):
                 found = now_s + _LATEST_S, error.message, error.hint
-                _put_in_cache(self._unusable, number, found, _MOST_SCHEMAS)
+                self._unusable.put(number, found)
             raise
-        _put_in_cache(self._schemas, number, schema, _MOST_SCHEMAS)
+        self._schemas.put(number, schema)
         return schema
 
     async def _fetch(self, number: int) -> Schema:
@@ -448,14 +449,6 @@ async def _read_limited_body(answer: ClientResponse) -> bytes:
     raise ConfigError(
         f"a schema is larger than {_LARGEST_BYTES >> 20} MiB", hint="divide it by references"
     )
-
-
-def _put_in_cache(cache: dict[Any, Any], key: Any, value: Any, most: int) -> None:
-    """Store a value in a cache; evict the oldest entry if the cache has ``most`` entries."""
-    cache.pop(key, None)
-    if len(cache) >= most:
-        del cache[next(iter(cache))]
-    cache[key] = value
 
 
 def _error_text(error: Exception) -> str:

@@ -14,7 +14,6 @@ The origin of an item is ``TABLE/ID/KEY``. The ledger has the id of each key's l
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from collections import Counter
@@ -22,6 +21,7 @@ from collections.abc import AsyncIterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, Unreachable
 from crdtmem.integrations.bridge.comparing import Difference, Kind, VerificationReport
 from crdtmem.integrations.bridge.postgres import ledger
@@ -189,7 +189,7 @@ class PostgresSource:
 
     async def next(self, *, wait: bool) -> SourcePage | None:
         """Return the next page: see ``Source``."""
-        pause_s = _FIRST_PAUSE_S
+        pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         while True:
             shape = await self._ensure_recording()
             await self._confirm(shape)
@@ -206,8 +206,7 @@ class PostgresSource:
                 continue
             if not wait:
                 return None
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            await pauses.wait()
 
     async def _page(self, work: TakeTransaction) -> tuple[SourcePage | None, bool]:
         """Return the next page or ``None``, and whether to try again without a pause."""
