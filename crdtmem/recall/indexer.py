@@ -11,8 +11,9 @@ fail is deleted, and the next question builds it again. During a rebuild the old
 
 Indexes are closed when they take too much (see ``open_indexes``). A small one leaves nothing
 behind, unless a slow model made its vectors. The files of a closed index are *outdated* once its
-space has changed. They are *tidied*, so that they hold no removed text: soon after a fact was
-deleted, after a start, and during an erasure.
+space has changed (``indexed_spaces`` has all states). They are *tidied*, so that they hold no
+removed text: soon after a fact was deleted, after a start, and during an erasure. Open indexes are
+looked after by ``index_scrubber`` and ``embedding_retries``.
 
 Invariants:
 
@@ -55,6 +56,7 @@ from crdtmem.errors import (
     StoreReadOnly,
 )
 from crdtmem.recall.embedders import DEFAULT_EMBEDDER, is_quick, make_embedder, travels
+from crdtmem.recall.embedding_retries import EmbeddingRetries
 from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_folders import (
     SMALL_FACTS,
@@ -66,9 +68,10 @@ from crdtmem.recall.index_folders import (
     remove_texts,
     write_seal,
 )
+from crdtmem.recall.index_scrubber import IndexScrubber, delay_scrub
 from crdtmem.recall.index_state import CallbackSubscription, FollowedIndex
+from crdtmem.recall.indexed_spaces import IndexedSpaces, IndexState
 from crdtmem.recall.model_health import ModelHealth
-from crdtmem.recall.open_indexes import OpenIndexes
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.paging import in_parts
@@ -91,17 +94,10 @@ _SLICE: Final = 500
 _MAX_AWAITED_FACTS: Final = 2_000
 """A question waits for at most so many changed facts: some hundreds of milliseconds."""
 _FOLLOW_DELAY_S: Final = 0.2
-_FIRST_RETRY_S: Final = 30.0
-"""The first pause before a model that is away is tried again; it doubles up to the next."""
-_LONGEST_RETRY_S: Final = 600.0
 _MODEL_BYTES: Final = 100 << 20
 """What loading the default model takes at its peak."""
 
 _OPENED_AT_START: Final = 8
-_AWAITED_SPACES: Final = 64
-"""At most so many spaces without facts open an index with their first fact."""
-_SCRUB_S: Final = 60.0
-"""About how long words of removed texts may stay in the files."""
 
 
 class RecallIndexer:
@@ -115,26 +111,19 @@ class RecallIndexer:
         self._thread: ThreadPoolExecutor | None = None
         # The work that the thread has not finished, also that of cancelled callers.
         self._unfinished: set[asyncio.Future[Any]] = set()
-        self._indexes = OpenIndexes()
-        # Spaces whose open index has changes to read, removed texts to scrub, texts to embed.
+        self._spaces = IndexedSpaces()
+        self._indexes = self._spaces.open
+        self._scrubber = IndexScrubber(self, self._indexes)
+        self._retries = EmbeddingRetries(self, self._indexes, self._note_retried)
+        # The work of ``_follow``: open indexes with changes to read; and closed ones, of stored
+        # spaces that lost facts and of awaited spaces that got one.
         self._behind: dict[SpaceName, None] = {}
-        self._to_scrub: dict[SpaceName, None] = {}
-        self._to_embed: dict[SpaceName, None] = {}
-        # Spaces whose closed index has files, with the speakers in them; and the outdated of these.
-        # Before the survey, only those are known that this process has closed.
-        self._stored: dict[SpaceName, tuple[str, ...]] = {}
-        self._outdated: dict[SpaceName, None] = {}
-        self._is_surveyed = False
-        # Spaces that ``_follow`` attends to: stored ones that lost facts, others with their first.
         self._to_open: dict[SpaceName, None] = {}
-        # Spaces without facts that had a question: their first fact opens an index.
-        self._without_facts: dict[SpaceName, None] = {}
-        # New indexes that replace others once they are complete.
-        self._rebuilding: dict[SpaceName, FollowedIndex] = {}
         self._opening, self._loading, self._surveying = (asyncio.Lock() for _ in range(3))
         self._listener = CallbackSubscription(self._published)
-        self._following = self._scrubbing = self._retrying = self._is_watching = False
-        self._has_opened = self._has_model = self._closed = False
+        self._following = self._is_surveyed = self._has_opened = self._closed = False
+        self.has_model = False
+        """Whether the embedder has been loaded."""
         self.steps = 0
         """Grows whenever work for any question or index begins or ends."""
         # Called with a number of bytes before the model takes them; may raise ``Overloaded``.
@@ -175,10 +164,11 @@ class RecallIndexer:
         if self._has_opened and not was_closed:
             await self._write_latest()
         for index in self._indexes.all():
-            self._indexes.remove(index.space)
+            self._spaces.note_closing(index)
             await self._close_index(index)
-        for space in [*self._rebuilding]:
-            await self._close_index(self._rebuilding.pop(space), keep=False)
+        for index in self._spaces.replacements():
+            self._spaces.set_replacement(index.space, None)
+            await self._close_index(index, keep=False)
         thread, self._thread = self._thread, None
         if thread is not None:
             thread.shutdown()
@@ -190,7 +180,7 @@ class RecallIndexer:
         try:
             await self.on_thread(self._folders.write_latest, latest)
         except StoreError as error:
-            self._warn(error)
+            self.warn(error)
 
     async def _close_index(self, index: FollowedIndex, *, keep: bool = True) -> None:
         """Close an index that is no longer in use, after the last question that holds it.
@@ -217,24 +207,19 @@ class RecallIndexer:
                 seal = await self.on_thread(partial(index.keeper.close, keep=keep))
             except StoreError as error:
                 # Nothing is lost: the next process builds the index again from the state.
-                self._warn(error)
+                self.warn(error)
             finally:
                 if keep and index.keeper.has_files:
                     self._note_stored(index.space, seal)
 
     def _note_stored(self, space: SpaceName, seal: Seal | None) -> None:
         """Note that a closed index has files, and whether they are outdated."""
-        self._stored[space] = () if seal is None else seal.speakers
-        if seal is not None and seal.stamp == self._digest(space):
-            self._outdated.pop(space, None)
-        else:
-            self._outdated[space] = None
+        is_current = seal is not None and seal.stamp == self._digest(space)
+        state = IndexState.STORED if is_current else IndexState.OUTDATED
+        self._spaces.note_files(space, state, () if seal is None else seal.speakers)
 
-    def _forget_stored(self, space: SpaceName) -> None:
-        self._stored.pop(space, None)
-        self._outdated.pop(space, None)
-
-    def _warn(self, error: CrdtmemError) -> None:
+    def warn(self, error: CrdtmemError) -> None:
+        """Raise the alarm ``recall`` for a failure that must not stop the memory."""
         self.runtime.alarm(Alarm("recall", str(error), {"code": error.code}))
 
     async def on_thread(self, work: Callable[..., T], *arguments: Any) -> T:
@@ -254,20 +239,8 @@ class RecallIndexer:
 
     def watch_model(self) -> None:
         """If the model fails, log why, and try it again until it works; this clears its alarm."""
-        if self.health.failure and not (self._is_watching or self._closed):
-            self._is_watching = True
-            words = f"the embedding model fails: {self.health.failure}"
-            self.runtime.alarm(Alarm("recall", words, {}))
-            self.runtime.spawn(self._probe_model())
-
-    async def _probe_model(self) -> None:
-        pause_s = _FIRST_RETRY_S
-        while self.health.failure:
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_RETRY_S)
-            if self._has_model:
-                await self.on_thread(self.health.probe, await self.model())
-        self._is_watching = False
+        if self.health.failure and not self._closed:
+            self._retries.report_failing_model()
 
     async def in_turns(self, work: Generator[None, None, T]) -> T:
         """Run work on the event loop, a slice at a time, and return its result."""
@@ -304,14 +277,14 @@ class RecallIndexer:
             return
         index.closed = True
         if self._indexes.get(index.space) is index:
-            self._indexes.remove(index.space)
+            self._spaces.note_closing(index)
             self._note_stored(index.space, None)
         is_damaged = not isinstance(error, StoreFull | StoreLocked | StoreReadOnly)
         try:
             # At once, because the next index opens the same files.
             await self.on_thread(_abandon, index.keeper, is_damaged)
         except StoreError as again:
-            self._warn(again)
+            self.warn(again)
 
     # ------------------------------------------------------------------ following
 
@@ -337,27 +310,33 @@ class RecallIndexer:
         self._begin_following()
 
     def _note_facts(self, space: SpaceName, keys: Iterable[str], *, removes: bool) -> None:
-        for index in (self._indexes.get(space), self._rebuilding.get(space)):
-            if index is not None:
-                index.note(keys)
-                self._behind[space] = None
-        if space in self._stored:
-            self._outdated[space] = None
-        if space in (self._stored if removes else self._without_facts):
+        record = self._spaces.get(space)
+        if record is not None:
+            for index in (record.index, record.replacement):
+                if index is not None:
+                    index.note(keys)
+                    self._behind[space] = None
+            if record.index is None and record.has_closed_files:
+                self._spaces.note_changed(space)
+                if removes:
+                    self._to_open[space] = None
+        if not removes and space in self._spaces.awaited:
             self._to_open[space] = None
         self._notify_changed(space)
 
     def _note_joined_state(self) -> None:
         """Mark all facts as stale in the spaces that a new state may have changed."""
-        for index in (*self._indexes.all(), *self._rebuilding.values()):
+        for index in (*self._indexes.all(), *self._spaces.replacements()):
             is_equal = index.context is not None and index.keeper.stamp == self._digest(index.space)
             if not is_equal or self._names_erased_author(index.speakers):
                 # The keys in memory follow later: reading a thousand tables would stall the loop.
                 index.note(index.held)
                 index.lacks_keys = True
                 self._behind[index.space] = None
-        self._outdated.update(dict.fromkeys(self._stored))
-        self._to_open.update(dict.fromkeys([*self._stored, *self._without_facts]))
+        stored = self._spaces.with_closed_files()
+        for space in stored:
+            self._spaces.note_changed(space)
+        self._to_open.update(dict.fromkeys([*stored, *self._spaces.awaited]))
         self._notify_changed(None)
 
     def _note_lacking(self, index: FollowedIndex) -> None:
@@ -388,14 +367,14 @@ class RecallIndexer:
             while self._to_open and not self._closed:
                 # Facts that were removed from memory must not stay in files for long.
                 space, _ = self._to_open.popitem()
-                is_first = space in self._without_facts and self.has_facts(space)
+                is_first = space in self._spaces.awaited and self.has_facts(space)
                 if is_first or await self._tidy_without_index(space):
                     async with self.holding(space, is_visit=not is_first):
                         await self._notify_settled(await self.ready(space, whole=True))
         except Closed:
             return
         except (StoreError, Overloaded) as error:
-            self._warn(error)
+            self.warn(error)
         finally:
             self._following = False
         # Changes published meanwhile did not start another run.
@@ -431,34 +410,13 @@ class RecallIndexer:
 
         All facts are compared again, because the new state may lack some that the old one held.
         """
-        if self._has_opened or self._stored or self._without_facts:
+        if self._has_opened or self._spaces or self._spaces.awaited:
             self._subscribe()
             self._published(())
 
-    async def _retry_embedding(self) -> None:
-        """Embed the waiting texts again, with growing pauses, until the model is back.
-
-        Without this, they would wait for the next write or question.
-        """
-        pause_s = _FIRST_RETRY_S
-        while self._to_embed:
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_RETRY_S)
-            for space in [*self._to_embed]:
-                await self._retry(space)
-        self._retrying = False
-
-    async def _retry(self, space: SpaceName) -> None:
-        index = self._indexes.get(space)
-        if index is not None:
-            try:
-                await self._embed_missing(index)
-            except StoreError as error:
-                self._warn(error)
-            self._notify_changed(space)
-            await self._notify_settled(index)
-        if index is None or not index.keeper.is_away:
-            self._to_embed.pop(space, None)
+    async def _note_retried(self, index: FollowedIndex) -> None:
+        self._notify_changed(index.space)
+        await self._notify_settled(index)
 
     def facts_in(self, space: SpaceName) -> Mapping[str, Any]:
         """Return the fields of a space's facts by key, for reading before the next ``await``.
@@ -510,7 +468,7 @@ class RecallIndexer:
         if not index.complete:
             if not index.keeper.is_small:
                 # A process that was killed left texts without vectors.
-                await self._embed_missing(index)
+                await self._retries.embed_missing(index)
             elif index.keeper.has_files:
                 # It may stay open for days, and a crash would lose what the slow model computed.
                 await self._save(index)
@@ -524,74 +482,16 @@ class RecallIndexer:
                 if not index.closed:
                     await self.on_thread(index.keeper.save)
         except StoreError as error:
-            self._warn(error)
+            self.warn(error)
 
     def _schedule_work(self, index: FollowedIndex) -> None:
-        """Plan the scrub and the embedding that an index needs. One task does each for all."""
+        """Plan the scrub and the embedding that an index needs."""
         if index.closed:
             return
         if self._indexes.get(index.space) is index and not (index.stale or index.lacks_keys):
             self._behind.pop(index.space, None)
-        if index.keeper.holds_removed:
-            self._to_scrub[index.space] = None
-            if not self._scrubbing:
-                self._scrubbing = True
-                self.runtime.spawn(self._scrub())
-        if index.keeper.is_away:
-            self._to_embed[index.space] = None
-            if not self._retrying:
-                self._retrying = True
-                self.runtime.spawn(self._retry_embedding())
-
-    async def _scrub(self) -> None:
-        """Remove the words of deleted texts from the files, between questions."""
-        while self._to_scrub:
-            await asyncio.sleep(_SCRUB_S)
-            for space in [*self._to_scrub]:
-                self._to_scrub.pop(space, None)
-                if space in self._indexes:
-                    await self._try_scrub(self._indexes[space])
-        self._scrubbing = False
-
-    async def _try_scrub(self, index: FollowedIndex) -> None:
-        try:
-            await self._scrub_all(index)
-        except StoreError as error:
-            self._warn(error)
-
-    async def _scrub_all(self, index: FollowedIndex) -> None:
-        is_done = not index.keeper.holds_removed
-        while not is_done:
-            async with index.lock:
-                if index.closed:
-                    return
-                is_done = await self.work_on(index, index.keeper.scrub_some)
-
-    async def _take_written(self, index: FollowedIndex) -> None:
-        """Give documents without a vector the one that was written with their claim."""
-        for keys in in_parts(
-            sorted(await self.work_on(index, index.keeper.without_vector)), _SLICE
-        ):
-            async with index.lock:
-                if index.closed:
-                    return
-                slots = self.facts_in(index.space)
-                found = [each for key in keys for each in documents(key, slots.get(key))]
-                await self.work_on(index, index.keeper.take_written, found)
-
-    async def _embed_missing(self, index: FollowedIndex) -> None:
-        """Embed documents without a vector until none is left or the model fails."""
-        if self.replicates_vectors:
-            await self._take_written(index)
-        left = before = -1
-        while left:
-            async with index.lock:
-                if index.closed:
-                    return
-                before, left = left, await self.work_on(index, index.keeper.embed_missing)
-                self._indexes.note_size(index)
-            if left == before or index.keeper.is_away:
-                return
+        self._scrubber.plan(index)
+        self._retries.plan(index)
 
     def _digest(self, space: SpaceName) -> bytes:
         """Return the digest of a space's state, which is equal in the next process."""
@@ -668,15 +568,12 @@ class RecallIndexer:
 
     async def _evict(self, index: FollowedIndex) -> None:
         """Close an index. The caller holds ``_opening``, so that it is not opened meanwhile."""
-        self._indexes.remove(index.space)
-        for planned in (self._behind, self._to_scrub, self._to_embed):
-            planned.pop(index.space, None)
-        if index.keeper.has_files:
-            # Already now, so that a delete during the closing is noticed.
-            self._stored[index.space] = ()
+        self._spaces.note_closing(index)
+        self._behind.pop(index.space, None)
+        self._retries.cancel(index.space)
         try:
             # It may stay closed for long, and deleted texts must not stay in its files.
-            await self._try_scrub(index)
+            await self._scrubber.scrub_or_warn(index)
         finally:
             await self._close_index(index)
 
@@ -688,7 +585,8 @@ class RecallIndexer:
     async def nothing_found(self, space: SpaceName) -> tuple[Context, str]:
         """Return context and model for the answer about a space without facts."""
         model = await self.model_name()
-        self._expect_facts(space)
+        self._subscribe()
+        self._spaces.awaited.put(space, None)
         return self.runtime.engine.replica.context, model
 
     @property
@@ -712,9 +610,9 @@ class RecallIndexer:
             if isinstance(self._embedder, str):
                 self.require_room(_MODEL_BYTES)
                 self._embedder = await self.on_thread(make_embedder, self._embedder)
-            if not self._has_model:
+            if not self.has_model:
                 await self.on_thread(import_module, "crdtmem.recall.index_worker")
-                self._has_model = True
+                self.has_model = True
         return self._embedder
 
     async def model_name(self) -> str:
@@ -750,23 +648,13 @@ class RecallIndexer:
                 await self._write_latest()
         index = await self._load_index(space, self._folders.of(space))
         index.is_visited = True
-        self._indexes.add(index)
-        self._forget_stored(space)
-        self._without_facts.pop(space, None)
+        self._spaces.note_opened(index)
         self._to_open.pop(space, None)
         return index
 
     def _subscribe(self) -> None:
         if self._listener not in self.runtime.subscriptions:
             self.runtime.subscriptions.append(self._listener)
-
-    def _expect_facts(self, space: SpaceName) -> None:
-        """Open an index with the first fact of this space."""
-        self._subscribe()
-        self._without_facts.pop(space, None)
-        self._without_facts[space] = None
-        while len(self._without_facts) > _AWAITED_SPACES:
-            del self._without_facts[next(iter(self._without_facts))]
 
     async def _load_index(self, space: SpaceName, folder: Path | None) -> FollowedIndex:
         """Load the index in a folder, and mark all facts as stale unless its stamp is current."""
@@ -808,21 +696,22 @@ class RecallIndexer:
         try:
             await self.model()
             latest = await self._survey(finds_latest=True)
-            stored = filter(self.is_large, self._stored)
+            stored = filter(self.is_large, self._spaces.with_closed_files())
             for space in [*dict.fromkeys([*latest, *stored])][:_OPENED_AT_START]:
                 if self.has_facts(space):
                     async with self.holding(space):
                         await self.ready(space, whole=True)
-            large = [each for each in [*self._outdated] if await self._tidy_without_index(each)]
+            outdated = [*self._spaces.outdated]
+            large = [each for each in outdated if await self._tidy_without_index(each)]
             if large:
-                await asyncio.sleep(_SCRUB_S)
+                await delay_scrub()
             for space in large:
-                if space in self._outdated:
+                if space in self._spaces.outdated:
                     await self._tidy(space)
         except Closed:
             return
         except CrdtmemError as error:
-            self._warn(error)
+            self.warn(error)
 
     async def _survey(self, *, finds_latest: bool = False) -> list[SpaceName]:
         """Find the files of earlier processes, once; may return the spaces that were asked last."""
@@ -841,7 +730,7 @@ class RecallIndexer:
                         self._note_stored(space, survey.seals[space])
                 await asyncio.sleep(0)
             async with self._opening:
-                indexes = (*self._indexes.all(), *self._rebuilding.values())
+                indexes = (*self._indexes.all(), *self._spaces.replacements())
                 for folder in set(survey.unused) - {index.keeper.folder for index in indexes}:
                     await self.on_thread(remove_folder, folder)
             self._is_surveyed = True
@@ -855,12 +744,17 @@ class RecallIndexer:
         async with self._opening:
             if self._closed:
                 raise Closed("this memory is closed", hint="open it again")
-            folder = self._folders.of(space) if space in self._stored else None
+            record = self._spaces.get(space)
+            if record is None or not record.has_closed_files:
+                return False
+            folder = self._folders.of(space)
             if folder is None:
                 return False
             seal = await self.on_thread(read_seal, folder)
             self._note_stored(space, seal)
-            if space not in self._outdated and not self._names_erased_author(self._stored[space]):
+            if not (
+                record.state is IndexState.OUTDATED or self._names_erased_author(record.speakers)
+            ):
                 return False
             has_texts = self.is_large(space) or (seal is not None and seal.has_texts)
             if has_texts and self.has_facts(space):
@@ -869,7 +763,7 @@ class RecallIndexer:
             dots = {first_dot(entry) for place in places for entry in as_siblings(place.get(CLAIM))}
             seal = await self.on_thread(_keep_only_vectors, folder, dots, self._digest(space))
             if seal is None:
-                self._forget_stored(space)
+                self._spaces.note_files(space, IndexState.ABSENT, ())
             else:
                 self._note_stored(space, seal)
             return False
@@ -883,7 +777,7 @@ class RecallIndexer:
             if self._names_erased_author(index.speakers):
                 self._note_all(index)
             await self._catch_up(index)
-            await self._scrub_all(index)
+            await self._scrubber.scrub(index)
             async with index.lock:
                 if index.keeper.holds_removed_vectors and not index.closed:
                     await self.work_on(index, index.keeper.save)
@@ -906,10 +800,11 @@ class RecallIndexer:
         # Within the lock, each index is either open or noted as stored.
         async with self._opening:
             spaces = [index.space for index in self._indexes.all() if self._may_hold_erased(index)]
-            spaces += self._outdated
+            spaces += self._spaces.outdated
             if self.runtime.engine.replica.erased.has_authors:
-                stored = self._stored.items()
-                spaces += [each for each, names in stored if self._names_erased_author(names)]
+                for space, record in self._spaces.with_closed_files().items():
+                    if self._names_erased_author(record.speakers):
+                        spaces.append(space)
         for space in dict.fromkeys(spaces):
             await self._tidy(space)
             await asyncio.sleep(0)
@@ -966,8 +861,7 @@ class RecallIndexer:
         """Return a space if it has facts or an index, and its users' spaces that have an index."""
         await self.model()
         await self._survey()
-        indexed = [*(index.space for index in self._indexes.all()), *self._stored]
-        found = {space for space in indexed if home in (space, home_of(space))}
+        found = {space for space in self._spaces if home in (space, home_of(space))}
         return sorted(found | {home} if self.has_facts(home) else found)
 
     async def _verify(
@@ -985,7 +879,7 @@ class RecallIndexer:
         if repair:
             index.note((*differing, *orphaned))
             await self._catch_up(index, progress)
-            await self._embed_missing(index)
+            await self._retries.embed_missing(index)
             self._notify_changed(index.space)
         return report
 
@@ -1022,21 +916,23 @@ class RecallIndexer:
 
     async def _rebuild(self, old: FollowedIndex, progress: Progress | None) -> None:
         space = old.space
-        if space in self._rebuilding:
+        record = self._spaces.get(space)
+        if record is not None and record.replacement is not None:
             raise ConditionFailed(
                 "this index is already being rebuilt", hint="see its progress: index status"
             )
         old_folder = old.keeper.folder
         place = self._folders.other(old_folder)
         await self.on_thread(remove_folder, place)
-        new = self._rebuilding[space] = await self._load_index(space, place)
+        new = await self._load_index(space, place)
+        self._spaces.set_replacement(space, new)
         try:
             await self._catch_up(new, progress)
             new.is_visited = old.is_visited
-            self._indexes.add(new)
+            self._spaces.note_opened(new)
             self._notify_changed(space)
         finally:
-            del self._rebuilding[space]
+            self._spaces.set_replacement(space, None)
             removed, where = (old, old_folder) if self._indexes.get(space) is new else (new, place)
             await self._close_index(removed, keep=False)
             await self.on_thread(remove_folder, where)

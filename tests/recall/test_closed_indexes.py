@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem.api.facts import Facts
 from crdtmem.memory import Memory
-from crdtmem.recall import indexer
+from crdtmem.recall import index_scrubber
 from crdtmem.recall.vector_files import load_vectors
 from tests.memories import file_contents, with_memory
 from tests.recall.test_fact_recall import MODELS, blind, count_all_as_large, told
@@ -79,7 +79,7 @@ def test_start_opens_only_latest_indexes(tmp_path: Path, monkeypatch: pytest.Mon
         await eventually(lambda: not _has(tmp_path, "xylou0x"), "files without the text")
 
     with_memory(f"sqlite:///{tmp_path}/m.db", _write_and_ask)
-    monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
+    monkeypatch.setattr(index_scrubber, "_SCRUB_S", 0.01)
     with_memory(f"sqlite:///{tmp_path}/m.db", body)
 
 

@@ -12,7 +12,7 @@ from aiohttp.test_utils import TestServer
 
 from crdtmem import Memory, Policy
 from crdtmem.node.health.findings import find_problems
-from crdtmem.recall import indexer
+from crdtmem.recall import embedding_retries
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from tests.console.page_reader import look
 from tests.memories import fresh_url, with_memory
@@ -23,7 +23,7 @@ from tests.waiting import eventually
 
 @pytest.mark.parametrize("per_user", [False, True])
 def test_answers_are_degraded_until_the_model_is_back(per_user, monkeypatch) -> None:
-    monkeypatch.setattr(indexer, "_FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr(embedding_retries, "_FIRST_RETRY_S", 0.01)
 
     async def scene(memory: Memory) -> None:
         model, facts = Model(), memory.space("team").facts

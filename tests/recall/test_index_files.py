@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.memory import Memory
-from crdtmem.recall import indexer
+from crdtmem.recall import index_scrubber
 from tests.facts.test_keeping import facts_of
 from tests.memories import file_contents, with_memory
 from tests.recall.test_fact_recall import blind, count_all_as_large
@@ -72,7 +72,7 @@ def test_index_damaged_while_open_is_rebuilt(tmp_path: Path) -> None:
 def test_deleted_fact_is_scrubbed_from_files_of_open_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
+    monkeypatch.setattr(index_scrubber, "_SCRUB_S", 0.01)
 
     async def body(memory: Memory) -> None:
         await _add(memory)

@@ -14,7 +14,7 @@ import pytest
 from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
-from crdtmem.recall import indexer, open_indexes, small_texts
+from crdtmem.recall import index_scrubber, open_indexes, small_texts
 from tests.facts.test_keeping import facts_of
 from tests.memories import file_contents, fresh_url, with_memory
 from tests.recall.test_fact_recall import MODELS, TEXTS, blind, count_all_as_large, remember, told
@@ -106,7 +106,7 @@ def test_deleted_fact_is_scrubbed_from_files_of_closed_index(
 ) -> None:
     count_all_as_large(monkeypatch)
     monkeypatch.setattr(open_indexes, "LARGE_INDEXES", 1)
-    monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
+    monkeypatch.setattr(index_scrubber, "_SCRUB_S", 0.01)
 
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())
@@ -162,7 +162,7 @@ def test_small_indexes_are_closed_by_bytes_and_give_way_when_memory_is_scarce() 
         recall.note_memory(limit_bytes, limit_bytes)
         await eventually(lambda: recall.size_bytes < limit_bytes // 16, "closed indexes")
         assert await _open(memory) == ["u11"]
-        assert [*recall._stored, *recall._behind, *recall._indexes.held] == []
+        assert [*recall._spaces.with_closed_files(), *recall._behind, *recall._indexes.held] == []
 
     with_memory(fresh_url(), body)
 

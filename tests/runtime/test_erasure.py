@@ -14,7 +14,7 @@ import pytest
 from crdtmem import Context, HistoryGap, Memory, Policy
 from crdtmem.api.facts import Facts
 from crdtmem.errors import Closed
-from crdtmem.recall import indexer
+from crdtmem.recall import index_scrubber, indexer
 from crdtmem.runtime import checkpoints
 from crdtmem.runtime.executor import Done
 from crdtmem.store import MemoryDisk
@@ -197,7 +197,7 @@ def test_feed_from_before_erasure_has_gap_only_if_changes_are_missing() -> None:
 def test_erased_fact_is_removed_from_recall_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexer, "_SCRUB_S", 0.01)
+    monkeypatch.setattr(index_scrubber, "_SCRUB_S", 0.01)
     monkeypatch.setattr(indexer, "SMALL_FACTS", 0)
     url = f"sqlite:///{tmp_path}/a.db"
 
