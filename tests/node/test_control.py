@@ -30,7 +30,7 @@ from crdtmem.api.wire.framing import (
 from crdtmem.client.client import connect
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import FrameTooLarge, MalformedFrame
-from crdtmem.node.rpc.connection import IN_FLIGHT_REQUESTS
+from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
 from tests.client_frames import frame_of_messages, next_frame
 from tests.depth import examples
 from tests.node.processes import NodeFailed, NodeProcess

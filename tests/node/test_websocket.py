@@ -27,7 +27,8 @@ from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.http import websocket
 from crdtmem.node.http.connection import HttpConnections
 from crdtmem.node.http.websocket import serve_socket
-from crdtmem.node.rpc.connection import IN_FLIGHT_REQUESTS, UNREAD_BYTES, ControlService
+from crdtmem.node.rpc.connection import UNREAD_BYTES, ControlService
+from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
 from tests.node.processes import NodeProcess
 from tests.waiting import eventually
 

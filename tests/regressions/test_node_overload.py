@@ -29,7 +29,7 @@ from crdtmem.api.wire.framing import (
     payload_of_messages,
 )
 from crdtmem.node.http.websocket_size import MessageMeter
-from crdtmem.node.rpc.connection import IN_FLIGHT_REQUESTS
+from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
 from crdtmem.replica.paging import PART_BYTES
 from crdtmem.runtime.admission import SMALL_BYTES
 from tests.bench.service_overload import ask, commit_of

@@ -7,9 +7,8 @@ answer a ``ControlRequest`` at once or in parts.
 
 A connection is read only while it has room. It has none while too many of its requests or bytes are
 unanswered, while the client does not read its answers, or while the node is full and the connection
-has its fair share (``runtime.admission``). The greeting states the credits. Every request is
-answered once, or the connection is closed. A malformed frame is answered with one error before
-that.
+has its fair share (``flow_control``). The greeting states the credits. Every request is answered
+once, or the connection is closed. A malformed frame is answered with one error before that.
 
 A client cannot see how much of a long frame has arrived, since proxies and kernels buffer it. One
 that has asked for *receipts* gets an empty event with the id 0 whenever more has arrived.
@@ -57,8 +56,9 @@ from crdtmem.node.access.gate import Credential, Gate
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.containers import LONG_PAYLOAD, messages_in_slices
 from crdtmem.node.handlers.request import KEEP_ALIVE_S, LATER, Handler, Quick
-from crdtmem.node.pace import CHECK_S, Pace
-from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds
+from crdtmem.node.pace import CHECK_S
+from crdtmem.node.rpc.flow_control import IN_FLIGHT_BYTES, IN_FLIGHT_REQUESTS, FlowControl, Load
+from crdtmem.runtime.admission import AdmissionControl, Bounds
 
 UNREAD_BYTES: Final = 1024 * 1024
 """Unread bytes of answers from which on a carrier calls ``pause_writing``."""
@@ -112,16 +112,6 @@ class ServerCarrier(Protocol):
 
     def abort(self) -> None:
         """Close at once, without sending buffered bytes."""
-
-
-class Load:
-    """The size of one received frame, counted until all its requests are answered."""
-
-    __slots__ = ("size", "unanswered")
-
-    def __init__(self, size: int) -> None:
-        self.size = size
-        self.unanswered = 0
 
 
 class ControlRequest:
@@ -240,7 +230,10 @@ class ControlRequest:
         if self._answered:
             return
         self._answered = True
-        self._settle()
+        if self._load is None:
+            self._settle()
+        else:
+            self._connection.settled(self._load)  # The usual case, without a further call.
         self._connection.send_answer(body)
 
 
@@ -318,12 +311,6 @@ class _KeepAlives:
 BEAT_S: Final = 2.0
 """The interval of the empty events before the answer to a large read."""
 
-IN_FLIGHT_REQUESTS: Final = 1_024
-"""The limit of unanswered requests per connection."""
-
-IN_FLIGHT_BYTES: Final = 32 * 1024 * 1024
-"""The limit of bytes in unanswered requests per connection; beyond it, reading stops."""
-
 _OWNER_RESERVE_RATIO: Final = 4
 """One in so many connections is reserved for the node's owner."""
 
@@ -384,29 +371,13 @@ class ControlConnection:
         self._group_size = 1
         # The decoder of a long frame, which works in slices.
         self._decoding: Generator[None, None, Sequence[tuple[int, Any, Any]]] | None = None
-        self._load: Load | None = None
-        self._load_bytes = 0
-        self._in_flight = 0
-        self._in_flight_bytes = 0
-        # The number of requests that wait for other nodes and have released their room.
-        self._waiting_for_peers = 0
-        # The requests in flight up to which the node's admission need not be asked again.
-        self._most = 1
-        # Payloads without room; the size for which room is wanted; the room reserved for a payload
-        # that is being received; the size of a payload that is handled but not in flight yet.
+        self._flow = FlowControl(service.admission, self)
+        # Payloads that have arrived, and wait for room.
         self._payloads: list[bytes] = []
-        self._wanted_bytes = 0
-        self._reserved_bytes = 0
-        self._handled_bytes = 0
-        # Of the frame that is being received: its deadline, and its bytes at the last check.
-        self._pace: Pace | None = None
+        # For receipts: the bytes of the arriving frame at the last check, and the time of that.
         self._arrived_bytes = 0
         self._checked_s = 0.0
         self._wants_receipts = False
-        self._done = 0
-        self._done_bytes = 0
-        self._lacks_room = False
-        self._waits = False
         self._out: list[bytes] = []
         self._out_bytes = 0
         self._flush_due = False
@@ -417,7 +388,6 @@ class ControlConnection:
         self._work_due = False
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self.lost = False
-        self._share = service.admission.share(self)
         self.writable = asyncio.Event()
         self.writable.set()
         if credential is not None:
@@ -426,7 +396,7 @@ class ControlConnection:
     def _use(self, credential: Credential) -> None:
         """Serve the client with the rights of a key, until the key ends."""
         self.grant = credential.grant
-        self._share.belong_to(credential.grant.key_id)
+        self._flow.share.belong_to(credential.grant.key_id)
         self._handlers, self._quick_after_greeting = credential.handlers, credential.quick
         if self._greeted:
             self._quick = self._quick_after_greeting
@@ -472,7 +442,7 @@ class ControlConnection:
         """Release everything the client held; its submitted transactions are still committed."""
         self.lost = True
         self._payloads, self._messages, self._decoding = [], (), None
-        self._share.leave()
+        self._flow.leave()
         self._service.left(self)
         if self.grant is not None and self._service.gate is not None:
             self._service.gate.unwatch_key(self)
@@ -490,7 +460,9 @@ class ControlConnection:
         This is how most clients call, and it takes half the time of ``received``, with the same
         result. After ``False`` the carrier has to pass the payload to ``received``.
         """
-        if payload[:1] != ONE_MESSAGE or not self._is_idle():
+        flow = self._flow
+        is_busy = flow.in_flight or flow.waiting_for_peers or self._paused or self._ending
+        if payload[:1] != ONE_MESSAGE or is_busy or not (self._greeted and self.writable.is_set()):
             return False
         try:
             messages = decode_messages(payload)
@@ -502,24 +474,19 @@ class ControlConnection:
                 self._messages = ()
                 if is_answered:
                     return True
-            self._load, self._load_bytes = None, len(payload)
+            flow.load, flow.frame_bytes = None, len(payload)
             self._handle(number, verb, body)
         except CrdtmemError as error:
             self.refuse(error)
             self._work()
-        if self._in_flight:
-            self._report_load()
+        if flow.in_flight:
+            flow.report()
         return True
-
-    def _is_idle(self) -> bool:
-        """Return whether nothing is unanswered, and the next request may be handled at once."""
-        busy = self._in_flight or self._waiting_for_peers or self._paused or self._ending
-        return self._greeted and not busy and self.writable.is_set()
 
     def pause_writing(self) -> None:
         """Stop handling requests of a client that does not read its answers."""
         self.writable.clear()
-        self._share.note_unread()
+        self._flow.share.note_unread()
 
     def resume_writing(self) -> None:
         """Handle requests again, after ``pause_writing``."""
@@ -546,34 +513,6 @@ class ControlConnection:
         _log.warning("cut off a client: %s", reason)
         self.abort()
 
-    def _report_load(self) -> None:
-        """Report the requests and bytes in flight to the node's admission."""
-        if not self.lost:
-            held = self._in_flight_bytes + self._reserved_bytes + self._handled_bytes
-            self._share.hold(self._in_flight, held, self._done, self._done_bytes)
-            self._done = self._done_bytes = 0
-
-    def _is_granted_more(self) -> bool:
-        """Ask the node's admission for more requests in flight; returns whether it grants any."""
-        self._report_load()
-        self._most = min(IN_FLIGHT_REQUESTS, self._in_flight + self._share.grant())
-        return self._in_flight < self._most
-
-    def _update_admission_queue(self) -> None:
-        """Join the queue of admission control if this connection has hit a limit of the node.
-
-        If it was waiting and has enough capacity now, let the next waiting client proceed.
-        """
-        share = self._share
-        if self._in_flight or self._reserved_bytes or share.operations or share.size_bytes:
-            self._report_load()
-        if self._lacks_room:
-            self._waits = True
-            share.wait(self._wanted_bytes)
-        elif self._waits:
-            self._waits = False
-            share.rest()
-
     # ------------------------------------------------------------------ requests
 
     def _work_soon(self) -> None:
@@ -588,7 +527,7 @@ class ControlConnection:
         if self._working or self.lost:
             return
         self._working = True
-        self._most, self._wanted_bytes, self._lacks_room = 1, 0, False
+        self._flow.begin_turn()
         blocked = True
         try:
             blocked = not self._ending and not self._handle_all()
@@ -598,7 +537,7 @@ class ControlConnection:
             self._working = False
         if self._out and not self._flush_due:
             self.flush()
-        self._update_admission_queue()
+        self._flow.end_turn()
         blocked = blocked or self._ending
         if blocked != self._paused and not self.lost:
             self._paused = blocked
@@ -626,9 +565,8 @@ class ControlConnection:
             self._messages = ()
             payloads = self._next_payloads()
             if not payloads:
-                return not self._wanted_bytes
-            self._load = None
-            if self._load_bytes <= LONG_PAYLOAD:
+                return not self._flow.wanted_bytes
+            if self._flow.frame_bytes <= LONG_PAYLOAD:
                 self._messages, self._handled = messages_of_payloads(payloads), 0
                 continue
             self._decoding = messages_in_slices(*payloads)
@@ -649,7 +587,7 @@ class ControlConnection:
             return True
         if verb is None and isinstance(body, MalformedFrame):
             raise body
-        if not self._has_room_for_one():
+        if not self._flow.has_room_for_request():
             return False
         self._handled += 1
         self._handle(number, verb, body)
@@ -712,64 +650,25 @@ class ControlConnection:
         self._work_soon()
         return False
 
-    def _has_room_for_one(self) -> bool:
-        """Return whether another request may be in flight; if not, note that room is lacking."""
-        if self._in_flight + self._waiting_for_peers >= IN_FLIGHT_REQUESTS:
-            return False
-        if self._in_flight >= self._most and not self._is_granted_more():
-            # At the connection's own limit, the next answer makes room.
-            self._lacks_room = self._in_flight < IN_FLIGHT_REQUESTS
-            return False
-        return self._in_flight_bytes < IN_FLIGHT_BYTES
-
     def _next_payloads(self) -> list[bytes]:
         """Return the next payloads to handle; none if admission limits do not allow their size.
 
         Several small payloads are returned together.
         """
-        self._handled_bytes = 0
         payloads = self._payloads or self._carrier.next_payloads(_FRAME_GROUP_BYTES)
         if not payloads:
-            size = self._carrier.awaited_bytes
-            if size > SMALL_BYTES and size > self._reserved_bytes and self._has_room_for(size):
-                self._reserved_bytes = size
-            return payloads
-        self._load_bytes = size = sum(map(len, payloads))
-        if self._in_flight or size > SMALL_BYTES:
-            if size > self._reserved_bytes and not self._has_room_for(size):
-                self._payloads = payloads
-                return []
-            self._handled_bytes = size
-        self._payloads = []
-        self._reserved_bytes = self._arrived_bytes = 0
-        if self._pace is not None:
-            self._end_pace()
+            self._flow.expect_frame(self._carrier.awaited_bytes)
+        elif self._flow.admit_frames(sum(map(len, payloads))):
+            self._payloads, self._arrived_bytes = [], 0
+        else:
+            self._payloads = payloads
+            return []
         return payloads
-
-    def _end_pace(self) -> None:
-        self._pace = None
-        self._share.note_slow(0)
-
-    def _has_room_for(self, size_bytes: int) -> bool:
-        """Return whether there is room for a frame; if not, note the size that is wanted."""
-        self._report_load()
-        if self._share.room_for(size_bytes):
-            return True
-        self._wanted_bytes, self._lacks_room = size_bytes, True
-        return False
 
     def _handle(self, number: int, verb: Any, body: Any) -> None:
         if type(verb) is not str:
             raise MalformedFrame("a request is an id, a verb and a body", hint="see control_frames")
-        load = self._load
-        if load is None:
-            load = self._load = Load(self._load_bytes)
-        if not load.unanswered:
-            self._in_flight_bytes += load.size
-            self._handled_bytes = 0
-        load.unanswered += 1
-        self._in_flight += 1
-        request = ControlRequest(self, number, load)
+        request = ControlRequest(self, number, self._flow.begin_request())
         if not self._greeted:
             self._greet(request, verb, body)
             return
@@ -854,40 +753,35 @@ class ControlConnection:
 
     def settled(self, load: Load) -> None:
         """Count a request as answered."""
-        self._in_flight -= 1
-        self._done += 1
-        load.unanswered -= 1
-        if not load.unanswered:
-            self._in_flight_bytes -= load.size
-            self._done_bytes += load.size
+        self._flow.end_request(load)
         if self._paused:
             self._work_soon()
         elif not self._flush_due and not self._working:
-            self._report_load()
+            self._flow.report()
 
     def release_admission(self, load: Load) -> None:
         """Stop counting a request's load against the node's limits while it waits for peers.
 
         It counts against the connection's limit of requests until ``end_wait_for_peers``.
         """
-        self._waiting_for_peers += 1
+        self._flow.waiting_for_peers += 1
         self.settled(load)
 
     def end_wait_for_peers(self) -> None:
         """Stop counting a request that waited for peers against the connection's limit."""
-        self._waiting_for_peers -= 1
+        self._flow.waiting_for_peers -= 1
         if self._paused:
             self._work_soon()
 
     def begin_stream(self, load: Load) -> None:
         """Release a request's room, and count it as a streamed answer instead."""
-        self._share.open_stream()
+        self._flow.share.open_stream()
         self.settled(load)
 
     def end_stream(self) -> None:
         """Release the place of a request that called ``begin_stream``."""
         if not self.lost:
-            self._share.close_stream()
+            self._flow.share.close_stream()
 
     # ------------------------------------------------------------------ answers
 
@@ -910,11 +804,11 @@ class ControlConnection:
         An answer from an asyncio task is queued until that task has ended, since the client may
         reuse the request id as soon as it has the answer.
         """
-        if self._in_flight or self._out or self._working or self._tasks or self.lost:
+        if self._flow.in_flight or self._out or self._working or self._tasks or self.lost:
             self.send(message)
         else:
-            if self._done:
-                self._report_load()
+            if self._flow.unreported:
+                self._flow.report()
             self._carrier.write(ONE_MESSAGE + message)
 
     def send_in_own_frame(self, head: bytes, body: bytearray) -> None:
@@ -928,8 +822,8 @@ class ControlConnection:
     def flush(self) -> None:
         """Write all queued messages."""
         self._flush_due = False
-        if self._done:
-            self._report_load()
+        if self._flow.unreported:
+            self._flow.report()
         if self._out and not self.lost:
             out, self._out, self._out_bytes = self._out, [], 0
             self._carrier.write(payload_of_messages(out))
@@ -950,7 +844,7 @@ class ControlConnection:
         if self.lost:
             return
         if self._paused:
-            self._end_pace()
+            self._flow.end_pace()
             if self._carrier.is_gone():
                 self.abort()
         elif now_s - self._checked_s >= CHECK_S and self._carrier.awaited_bytes:
@@ -962,19 +856,8 @@ class ControlConnection:
         if arrived_bytes > self._arrived_bytes and self._wants_receipts and self.writable.is_set():
             self.send(_RECEIPT)
         self._arrived_bytes = arrived_bytes
-        if not self._reserved_bytes:
-            return
-        bounds = self._service.admission.bounds
-        if self._pace is None:
-            timeout_s = bounds.receive_ms / 1_000
-            self._pace = Pace(timeout_s, bounds.least_bytes_per_s, now_s, arrived_bytes)
-        elif self._pace.is_kept(now_s, arrived_bytes):
-            self._share.note_slow(self._reserved_bytes)
-        else:
-            self.cut_off(
-                f"a frame of {self._reserved_bytes} bytes did not arrive in time: the client was "
-                f"silent, or sent less than {bounds.least_bytes_per_s} bytes a second"
-            )
+        if reason := self._flow.check_pace(now_s, arrived_bytes):
+            self.cut_off(reason)
 
     def abort(self) -> None:
         """Close at once."""
