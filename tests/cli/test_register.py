@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 from crdtmem.cli.jsonc import parse, with_member, without_member
 from crdtmem.cli.register import AGENTS
 from crdtmem.errors import InvalidValue
+from crdtmem.store import files
 from tests.cli.conftest import Run
 
 _COMMENTED = """\
@@ -230,3 +232,16 @@ def test_text_that_is_no_json_is_refused(text: str) -> None:
         parse(text)
     with pytest.raises(InvalidValue):
         with_member(text, ("a",), 1)
+
+
+def test_settings_and_their_copy_are_synced(
+    run: Run, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, synced = AGENTS["cursor"].path(), []
+    path.write_text(_COMMENTED)
+    path.chmod(0o640)
+    monkeypatch.setattr(files, "sync_file", lambda file: synced.append(os.fstat(file).st_ino))
+    backup = Path(run("register", "cursor", "--yes", "--json").json["backup"])
+    assert backup.read_text() == _COMMENTED
+    assert synced == [one.stat().st_ino for one in (backup, path.parent, path, path.parent)]
+    assert {one.stat().st_mode & 0o777 for one in (backup, path)} == {0o640}
