@@ -179,7 +179,7 @@ LAYERS = {
     "crdtmem": (
         "__main__ cli integrations synchronous hosting node memory client recall history runtime "
         "engine store api coordination membership sync replica ownership telemetry errors "
-        "wall_clock version"
+        "wall_clock version backoff bounded_dict"
     ),
     "gossip": (
         "__main__ driver mesh transport echo key_delivery key_rotation regions pool wire effects "

@@ -8,19 +8,18 @@ then.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreError
 from crdtmem.recall.fact_documents import documents
-from crdtmem.recall.index_state import FollowedIndex
+from crdtmem.recall.index_state import FollowedIndex, IndexOwner
+from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.open_indexes import OpenIndexes
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.paging import in_parts
-
-if TYPE_CHECKING:
-    from crdtmem.recall.indexer import RecallIndexer
+from crdtmem.runtime.asyncio_runtime import Runtime
 
 _FIRST_RETRY_S: Final = 30.0
 """The first pause before a model that is away is tried again; it doubles up to the next."""
@@ -33,13 +32,13 @@ class EmbeddingRetries:
 
     def __init__(
         self,
-        indexer: RecallIndexer,
+        indexer: IndexOwner,
         indexes: OpenIndexes,
         after_retry: Callable[[FollowedIndex], Awaitable[None]],
     ) -> None:
         self._indexer, self._indexes, self._after_retry = indexer, indexes, after_retry
         self._planned: dict[SpaceName, None] = {}
-        self._is_retrying = self._is_probing = False
+        self._is_retrying = False
 
     def plan(self, index: FollowedIndex) -> None:
         """If texts of an index wait for the model, embed them after growing pauses."""
@@ -98,18 +97,27 @@ class EmbeddingRetries:
                 found = [each for key in keys for each in documents(key, slots.get(key))]
                 await indexer.work_on(index, index.keeper.take_written, found)
 
-    def report_failing_model(self) -> None:
-        """Log why the model fails, and try it again until it works; this clears its alarm."""
-        if not self._is_probing:
-            self._is_probing = True
-            words = f"the embedding model fails: {self._indexer.health.failure}"
-            self._indexer.runtime.alarm(Alarm("recall", words, {}))
-            self._indexer.runtime.spawn(self._probe_model())
 
-    async def _probe_model(self) -> None:
-        indexer, pauses = self._indexer, Backoff(_FIRST_RETRY_S, _LONGEST_RETRY_S)
-        while indexer.health.failure:
+class ModelProbe:
+    """Tries a failing model again until it works, which clears its alarm."""
+
+    def __init__(
+        self, runtime: Runtime, health: ModelHealth, probe: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._runtime, self._health, self._probe = runtime, health, probe
+        self._is_running = False
+
+    def start(self) -> None:
+        """Log why the model fails, and begin to probe it, unless that has begun."""
+        if not self._is_running:
+            self._is_running = True
+            words = f"the embedding model fails: {self._health.failure}"
+            self._runtime.alarm(Alarm("recall", words, {}))
+            self._runtime.spawn(self._run())
+
+    async def _run(self) -> None:
+        pauses = Backoff(_FIRST_RETRY_S, _LONGEST_RETRY_S)
+        while self._health.failure:
             await pauses.wait()
-            if indexer.has_model:
-                await indexer.on_thread(indexer.health.probe, await indexer.model())
-        self._is_probing = False
+            await self._probe()
+        self._is_running = False

@@ -7,15 +7,12 @@ questions may hold the index. It is delayed, so that many deletes share one.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreError
-from crdtmem.recall.index_state import FollowedIndex
+from crdtmem.recall.index_state import FollowedIndex, IndexOwner
 from crdtmem.recall.open_indexes import OpenIndexes
-
-if TYPE_CHECKING:
-    from crdtmem.recall.indexer import RecallIndexer
 
 _SCRUB_S: Final = 60.0
 """About how long words of removed texts may stay in the files."""
@@ -29,7 +26,7 @@ async def delay_scrub() -> None:
 class IndexScrubber:
     """The scrubs of one indexer; one task does all that are planned."""
 
-    def __init__(self, indexer: RecallIndexer, indexes: OpenIndexes) -> None:
+    def __init__(self, indexer: IndexOwner, indexes: OpenIndexes) -> None:
         self._indexer, self._indexes = indexer, indexes
         self._planned: dict[SpaceName, None] = {}
         self._is_running = False

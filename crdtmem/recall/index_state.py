@@ -10,16 +10,20 @@ Invariant: for every key that is not noted as stale, the index holds exactly wha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
+    from crdtmem.errors import CrdtmemError
     from crdtmem.recall.documents import SearchDocument
     from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.runtime.asyncio_runtime import Runtime
+
+T = TypeVar("T")
 
 
 class FollowedIndex:
@@ -76,6 +80,25 @@ class FollowedIndex:
     def lag_ms(self) -> int:
         """For how long the index has been behind memory; 0 if it is up to date."""
         return (elapsed_us() - self._late_since_us) // 1_000 if self.stale else 0
+
+
+class IndexOwner(Protocol):
+    """What the background work on open indexes needs of the ``RecallIndexer``."""
+
+    runtime: Runtime
+
+    @property
+    def replicates_vectors(self) -> bool:
+        """Whether vectors are replicated with the facts."""
+
+    def facts_in(self, space: SpaceName) -> Mapping[str, Any]:
+        """Return the fields of a space's facts by key, for reading before the next ``await``."""
+
+    async def work_on(self, index: FollowedIndex, work: Callable[..., T], *arguments: Any) -> T:
+        """Run a function of an index on the thread; discard the index on a ``StoreError``."""
+
+    def warn(self, error: CrdtmemError) -> None:
+        """Raise an alarm for a failure that must not stop the memory."""
 
 
 class CallbackSubscription:

@@ -56,7 +56,7 @@ from crdtmem.errors import (
     StoreReadOnly,
 )
 from crdtmem.recall.embedders import DEFAULT_EMBEDDER, is_quick, make_embedder, travels
-from crdtmem.recall.embedding_retries import EmbeddingRetries
+from crdtmem.recall.embedding_retries import EmbeddingRetries, ModelProbe
 from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_folders import (
     SMALL_FACTS,
@@ -115,15 +115,15 @@ class RecallIndexer:
         self._indexes = self._spaces.open
         self._scrubber = IndexScrubber(self, self._indexes)
         self._retries = EmbeddingRetries(self, self._indexes, self._note_retried)
+        self._probe = ModelProbe(runtime, self.health, self._probe_model)
         # The work of ``_follow``: open indexes with changes to read; and closed ones, of stored
         # spaces that lost facts and of awaited spaces that got one.
         self._behind: dict[SpaceName, None] = {}
         self._to_open: dict[SpaceName, None] = {}
         self._opening, self._loading, self._surveying = (asyncio.Lock() for _ in range(3))
         self._listener = CallbackSubscription(self._published)
-        self._following = self._is_surveyed = self._has_opened = self._closed = False
-        self.has_model = False
-        """Whether the embedder has been loaded."""
+        self._following = self._is_surveyed = False
+        self._has_opened = self._has_model = self._closed = False
         self.steps = 0
         """Grows whenever work for any question or index begins or ends."""
         # Called with a number of bytes before the model takes them; may raise ``Overloaded``.
@@ -240,7 +240,11 @@ class RecallIndexer:
     def watch_model(self) -> None:
         """If the model fails, log why, and try it again until it works; this clears its alarm."""
         if self.health.failure and not self._closed:
-            self._retries.report_failing_model()
+            self._probe.start()
+
+    async def _probe_model(self) -> None:
+        if self._has_model:
+            await self.on_thread(self.health.probe, await self.model())
 
     async def in_turns(self, work: Generator[None, None, T]) -> T:
         """Run work on the event loop, a slice at a time, and return its result."""
@@ -610,9 +614,9 @@ class RecallIndexer:
             if isinstance(self._embedder, str):
                 self.require_room(_MODEL_BYTES)
                 self._embedder = await self.on_thread(make_embedder, self._embedder)
-            if not self.has_model:
+            if not self._has_model:
                 await self.on_thread(import_module, "crdtmem.recall.index_worker")
-                self.has_model = True
+                self._has_model = True
         return self._embedder
 
     async def model_name(self) -> str:
