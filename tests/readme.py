@@ -6,9 +6,8 @@ after the fence say what a block is:
 
 ===========================  ===================================================
 ```` ```console ````         lines after ``$ `` are commands, what follows one is
-                             its output: JSON must have the shown content (``…`` in a
-                             text stands for what varies), anything else the shown
-                             lines (with ``...`` for what varies)
+                             its output: JSON must have the shown content, anything
+                             else the shown words
 ```` ```bash ````            every line is a command; ``\\`` continues one
 ```` ```bash background ```` the commands are started, awaited until they have
                              printed a line, and stopped in the end by SIGTERM,
@@ -20,6 +19,11 @@ after the fence say what a block is:
 ```` ```toml file=NAME ````  a file, written as shown (any of toml, json, text, python)
 ```` ```text ````            not run; also ``json`` and ``toml`` without a mark
 ===========================  ===================================================
+
+A page shows what a program really prints. Dates, ids, tokens and measurements differ between
+runs, so each stands for any other of its kind (``_VARYING``). A line ``...`` stands for lines that
+are left out of a long output. Released manuals also have ``...`` within lines, and ``…`` within
+texts of JSON, which stand for any text.
 
 A block of any other kind is an error: a typing mistake may not switch a test off. Ports of
 127.0.0.1 are replaced by free ones throughout the page, so that pages can run beside each other
@@ -69,6 +73,20 @@ asyncio.run(eval(cell, {"__name__": "__main__"}))
 """Runs a program that awaits at its top level, as a notebook does."""
 
 _PORT = re.compile(r"127\.0\.0\.1:([1-9]\d{3,4})\b")
+_VARYING = {
+    "time": r"\b20\d\d-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?|\b\d\d:\d\d:\d\d\b",
+    "microseconds": r"\b1\d{15}\b",
+    "context": r"\bc1\.[\w-]+",
+    "observation": r"\bo1\.[\w-]+",
+    "dot": r"\b[0-9a-f]{16}:\d+\b",
+    "id": r"\b(?:[0-9a-f]{12,}|[0-9a-f]{8})\b",
+    "port": r"(?<=127\.0\.0\.1:)\d+",
+    "version": r"(?<![.\d])\d\.\d+\.\d+(?![.\d])",
+    "measurement": r"[+-]?\b\d[\d,.]* (?:[mµ]?s|[KMG]iB|bytes)\b",
+}
+"""What differs between two runs of a page, by its kind."""
+
+_ANY_VARYING = re.compile("|".join(f"(?P<{kind}>{form})" for kind, form in _VARYING.items()))
 _COMMAND_TIMEOUT_S = 60
 _STOP_TIMEOUT_S = 15
 _JOIN_TIMEOUT_S = 10
@@ -316,6 +334,11 @@ def _difference_of(command: Command, output: str) -> str:
     return ""
 
 
+def _steady(text: str) -> str:
+    """Return a text with the name of its kind in place of each part that varies."""
+    return _ANY_VARYING.sub(lambda found: f"<{found.lastgroup}>", text)
+
+
 def _compare(command: Command, output: str) -> None:
     if not command.shown.strip():
         return
@@ -323,7 +346,8 @@ def _compare(command: Command, output: str) -> None:
         shown = json.loads(command.shown)
     except ValueError:
         options = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
-        if not doctest.OutputChecker().check_output(command.shown, output, options):
+        forms = ((command.shown, output), (_steady(command.shown), _steady(output)))
+        if not any(doctest.OutputChecker().check_output(*form, options) for form in forms):
             raise ReadmeFailure(
                 f"line {command.line}: {command.text!r} printed\n{output}, not\n{command.shown}"
             ) from None
@@ -347,9 +371,8 @@ def _difference(shown: Any, printed: Any, where: str) -> str:
         pairs = enumerate(zip(shown, printed, strict=True))
         parts = (_difference(one, other, f"{where}[{at}]") for at, (one, other) in pairs)
         return next(filter(None, parts), "")
-    if isinstance(shown, str) and isinstance(printed, str):
+    is_same = type(shown) is type(printed) and _steady(str(shown)) == _steady(str(printed))
+    if not is_same and isinstance(shown, str) and isinstance(printed, str):
         pattern = ".*".join(map(re.escape, shown.split("…")))
         is_same = re.fullmatch(pattern, printed, re.DOTALL) is not None
-    else:
-        is_same = type(shown) is type(printed) and shown == printed
     return "" if is_same else f"{where} is {printed!r}, shown as {shown!r}"

@@ -112,10 +112,10 @@ def test_links_lead_to_existing_pages_and_headings(page: Path) -> None:
             assert anchor in found, f"{page.name} links to {path}#{anchor}"
 
 
-def test_readme_lists_every_page() -> None:
-    table = README.read_text(encoding="utf-8").partition("## Documentation")[2]
-    listed = {path for path, _ in links_of(table)}
-    assert {f"docs/{page.name}" for page in PAGES} <= listed
+def test_readme_leads_to_contents_that_list_every_page() -> None:
+    assert ("docs/contents.md", "") in links_of(README.read_text(encoding="utf-8"))
+    listed = {path for path, _ in links_of(text_of("contents.md"))}
+    assert {page.name for page in PAGES} - {"contents.md"} <= listed
 
 
 # ------------------------------------------------------------------ reference
@@ -208,6 +208,18 @@ print(await answer())
     assert run_page(text, tmp_path) == 1
 
 
+def test_runner_takes_any_date_id_or_token_for_the_shown_one(tmp_path: Path) -> None:
+    text = """
+```console
+$ echo tea 2031-01-02 c1.kQ-x 00c5aa17e3b04d21:7 after 3.5 ms
+tea 2026-12-29 c1.kA 9f00000000000001:12 after 12 ms
+$ echo '{"context": "c1.kQ", "made_us": 1900000000000000, "count": 2}'
+{"context": "c1.kA", "made_us": 1798522555000000, "count": 2}
+```
+"""
+    assert run_page(text, tmp_path) == 2
+
+
 def test_runner_replaces_a_port_by_a_free_one_throughout_the_page(tmp_path: Path) -> None:
     text = """
 ```console
@@ -278,6 +290,9 @@ def test_background_command_that_exits_early_is_reported(tmp_path: Path) -> None
         ('```console\n$ echo \'{"a": true}\'\n{"a": 1}\n```', "shown as 1"),
         ('```console\n$ echo \'["c1.kA"]\'\n["o1.…"]\n```', "shown as 'o1.…'"),
         ("```console\n$ echo '[{}]'\n[3]\n```", "shown as 3"),
+        ("```console\n$ echo tea 2026-12-29\nrum 2026-12-29\n```", "printed\ntea"),
+        ("```console\n$ echo o1.kA\nc1.kA\n```", "printed\no1.kA"),
+        ("```console\n$ echo 3 entries\n4 entries\n```", "printed\n3"),
         ("```console\n$ echo no\n{}\n```", "no JSON"),
         ("```console\noutput of nothing\n```", "before the first"),
         ("```pyhton\n1\n```", "unknown kind 'pyhton'"),

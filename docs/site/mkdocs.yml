@@ -63,7 +63,9 @@ nav:
   - Begin:
       - Overview: index.md
       - tutorial.md
+      - concepts.md
       - guarantees.md
+      - contents.md
   - Tasks:
       - Remember:
           - facts.md
