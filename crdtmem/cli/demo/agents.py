@@ -129,8 +129,8 @@ class Agent:
                 space.set("sources").remove(self._sources.pop(0))
             space.document(DOCUMENT_ROOT).update(self._type(f"{text}.\n"))
 
-    def _transaction(self) -> _Entered:
-        return _Entered(self._session, self.region, self._ledger)
+    def _transaction(self) -> Entered:
+        return Entered(self._session, self.region, self._ledger)
 
     def _type(self, sentence: str) -> bytes:
         """Append to this agent's own text in the document, and return the update."""
@@ -141,7 +141,7 @@ class Agent:
         return typed[0]
 
 
-class _Entered:
+class Entered:
     """A transaction that is entered in the ledger once it is acknowledged."""
 
     def __init__(self, session: Session, region: str, ledger: Ledger) -> None:
@@ -204,6 +204,6 @@ async def contest(region: str, client: Client, ledger: Ledger) -> None:
     for number, question in enumerate(QUESTIONS):
         value, trust, confidence = question.answers[region]
         session = client.session(author=names[number % len(names)], trust=trust)
-        async with _Entered(session, region, ledger) as opened:
+        async with Entered(session, region, ledger) as opened:
             place = opened.space(*question.space).register(question.key)
             place.set(value, metadata={"c": confidence})

@@ -27,9 +27,18 @@ from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
     is_flag=True,
     help="Keep the three stores and their logs afterwards, and print where they are.",
 )
+@click.option(
+    "--resolvers",
+    is_flag=True,
+    help="Also print the conflicts, with the value that each resolver would show, and the digests.",
+)
 @json_option
-def demo_command(input_path: Path | None, seed: int, keep: bool, as_json: bool) -> None:
+def demo_command(
+    input_path: Path | None, seed: int, keep: bool, resolvers: bool, as_json: bool
+) -> None:
     """Start three nodes, cut a region off while all of them write, and heal the link.
+
+    Meanwhile two agents learn opposite things about a customer, and spend one budget.
 
     Exits 0 only if all three digests are equal and every acknowledged write is present
     in all three; 6 if not. With --json, one object: converged, acknowledged, lost,
@@ -48,8 +57,6 @@ def demo_command(input_path: Path | None, seed: int, keep: bool, as_json: bool) 
     if as_json:
         print_json(report.as_value())
     else:
-        print_report(console, report)
-        if report.data is not None:
-            console.print(f"stores and logs are in {report.data}", highlight=False, soft_wrap=True)
+        print_report(console, report, resolvers=resolvers)
     if not report.passed:
         raise SystemExit(EXIT_FOUND)

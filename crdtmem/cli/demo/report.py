@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import field
+from dataclasses import asdict, field
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,31 @@ class DemoOptions:
     input: Path | None = None
     seed: int = 0
     keep: bool = False
+
+
+@lean_dataclass(slots=True)
+class Part:
+    """What one agent learned about the customer, and how much it wanted to spend and spent."""
+
+    region: str
+    agent: str
+    learned: str
+    wanted: int
+    spent: int = 0
+
+
+@lean_dataclass(slots=True)
+class Told:
+    """The customer's story: the budget, each agent's part, and the prompt at the end."""
+
+    budget: int
+    parts: list[Part]
+    prompt: str = ""
+
+    @property
+    def spent(self) -> int:
+        """What the nodes granted to all agents together."""
+        return sum(part.spent for part in self.parts)
 
 
 @lean_dataclass(slots=True)
@@ -34,6 +59,13 @@ class DemoReport:
     faults: list[str] = field(default_factory=list)
     elapsed_s: float = 0.0
     data: str | None = None
+    customer: Told | None = None
+    """``None`` if the events of a file were written instead."""
+
+    @property
+    def lost_by_last_write(self) -> int:
+        """How many kept values last-write-wins would have dropped: all but one of each conflict."""
+        return sum(len(conflict["siblings"]) - 1 for conflict in self.conflict_list)
 
     @property
     def passed(self) -> bool:
@@ -55,4 +87,6 @@ class DemoReport:
             "data": self.data,
             "faults": self.faults,
             "conflict_list": self.conflict_list,
+            "lost_by_last_write": self.lost_by_last_write,
+            "customer": None if self.customer is None else asdict(self.customer),
         }

@@ -1,8 +1,8 @@
 """The phases of the demo.
 
 The agents write in three phases: with all links; with one region cut off, while all regions answer
-the same questions; and after the links heal. Then the demo waits until the three regions are equal,
-and checks that each holds every acknowledged write.
+the same questions and two agents serve the ``customer``; and after the links heal. Then the demo
+waits until the three regions are equal, and checks that each holds every acknowledged write.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any, Final
 from crdtmem.api.importing.known import Planned
 from crdtmem.cli.demo.agents import TEAMS, Agent, Feeder, contest, set_policies
 from crdtmem.cli.demo.cluster import REGIONS, Cluster, until
+from crdtmem.cli.demo.customer import Customer
 from crdtmem.cli.demo.ledger import Ledger
 from crdtmem.cli.demo.picture import Picture, lags
 from crdtmem.cli.demo.report import DemoReport
@@ -58,6 +59,10 @@ class Story:
         self._planned = planned
         self._ledger = Ledger()
         self._agents: list[Agent] = []
+        self._customer: Customer | None = None
+        if planned is None:
+            self._customer = Customer(self._clients, report.cut_region, self._ledger)
+            report.customer = self._customer.told
 
     @property
     def _clients(self) -> dict[str, Client]:
@@ -94,17 +99,20 @@ class Story:
             await self._judge()
 
     async def _write(self) -> None:
-        cut_region = self._report.cut_region
-        self._picture.phase("all regions write, all links are up")
+        if self._customer is not None:
+            await self._customer.fund()
+        self._picture.tell_linked(self._report)
         await self._write_phase(0)
-        self._picture.phase(f"{cut_region} is cut off; all regions go on, also on the same keys")
-        self._cluster.cut(cut_region)
+        self._cluster.cut(self._report.cut_region)
+        self._picture.tell_cut(self._report)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._write_phase(1))
+            if self._customer is not None:
+                group.create_task(self._customer.serve())
             for region, client in self._clients.items():
                 group.create_task(contest(region, client, self._ledger))
-        self._picture.phase(f"the links of {cut_region} heal; all regions go on")
         self._cluster.heal()
+        self._picture.tell_healed(self._report)
         await self._write_phase(2)
 
     async def _write_phase(self, phase: int) -> None:
@@ -156,6 +164,8 @@ class Story:
         report.acknowledged = self._ledger.total
         report.lost = len(verdict.lost)
         report.faults += verdict.faults
+        if self._customer is not None and report.converged:
+            report.faults += await self._customer.check()
         for region, status in statuses.items():
             report.faults += [f"{region}: alarm: {alarm['message']}" for alarm in status["alarms"]]
         await self._judge_members()

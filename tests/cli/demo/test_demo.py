@@ -6,6 +6,7 @@ a user does, interrupt it, and kill its nodes.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import signal
@@ -19,11 +20,19 @@ from typing import Any
 
 import psutil
 import pytest
+from rich.console import Console
 
+from crdtmem import Memory
 from crdtmem.cli.demo import story
 from crdtmem.cli.demo.agents import QUESTIONS
+from crdtmem.cli.demo.customer import Customer
+from crdtmem.cli.demo.ledger import Ledger
+from crdtmem.cli.demo.picture import NEXT_COMMANDS, print_report
+from crdtmem.cli.demo.report import DemoReport, Part, Told
+from tests.capabilities import needs
 from tests.cli.conftest import Run
 from tests.interrupts import interruptible
+from tests.readme import run_page
 from tests.waiting import PATIENCE_S, Scenario, wait_until
 
 DEMO = [sys.executable, "-c", "from crdtmem.cli import main; main()", "demo"]
@@ -91,6 +100,69 @@ def test_demo_converges_and_settles_every_question(short_folder: Path) -> None:
     check(report)
     assert report["acknowledged"] > 1_000
     assert list(short_folder.iterdir()) == [], "the demo left its data"
+
+
+@pytest.mark.deep
+def test_demo_tells_its_story_on_one_screen(short_folder: Path) -> None:
+    done = demo(folder=short_folder)
+    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
+    lines = done.stdout.splitlines()
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 80
+    assert "contradicted by: Dana wants" in " ".join(done.stdout.split())
+    assert "80 of 100 euros" in done.stdout
+    assert "Last-write-wins would have lost" in done.stdout
+    assert tuple(line.strip() for line in lines[-3:]) == NEXT_COMMANDS
+
+
+def printed(report: DemoReport, *, resolvers: bool = False) -> str:
+    console = Console(width=80)
+    with console.capture() as captured:
+        print_report(console, report, resolvers=resolvers)
+    return captured.get()
+
+
+def test_report_counts_kept_rivals_and_lists_resolvers_only_on_request() -> None:
+    siblings = [{"value": city, "author": "ada", "region": "eu-west"} for city in "ABC"]
+    conflict = {
+        "space": ["team"], "key": "city", "path": [], "datatype": "register", "value": "C",
+        "siblings": siblings, "resolver": "latest@1", "settled": {"latest": "C", "minimum": "A"},
+    }  # fmt: skip
+    report = DemoReport(0, "us-east", converged=True, conflict_list=[conflict])
+    assert "would have lost 2 writes" in printed(report)
+    assert "minimum: A" not in printed(report)
+    assert "minimum: A" in printed(report, resolvers=True)
+
+
+def test_failed_report_claims_no_agreement() -> None:
+    told = Told(100, [Part("eu-west", "ada", "Dana wants a refund.", 30, 30)], "- a prompt")
+    report = DemoReport(0, "us-east", converged=True, faults=["a prompt differs"], customer=told)
+    assert "fault: a prompt differs" in printed(report)
+    assert "Every region" not in printed(report)
+
+
+def test_customer_check_reports_missing_claim_and_wrong_count() -> None:
+    async def scenario() -> list[str]:
+        async with await Memory.open("memory:", tune_gc=False) as memory:
+            customer = Customer(dict.fromkeys(("eu-west", "us-east"), memory), "us-east", Ledger())
+            await memory.space("support").bounded_counter("vouchers").mint(200)
+            # At one node the second claim replaces the first, and all rights are at hand.
+            await customer.serve()
+            await memory.space("support").bounded_counter("vouchers").consume(5)
+            return await customer.check()
+
+    faults = asyncio.run(scenario())
+    assert "us-east: the prompt lacks the claim of ada" in faults
+    assert "eu-west counts 115 as spent, not 110" in faults
+    assert "the agents spent 110 of a budget of 100" in faults
+
+
+@pytest.mark.slow
+def test_suggested_commands_remember_and_recall_in_an_empty_folder(short_folder: Path) -> None:
+    needs("crdtmem")
+    node, add, recall = NEXT_COMMANDS
+    page = f"```bash background\n{node}\n```\n```console\n$ {add}\n$ {recall}\n...eat nuts...\n```"
+    assert run_page(page, short_folder) == 3
 
 
 @pytest.mark.deep
