@@ -19,7 +19,7 @@ from typing import Any, Final
 from crdtmem import _moved as _moved
 
 # Modules, each with the names that it exports. Editors and type checkers read ``__init__.pyi``,
-# which ``python -m tests.generated_source`` writes from this table.
+# which ``python -m tests.tools.generated_source`` writes from this table.
 _EXPORTS: Final = """
 api.backend ChangeFeed
 api.blob Blob

@@ -1,1 +1,1 @@
-"""The tests of crdtmem. Folders mirror the package; `python -m tests.bench` measures."""
+"""The tests of crdtmem. Folders mirror the source; `python -m tests.bench` measures."""

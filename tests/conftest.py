@@ -14,11 +14,12 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.capabilities import ROOT, SHARED_DATA, in_ci, is_legitimate_skip, needs
-from tests.depth import THOROUGH, deep
-from tests.waiting import PATIENCE_S, Scenario
+from tests.integrations.environments import ENVIRONMENT_FOLDERS
+from tests.support.capabilities import ROOT, SHARED_DATA, in_ci, is_legitimate_skip, needs
+from tests.support.depth import THOROUGH, deep
+from tests.support.waiting import PATIENCE_S, Scenario
 
-pytest_plugins = ["tests.second_try"]
+pytest_plugins = ["tests.tools.second_try"]
 
 # Container images often switch bytecode off. Nodes and commands are started by the thousand here,
 # and would each compile all that they import.
@@ -56,14 +57,19 @@ _SIMULATED_TIMEOUT_S = 1_800
 _DEEP_SUITES = tuple(
     str(ROOT / "tests" / name)
     for name in (
-        "history/test_time_travel.py", "integrations", "model", "server/test_schema_fuzz.py",
-        "simulations",
+        "history/test_time_travel.py", "node/http/test_schema_fuzz.py", "simulations",
+        "specification", *ENVIRONMENT_FOLDERS.values(),
     )
 )  # fmt: skip
 
 # These folders run in virtual time, but for the files that start processes or wait for the clock.
-_SIMULATED = (ROOT / "tests" / "model", ROOT / "tests" / "simulations")
-_IN_REAL_TIME = ("test_campaign.py", "test_command_line.py", "test_real.py", "test_workers.py")
+_SIMULATED = (ROOT / "tests" / "specification", ROOT / "tests" / "simulations")
+_IN_REAL_TIME = (
+    "test_campaign.py",
+    "test_command_line.py",
+    "test_real_stage.py",
+    "test_worker_pool.py",
+)
 
 _LONGEST = (
     "test_bounds_of_every_field_match_description",

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests import outcomes
-from tests.capabilities import ROOT
-from tests.integrations.__main__ import HERE, names
-from tests.outcomes import Outcome
+from tests.integrations.__main__ import names
+from tests.integrations.environments import HERE, environment_of
+from tests.support.capabilities import ROOT
+from tests.tools import outcomes
+from tests.tools.outcomes import Outcome
 
 SCRIPT = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
 DEFINED = re.findall(r"^step_(\w+)\(\)", SCRIPT, re.MULTILINE)
@@ -54,7 +55,7 @@ def test_named_steps_run_alone_in_their_order(tmp_path: Path, run: str) -> None:
 
 
 def test_every_test_of_an_integration_has_an_environment() -> None:
-    assert {path.relative_to(HERE).parts[0] for path in HERE.rglob("test_*.py")} == set(names())
+    assert {environment_of(path) for path in HERE.rglob("test_*.py")} == {"", *names()}
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ import pytest
 
 from crdtmem.crdt.entries import Stamp
 from crdtmem.crdt.limits import DEFAULT_LIMITS
-from tests import manual
 from tests.bench import __main__ as bench
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
+from tests.tools import manual
 
 DOCS = ROOT / "docs"
 PAGES = {path.name: path.read_text(encoding="utf-8") for path in sorted(DOCS.glob("*.md"))}

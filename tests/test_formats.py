@@ -37,7 +37,7 @@ from gossip.messages import Record, Stamp
 from gossip.wire import frame_codec, frames, packet_codec
 from gossip.wire.frame_codec import encode_frame as encode_mesh_frame
 from gossip.wire.packet_codec import encode_message
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 FORMATS = "\n".join(
     (ROOT / folder / "formats.md").read_text(encoding="utf-8")

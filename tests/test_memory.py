@@ -23,14 +23,14 @@ from crdtmem.errors import (
 )
 from crdtmem.memory import Memory
 from crdtmem.runtime.asyncio_runtime import BatchQueue
-from tests.memories import (
+from tests.support.memories import (
     REGISTER,
     fresh_url,
     peek,
     store_of,
     with_memory,
 )
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 # ---------------------------------------------------------------------- tickets
 

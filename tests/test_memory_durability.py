@@ -11,7 +11,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, InvalidValue, LimitExceeded, StoreFailed, StoreFull, StoreLocked
 from crdtmem.memory import Memory
 from crdtmem.replica.transaction import Transaction, WriteOptions
-from tests.memories import (
+from tests.support.memories import (
     REGISTER,
     crash,
     faults_of,
@@ -21,7 +21,7 @@ from tests.memories import (
     store_of,
     with_memory,
 )
-from tests.waiting import PATIENCE_S, eventually
+from tests.support.waiting import PATIENCE_S, eventually
 
 # ---------------------------------------------------------------------- a moment of rest
 

@@ -14,8 +14,8 @@ import pytest
 import crdtmem
 from crdtmem import errors
 from crdtmem.errors import CrdtmemError
-from tests import dependencies, generated_source
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
+from tests.tools import dependencies, generated_source
 
 
 @pytest.mark.parametrize("name", crdtmem.__all__)
@@ -81,7 +81,7 @@ def test_memory_has_the_whole_interface(cls: type) -> None:
 @pytest.mark.parametrize("path", generated_source.GENERATED, ids=lambda path: path.name)
 def test_generated_source_is_current(path: Path) -> None:
     current = generated_source.GENERATED[path]()
-    assert path.read_text(encoding="utf-8") == current, "run python -m tests.generated_source"
+    assert path.read_text(encoding="utf-8") == current, "run python -m tests.tools.generated_source"
 
 
 def test_imported_package_is_the_checkout() -> None:

@@ -14,16 +14,15 @@ import pytest
 from crdtmem import cli
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.node.http.problems import REFUSALS, STATUSES
-from tests.capabilities import ROOT, needs
-from tests.readme import SET_UP_LINES, ReadmeFailure, blocks, commands, run_page
+from tests.integrations.environments import ENVIRONMENT_FOLDERS
+from tests.support.capabilities import ROOT, needs
+from tests.support.readme import SET_UP_LINES, ReadmeFailure, blocks, commands, run_page
 
 README = ROOT / "README.md"
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.glob("*.md"))
 # The page of an integration runs in the environment of its tests: see tests/integrations.
-PAGES_RUN_HERE = [
-    page for page in PAGES if not (ROOT / "tests" / "integrations" / page.stem).is_dir()
-]
+PAGES_RUN_HERE = [page for page in PAGES if page.stem not in ENVIRONMENT_FOLDERS]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
 
 

@@ -15,8 +15,8 @@ from types import ModuleType
 
 import pytest
 
-from tests import tidy
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
+from tests.tools import tidy
 
 # Half of a minute of processor time for what changes with the source alone: ``.ci/run`` asks.
 pytestmark = pytest.mark.slow
@@ -133,7 +133,7 @@ def test_no_marks_of_unfinished_work_or_machine_paths() -> None:
 
 def test_tests_never_sleep() -> None:
     found = everywhere()[tidy.sleeps]
-    show([offence for offence in found if not offence.startswith("tests.waiting:")])
+    show([offence for offence in found if not offence.startswith("tests.support.waiting:")])
 
 
 def test_top_level_has_only_listed_files() -> None:

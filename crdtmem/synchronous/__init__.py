@@ -1,6 +1,6 @@
 """The same memory for code without ``await``: scripts, notebooks, threads.
 
-``handles`` is generated from the asynchronous classes by ``python -m tests.generated_source``;
+``handles`` is made from the asynchronous classes by ``python -m tests.tools.generated_source``;
 ``shell`` carries its calls out, and ``shared`` those of code that runs on several event loops.
 Imports ``hosting``, ``memory``, ``client``, ``api`` and ``crdt``.
 """

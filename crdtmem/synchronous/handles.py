@@ -1,7 +1,7 @@
 """The handles, spaces and sessions of ``crdtmem.api``, for code without ``await``.
 
-Written by ``python -m tests.generated_source`` from the asynchronous classes: change those. A class
-declares its methods, and ``shell_of`` carries them out.
+Written by ``python -m tests.tools.generated_source`` from the asynchronous classes: change those. A
+class declares its methods, and ``shell_of`` carries them out.
 """
 # mypy: disable-error-code="empty-body"
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from crdtmem import SyncMemory
-from tests.node.faces import open_face
-from tests.node.processes import NodeProcess
+from tests.support.faces import open_face
+from tests.support.processes import NodeProcess
 
 
 @pytest.fixture(scope="module", params=["sync_embedded", "sync_client"])

@@ -14,11 +14,11 @@ from crdtmem.api import blob
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from tests.memories import fresh_url, with_memory
-from tests.node.faces import open_face
-from tests.node.inside import cluster
-from tests.node.processes import NodeProcess
-from tests.waiting import eventually, eventually_answered
+from tests.support.faces import open_face
+from tests.support.inside import cluster
+from tests.support.memories import fresh_url, with_memory
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually, eventually_answered
 
 BIG = bytes(range(256)) * 8_000
 

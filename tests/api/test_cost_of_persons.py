@@ -21,12 +21,12 @@ from crdtmem.runtime import checkpoints
 from crdtmem.runtime.subjects import scrub as subject_scrub
 from crdtmem.store.streams import subjects as event_subjects
 from crdtmem.store.streams import table as event_table
-from tests.access.keyed import make_key
 from tests.api.test_subjects import _is_complete, _words_left
-from tests.away import between, send_batches, send_snapshot, two_memories
-from tests.memories import crash, fresh_url, opened, store_of
-from tests.server.serving import Served, run
-from tests.waiting import eventually_answered
+from tests.support.away import between, send_batches, send_snapshot, two_memories
+from tests.support.keyed import make_key
+from tests.support.memories import crash, fresh_url, opened, store_of
+from tests.support.serving import Served, run
+from tests.support.waiting import eventually_answered
 
 _OTHERS = 100
 _FEW = 40

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import crdtmem
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 _EXAMPLE = re.compile(r"```python\n(.*?)\n *```", re.DOTALL)
 _FILES = [

@@ -11,9 +11,9 @@ import pytest
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue
 from crdtmem.memory import Memory
-from tests.memories import fresh_url, with_memory
-from tests.node.faces import FACES, open_face
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.faces import FACES, open_face
+from tests.support.memories import fresh_url, with_memory
+from tests.support.processes import NodeProcess, crdtmem
 
 _NUMBERS = range(2_500)
 _MANY = DEFAULT_LIMITS.batch_deltas + 1

@@ -10,8 +10,8 @@ import pytest
 from crdtmem import SyncMemory, UnknownName
 from crdtmem.api import listing
 from crdtmem.api.wire.values import require
-from tests.node.faces import open_face
-from tests.node.processes import NodeProcess
+from tests.support.faces import open_face
+from tests.support.processes import NodeProcess
 
 KEYS = ("a", "ab", "ab\x00", "ac", "aca", "b", "\ue000x", "\U0010ffff")
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from crdtmem import SyncMemory
-from tests.node.faces import open_face
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.faces import open_face
+from tests.support.processes import NodeProcess, crdtmem
 
 
 @pytest.fixture(scope="module")

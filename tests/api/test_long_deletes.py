@@ -21,7 +21,7 @@ from crdtmem.replica.transaction import (
     Transaction,
     WriteOptions,
 )
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 SET = DATATYPES["set"].code
 _FEW = Limits(batch_deltas=40)

@@ -20,7 +20,7 @@ from crdtmem.integrations.bridge.sink import AS, Sink
 from crdtmem.integrations.bridge.source import SourceItem, SourcePage
 from crdtmem.integrations.bridge.taker import Taker
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from tests.memories import fresh_url, opened, with_memory
+from tests.support.memories import fresh_url, opened, with_memory
 
 
 @pytest.fixture

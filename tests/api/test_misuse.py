@@ -24,8 +24,8 @@ from crdtmem import (
     UnknownName,
     connect,
 )
-from tests.node.faces import open_face
-from tests.node.processes import NodeProcess
+from tests.support.faces import open_face
+from tests.support.processes import NodeProcess
 
 
 @pytest.fixture(scope="module")

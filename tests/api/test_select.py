@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from crdtmem import InvalidToken, InvalidValue, LimitExceeded, SyncMemory, UnknownName
-from tests.node.faces import open_face
-from tests.node.processes import NodeProcess
+from tests.support.faces import open_face
+from tests.support.processes import NodeProcess
 
 ITEMS = {
     ("shop",): {"a": {"kind": "tea", "price": 3}, "b": "plain text"},

@@ -12,10 +12,10 @@ from crdtmem.api.session import MemoryBase
 from crdtmem.client.client import connect
 from crdtmem.errors import InvalidValue
 from crdtmem.memory import Memory
-from tests.client.served import play, served
-from tests.memories import fresh_url, with_memory
-from tests.node.cluster import clients_of, converge, make_cluster
-from tests.node.processes import start_all
+from tests.support.cluster import clients_of, converge, make_cluster
+from tests.support.memories import fresh_url, with_memory
+from tests.support.processes import start_all
+from tests.support.served_memory import play, served
 
 TASKS = 20
 

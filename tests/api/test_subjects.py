@@ -11,8 +11,8 @@ import pytest
 
 from crdtmem import HistoryGap, InvalidValue, Memory
 from crdtmem.api.export import record_transaction
-from tests.memories import file_contents, opened
-from tests.waiting import eventually_answered
+from tests.support.memories import file_contents, opened
+from tests.support.waiting import eventually_answered
 
 
 def _update(text: str) -> bytes:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import LastEvents, SyncMemory
-from tests.memories import fresh_url
+from tests.support.memories import fresh_url
 
 
 def listed(former: list[str] | None, events: list[Any]) -> list[str]:

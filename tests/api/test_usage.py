@@ -11,8 +11,8 @@ from crdtmem.client.client import connect
 from crdtmem.crdt.policy import Policy
 from crdtmem.errors import Forbidden, UnknownName
 from crdtmem.memory import Memory
-from tests.access.keyed import make_key
-from tests.server.serving import Served, run
+from tests.support.keyed import make_key
+from tests.support.serving import Served, run
 
 
 def test_usage_counts_keys_and_entries_beside_the_quotas_of_the_space() -> None:

@@ -19,7 +19,7 @@ from celery import Celery
 from celery.signals import worker_ready
 from redis import Redis
 
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 _TASK: Final = "echo"
 _RESULTS_DB: Final = 1

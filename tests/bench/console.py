@@ -21,8 +21,8 @@ import psutil
 
 from crdtmem import Policy, connect
 from tests.bench.report import Row
-from tests.console.furnished import furnish
-from tests.waiting import every
+from tests.node.http.pages.furnished import furnish
+from tests.support.waiting import every
 
 PAGE_LIMIT_MS = 300
 _REFRESH_S = 1

@@ -22,7 +22,7 @@ from crdtmem.client.client import Client, connect
 from tests.bench.clocks import pin
 from tests.bench.report import Row
 from tests.bench.service_peers import a_node
-from tests.waiting import every
+from tests.support.waiting import every
 
 ROUND_LIMIT_MS: Final = 30.0
 HOT_LIMIT_MS: Final = 1.0

@@ -36,7 +36,7 @@ from gossip.messages import State
 from gossip.regions.topology import ALL_TO_ALL, Standing, peers_to_stream
 from simulations.region_latency import one_way_us
 from tests.bench.report import Row
-from tests.gossip.pool import SECOND, World
+from tests.gossip.pool_world import SECOND, World
 from tests.sync.host import Cluster, Stream, SyncNode
 
 DETECTED_S: Final = 5.0

@@ -32,7 +32,7 @@ from crdtmem.memory import Memory
 from tests.bench.clocks import Timing, pin, timed
 from tests.bench.report import Row
 from tests.bench.service_peers import a_node
-from tests.waiting import every
+from tests.support.waiting import every
 
 AGENTS: Final = 50
 PAGE_LIMIT_MS: Final = 10.0

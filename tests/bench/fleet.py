@@ -43,10 +43,10 @@ from crdtmem.crdt.batch import SpaceName
 from tests.bench.clocks import keep_on
 from tests.bench.fleet_driver import COUNTER, PER_CALL, SPACE, key_of
 from tests.bench.report import Row, show_progress
-from tests.capabilities import ROOT
-from tests.node.cluster import clients_of, make_cluster
-from tests.node.processes import NodeProcess, start_all
-from tests.waiting import eventually_answered, every
+from tests.support.capabilities import ROOT
+from tests.support.cluster import clients_of, make_cluster
+from tests.support.processes import NodeProcess, start_all
+from tests.support.waiting import eventually_answered, every
 
 _REGIONS: Final = ("eu-west", "us-east", "ap-south")
 _TARGET_UPDATES_PER_S: Final = 200_000 / 3

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from crdtmem.client.client import Client, connect
-from tests.waiting import every
+from tests.support.waiting import every
 
 SPACE: Final = ("fleet",)
 """Where everything is written."""

@@ -31,10 +31,10 @@ from tests.bench.gossip_beside import Beside, compare
 from tests.bench.gossip_plot import plot
 from tests.bench.gossip_virtual import false_deaths, measure_size, rows_of_sizes
 from tests.bench.report import Row, show_progress
-from tests.capabilities import absence
 from tests.end_to_end.placed_nodes import all_alive, running
-from tests.networks import Network
-from tests.waiting import eventually, eventually_answered
+from tests.support.capabilities import absence
+from tests.support.networks import Network
+from tests.support.waiting import eventually, eventually_answered
 
 _IDLE_CPU_PERCENT = 1.0
 _IDLE_BYTES_PER_S = 1024.0

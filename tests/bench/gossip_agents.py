@@ -22,8 +22,8 @@ from typing import Any, Final
 import psutil
 
 from tests.end_to_end.talkers import BareMember, Talker
-from tests.networks import Network, Octets, Place
-from tests.waiting import wait_until
+from tests.support.networks import Network, Octets, Place
+from tests.support.waiting import wait_until
 
 _PORT: Final = 7946
 _KEY: Final = bytes(range(32))

@@ -21,8 +21,8 @@ from pathlib import Path
 from tests.bench.gossip_agents import Agents, Ours, Serfs, serf_is_here
 from tests.bench.gossip_chance import poisson_interval
 from tests.bench.report import Row, show_progress
-from tests.networks import Network
-from tests.waiting import wait_until
+from tests.support.networks import Network
+from tests.support.waiting import wait_until
 
 _GIVEN_UP_S = 90.0
 _SLOW_STOPPED_S = 6.0

@@ -20,7 +20,7 @@ from gossip.messages import State
 from gossip.pool.member_table import minimum_us
 from tests.bench.gossip_chance import poisson_interval
 from tests.bench.report import Row, show_progress
-from tests.gossip.pool import MS, SECOND, Host, World
+from tests.gossip.pool_world import MS, SECOND, Host, World
 
 _LIMIT = 120 * SECOND
 _TURN_S = 5.0

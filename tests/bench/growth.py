@@ -33,7 +33,7 @@ from tests.bench.growth_verbs import APART, CASES
 from tests.bench.growth_world import Case, World, filled
 from tests.bench.imports import compared
 from tests.bench.report import Row
-from tests.waiting import every
+from tests.support.waiting import every
 
 _FACES: Final = (
     "MemoryProtocol", "OpenTransaction", "Space", "Facts", "ChangeFeed", "Tasks", "Stream",

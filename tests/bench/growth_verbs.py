@@ -14,7 +14,7 @@ from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.transaction import Transaction, WriteOptions
 from tests.bench.growth_queues import APART_OF_QUEUES, CASES_OF_QUEUES
 from tests.bench.growth_world import PAGE, PERSON, Case, World
-from tests.waiting import every
+from tests.support.waiting import every
 
 _REGISTER: Final = DATATYPES["register"].code
 _SPACE: Final = ("all",)

@@ -17,7 +17,7 @@ from crdtmem.api.facts.reader import place_of
 from crdtmem.api.session import MemoryBase, OpenTransaction
 from crdtmem.crdt.datatypes.document import COMPACT_AT_COUNT, COMPACT_AT_PARTS
 from crdtmem.crdt.version_vector import Context, Observed
-from tests.waiting import every
+from tests.support.waiting import every
 
 PAGE: Final = 10
 PERSON: Final = "alice"

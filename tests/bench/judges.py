@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.model_judge import ModelJudge
-from tests.capabilities import CHAT_MODEL
 from tests.recall.judged_pairs import PAIRS
-from tests.servers import LlamaServer
+from tests.support.capabilities import CHAT_MODEL
+from tests.support.servers import LlamaServer
 
 _ANSWERS: Final = (*PAIRS, "nonsense")
 _FINDINGS: Final = ("replaces", "conflicts")

@@ -27,10 +27,10 @@ from crdtmem.client.client import connect
 from tests.bench.clocks import keep_on, pin, unpin
 from tests.bench.kafka_peer import a_kafka
 from tests.bench.report import Row, show_progress
-from tests.integrations.kafka.programs import consumer, output_of, tool
-from tests.integrations.kafka.regions import GROUP, TOPIC, kill, regions
-from tests.node.processes import NodeProcess
-from tests.waiting import every
+from tests.integrations.bridge.kafka.programs import consumer, output_of, tool
+from tests.integrations.bridge.kafka.regions import GROUP, TOPIC, kill, regions
+from tests.support.processes import NodeProcess
+from tests.support.waiting import every
 
 _PEER: Final = "kafka, acks=all, each flushed"
 _LIBRARIES: Final = {"java": "", "librdkafka": "confluent_kafka", "aiokafka": "aiokafka"}

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from tests.bench.clocks import pin, unpin
-from tests.servers import Kafka
+from tests.support.servers import Kafka
 
 
 def missing() -> str:

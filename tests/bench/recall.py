@@ -36,11 +36,11 @@ from tests.bench.recall_engines import PEERS, Engine, Floats, Ours
 from tests.bench.report import Row, show_progress
 from tests.bench.verdicts import verdicts
 from tests.bench.yardstick import slower_here
-from tests.capabilities import SHARED_DATA
 from tests.recall.conversations import DEPTHS, conversations, found_turns
 from tests.recall.dialogues import TUNED, measured, talks
 from tests.recall.prose import first_in_prose
 from tests.recall.short_facts import first_places, short_facts
+from tests.support.capabilities import SHARED_DATA
 
 MISSED_LIMIT = 0.28
 NEAREST_LIMIT_MS = 1.0

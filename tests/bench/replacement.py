@@ -28,9 +28,9 @@ from typing import Any, Final, Self
 from crdtmem import connect, connect_sync
 from crdtmem.node.peers.keyring import create_ring
 from tests.bench.report import Row, show_progress
-from tests.node.cluster import free_ports
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import every, wait_until
+from tests.support.cluster import free_ports
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import every, wait_until
 
 _READY_S: Final = 30.0
 _COPIES: Final = 3.0

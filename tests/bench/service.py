@@ -48,7 +48,7 @@ from tests.bench.service_peers import (
 from tests.bench.service_reconnect import reconnect_rows
 from tests.bench.service_requests import BATCH, SPACE, VALUE, Loads, key_of
 from tests.bench.yardstick import slower_by
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 CLIENTS: Final = 50
 LATENCY_LIMIT_MS: Final = 1.0

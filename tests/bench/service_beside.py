@@ -28,10 +28,10 @@ from tests.bench.clocks import unpin
 from tests.bench.report import Row, show_progress
 from tests.bench.service_overload import resident_bytes
 from tests.bench.watched_node import Turn, long_turns
-from tests.capabilities import ROOT
-from tests.node.cluster import clients_of, make_cluster
-from tests.node.processes import NodeProcess
-from tests.waiting import every
+from tests.support.capabilities import ROOT
+from tests.support.cluster import clients_of, make_cluster
+from tests.support.processes import NodeProcess
+from tests.support.waiting import every
 
 _REGIONS: Final = ("loaded", "another", "third")
 _SMALL: Final = "small"

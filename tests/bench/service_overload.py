@@ -32,7 +32,7 @@ from crdtmem.api.wire.framing import (
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.columns import pack_keys
 from tests.bench.report import Row
-from tests.client_frames import frame_of_messages, next_frame
+from tests.support.client_frames import frame_of_messages, next_frame
 
 SPACE: Final = ("overload",)
 _REGISTER: Final = 1

@@ -24,8 +24,8 @@ import psutil
 
 from crdtmem.errors import ConfigError
 from tests.bench.clocks import pin
-from tests.capabilities import ROOT
-from tests.waiting import wait_until
+from tests.support.capabilities import ROOT
+from tests.support.waiting import wait_until
 
 _PROGRAMS = ("redis-server", "redis-benchmark")
 

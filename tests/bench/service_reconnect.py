@@ -17,7 +17,7 @@ from typing import Final
 
 from crdtmem.client.client import connect
 from tests.bench.report import Row
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 LIMIT_MS: Final = 50.0
 """What reconnecting to the first read may take."""

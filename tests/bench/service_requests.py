@@ -16,7 +16,7 @@ from crdtmem.replica.reader import REGISTER
 from crdtmem.replica.transaction import Transaction, WriteOptions
 from tests.bench.service_load import Load
 from tests.bench.service_peers import Service
-from tests.client_frames import frame_of_messages
+from tests.support.client_frames import frame_of_messages
 
 BATCH: Final = 32
 """Operations of one batch, and redis-benchmark's pipeline beside it."""

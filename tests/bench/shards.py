@@ -25,7 +25,7 @@ from typing import Any
 
 from crdtmem import connect
 from tests.bench.report import Row
-from tests.waiting import every
+from tests.support.waiting import every
 
 _TENANTS, _KEYS, _BATCH, _IN_FLIGHT = 256, 400, 100, 32
 _LEVEL = 1.2

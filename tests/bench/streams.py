@@ -49,7 +49,7 @@ from tests.bench.stream_clients import (
     StreamClients,
     publish_together,
 )
-from tests.node.inside import cluster
+from tests.support.inside import cluster
 
 _AT_ONCE: Final = 5_000
 _MOVES: Final = 50

@@ -30,8 +30,8 @@ from crdtmem import Task, connect
 from tests.bench.clocks import keep_on, timed
 from tests.bench.report import Row, show_progress
 from tests.bench.service_peers import Service, a_node, a_redis
-from tests.capabilities import ROOT
-from tests.waiting import eventually_answered, wait_for_start
+from tests.support.capabilities import ROOT
+from tests.support.waiting import eventually_answered, wait_for_start
 
 _VALUE: Final = {"url": "https://example.com/reports/2031.pdf", "pages": 12}
 _WARM_UP: Final = 100

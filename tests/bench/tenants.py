@@ -39,8 +39,8 @@ from crdtmem import connect, connect_sync
 from tests.bench.report import Row, show_progress
 from tests.bench.tenants_data import FACTS_PER_USER, SPACE, fill, question, user_name
 from tests.bench.tenants_walks import walk_rows
-from tests.capabilities import ROOT
-from tests.waiting import every
+from tests.support.capabilities import ROOT
+from tests.support.waiting import every
 
 _MIB: Final = 1 << 20
 _LIMITS: Final = {"memory": 1_024, "start": 30, "first recall": 30, "later recall": 5}

@@ -21,7 +21,7 @@ import psycopg
 from crdtmem.recall.embedders import make_embedder
 from tests.bench.report import show_progress
 from tests.bench.tenants_data import all_texts, id_of, text_numbers, user_name
-from tests.integrations.postgres.server import Postgres
+from tests.support.postgres_server import Postgres
 
 _TABLE: Final = """CREATE EXTENSION vector; CREATE TABLE facts (
     id text NOT NULL, "user" text NOT NULL, text text NOT NULL, embedding halfvec(256) NOT NULL,

@@ -25,7 +25,7 @@ from zipfile import ZipFile
 
 from tests.bench.report import Row, show_progress
 from tests.bench.tenants_data import all_texts, text_numbers, user_name
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 _MIB: Final = 1 << 20
 _ALLOWANCE_BYTES: Final = _MIB

@@ -11,7 +11,7 @@ from tests.bench import growth
 from tests.bench.growth_queues import CASES_OF_QUEUES
 from tests.bench.growth_verbs import APART, CASES
 from tests.bench.growth_world import Case, World, filled
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 
 async def _nothing(_: World) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from tests.bench.releases import instruction_rows
 from tests.bench.shapes import SHAPES
-from tests.capabilities import needs
 from tests.compatibility.released_node import LAST_RELEASE, unpacked
+from tests.support.capabilities import needs
 
 
 @pytest.mark.slow

@@ -15,10 +15,10 @@ from tests.bench.service_load import COUNTERS, Load, drive
 from tests.bench.service_peers import Service
 from tests.bench.service_requests import SPACE, VALUE, Loads, key_of
 from tests.bench.watched_node import LONG_S, long_turns
-from tests.capabilities import ROOT
-from tests.client_frames import frame_of_messages
-from tests.node.processes import NodeProcess
-from tests.node.raw import RawConnection
+from tests.support.capabilities import ROOT
+from tests.support.client_frames import frame_of_messages
+from tests.support.processes import NodeProcess
+from tests.support.raw import RawConnection
 
 _RIGHT = encode_body((1, 0, ["xxx"]))
 _WRONG = encode_body((1, 1, ["code", "message", "hint", {}]))

@@ -12,7 +12,7 @@ from crdtmem.crdt.table import State
 from tests.bench import tenants_walks
 from tests.bench.tenants import Measured, compared
 from tests.bench.tenants_data import SPACE, all_texts, fill, question, text_numbers, user_name
-from tests.memories import with_memory
+from tests.support.memories import with_memory
 
 
 def claims_of(state: State) -> set[str]:

@@ -20,7 +20,7 @@ from typing import Any
 
 import crdtmem
 from crdtmem import Memory, Policy
-from tests.waiting import every
+from tests.support.waiting import every
 
 Walk = Callable[[int], Awaitable[Any]]
 """Takes the number of a round, and returns an answer that packing must not change."""

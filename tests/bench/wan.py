@@ -1,9 +1,9 @@
 """Measures replication over long, thin and lossy links, beside a plain TCP copy on the same link.
 
-Three nodes with default settings run in network namespaces of their own (``tests.networks``), so it
-needs root. Two have fast links; the third has the link of each row. The peer is one TCP connection
-that carries as many random bytes as the values have, from its first packet to its last byte.
-``--against WHEEL`` runs the nodes of that release instead.
+Three nodes with default settings run in network namespaces of their own
+(``tests.support.networks``), so it needs root. Two have fast links; the third has the link of each
+row. The peer is one TCP connection that carries as many random bytes as the values have, from its
+first packet to its last byte. ``--against WHEEL`` runs the nodes of that release instead.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from crdtmem import Context, NotCovered, connect_sync
 from crdtmem.node.peers.keyring import create_ring
 from tests.bench.recall import sentences
 from tests.bench.report import Row, show_progress
-from tests.networks import Internet, Link
-from tests.waiting import every, wait_until
+from tests.support.networks import Internet, Link
+from tests.support.waiting import every, wait_until
 
 REGIONS = ("eu", "us", "ap")
 _THIN = 2

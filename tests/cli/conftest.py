@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from crdtmem.cli import main
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 class Outcome(NamedTuple):

@@ -9,11 +9,11 @@ import subprocess
 import sys
 from typing import Any
 
-from tests.capabilities import ROOT
 from tests.cli.conftest import Outcome, Run
-from tests.interrupts import interruptible
-from tests.node.processes import NodeProcess
-from tests.waiting import PATIENCE_S
+from tests.support.capabilities import ROOT
+from tests.support.interrupts import interruptible
+from tests.support.processes import NodeProcess
+from tests.support.waiting import PATIENCE_S
 
 
 def parts(outcome: Outcome) -> list[Any]:

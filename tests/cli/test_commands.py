@@ -21,9 +21,9 @@ from crdtmem.client.client import connect
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import DurabilityTimeout
 from crdtmem.node.settings import TYPES
-from tests.capabilities import ROOT
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess, crdtmem
 
 # ------------------------------------------------------------------ the table
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdtmem import connect_sync
 from crdtmem.crdt.version_vector import Observed
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 def test_competing_values_are_listed_with_their_authors(ask: Run, node: NodeProcess) -> None:

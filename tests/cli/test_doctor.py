@@ -17,12 +17,12 @@ import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem.cli.doctor import CHECKS, checks_of
 from crdtmem.node.health.findings import FINDINGS
 from crdtmem.node.peers.keyring import create_ring
-from tests.capabilities import needs
 from tests.cli.conftest import Run
 from tests.compatibility.released_node import ReleasedNode
-from tests.node.cluster import free_ports, make_cluster
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.cluster import free_ports, make_cluster
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 
 def problems(run: Run, *arguments: str) -> dict[str, tuple[str, str]]:

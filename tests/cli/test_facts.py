@@ -12,7 +12,7 @@ import pytest
 from crdtmem.cli.facts import facts_command
 from crdtmem.cli.tables import cell
 from tests.cli.conftest import Outcome, Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 _numbers = count()
 Facts = Callable[..., Outcome]

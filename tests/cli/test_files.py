@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtmem import connect_sync
 from tests.cli.conftest import Outcome, Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 def test_files_are_listed_read_and_explained(run: Run, node: NodeProcess) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 @pytest.fixture(autouse=True)

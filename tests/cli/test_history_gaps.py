@@ -13,9 +13,9 @@ import pytest
 
 from crdtmem import HistoryGap, connect_sync
 from tests.cli.conftest import Run
-from tests.node.cluster import make_cluster
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.cluster import make_cluster
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,10 +19,10 @@ from crdtmem import SyncMemory, connect_sync
 from crdtmem.cli.join import _StartedNode
 from crdtmem.client.client import Client
 from crdtmem.errors import Unreachable
-from tests.capabilities import ROOT
-from tests.node import inside
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import wait_until
+from tests.support import inside
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ import pytest
 from crdtmem import SyncMemory, connect_sync
 from crdtmem.cli.base import node_address, own_store_file
 from crdtmem.cli.mcp import _address as address_of_mcp
-from tests.node.processes import ROOT, crdtmem
+from tests.support.processes import ROOT, crdtmem
 
 
 @pytest.fixture

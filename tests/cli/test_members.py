@@ -17,9 +17,9 @@ from crdtmem.cli.keyring import keyring_command
 from crdtmem.cli.members import find_member
 from crdtmem.node.peers.keyring import create_ring, load_ring
 from tests.cli.conftest import Run
-from tests.node.cluster import make_cluster
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.cluster import make_cluster
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

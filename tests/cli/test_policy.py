@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.conftest import Outcome, Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 PLAIN = {"resolver": "latest", "resolver_version": 1, "trust_ordered": False, "below": True}
 

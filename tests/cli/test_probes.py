@@ -14,8 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from crdtmem import SyncMemory
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 LISTEN = ("--set", "probes.listen=127.0.0.1:0")
 

@@ -10,9 +10,9 @@ import pytest
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.recall.scoring import PARTS
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
-from tests.server.serving import serving
-from tests.waiting import Scenario
+from tests.support.processes import NodeProcess
+from tests.support.serving import serving
+from tests.support.waiting import Scenario
 
 _TEXTS = ("Alice has a dog called Bruno", "Bruno is afraid of [red] thunder", "The sky is blue")
 _ASKED = ("Who is Bruno?", "--user", "alice")

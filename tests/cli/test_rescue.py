@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import Outcome, Run
-from tests.node.cluster import make_cluster
-from tests.node.processes import NodeProcess, start_all
-from tests.waiting import wait_until
+from tests.support.cluster import make_cluster
+from tests.support.processes import NodeProcess, start_all
+from tests.support.waiting import wait_until
 
 
 @contextmanager

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import ROOT, needs
 from tests.cli.conftest import Outcome, Run
-from tests.node.processes import NodeProcess
-from tests.sessions.machines import Machine
+from tests.integrations.sessions.machines import Machine
+from tests.support.capabilities import ROOT, needs
+from tests.support.processes import NodeProcess
 
 
 def test_session_arrives_in_the_folder_that_the_user_names(

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 def test_unknown_command_names_the_nearest_one(run: Run) -> None:

@@ -14,8 +14,8 @@ import pytest
 from crdtmem.node.node import LATE_MODULES
 from crdtmem.node.rpc.socket_path import control_path
 from crdtmem.node.settings_loader import load_settings
-from tests.capabilities import ROOT
-from tests.node.processes import NodeProcess
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess
 
 # Each takes longer to import than a command takes without it, or has no use where it is banned.
 ALWAYS_LATE: Final = frozenset({

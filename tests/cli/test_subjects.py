@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 def test_person_is_taken_along_and_erased_under_a_pseudonym(ask: Run, tmp_path: Path) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import psutil
 
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 
 def test_tasks_are_added_claimed_and_finished(run: Run, node: NodeProcess) -> None:

@@ -11,7 +11,7 @@ from crdtmem.cli.jsonc import read_json
 from crdtmem.node.access.tokens import draw_token, find_key
 from crdtmem.node.settings_loader import load_settings
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.processes import NodeProcess, crdtmem
 
 RULE = """{ // Who may call.
   "version": 1, /* the first */

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from crdtmem import connect_sync
 from tests.cli.conftest import Run
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 
 def test_bad_import_is_taken_back(ask: Run, node: NodeProcess, tmp_path: Path) -> None:

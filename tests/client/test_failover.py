@@ -16,9 +16,9 @@ from crdtmem.client.client import Client, connect
 from crdtmem.client.failover import Nodes
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, NotCovered, Unreachable
-from tests.client.places import Gate, hurried
-from tests.node.linked import LinkedNodes, linked_nodes
-from tests.waiting import Scenario, eventually, eventually_answered
+from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.relays import Gate, hurried
+from tests.support.waiting import Scenario, eventually, eventually_answered
 
 SPACE = ("fleet",)
 

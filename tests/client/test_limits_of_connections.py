@@ -10,8 +10,8 @@ import pytest
 from crdtmem.client.client import connect
 from crdtmem.errors import Overloaded
 from crdtmem.node.health.metrics import Exposition
-from tests.server.serving import Served, run
-from tests.waiting import eventually
+from tests.support.serving import Served, run
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(

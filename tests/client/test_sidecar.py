@@ -12,9 +12,9 @@ import pytest
 
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Context
-from tests.capabilities import ROOT
-from tests.client.places import Gate
-from tests.node.processes import NodeProcess
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess
+from tests.support.relays import Gate
 
 AGENT = """
 import asyncio, json, sys

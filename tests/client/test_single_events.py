@@ -10,7 +10,7 @@ import pytest
 from crdtmem.client.client import connect
 from crdtmem.errors import ConditionFailed, Forbidden
 from crdtmem.membership.members import Epoch
-from tests.client.served import play, served
+from tests.support.served_memory import play, served
 
 HOUR_MS = 3_600_000
 

@@ -13,8 +13,8 @@ from crdtmem.client.client import Client, connect
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 from crdtmem.memory import Memory
-from tests.capabilities import needs
-from tests.server.serving import Served, serving
+from tests.support.capabilities import needs
+from tests.support.serving import Served, serving
 
 needs("opentelemetry")
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.capabilities import RELEASES
-from tests.servers import cached
+from tests.support.capabilities import RELEASES
+from tests.support.servers import cached
 
 WHEELS = {"0.1.0": ".", "0.2.0": "8046874e", "0.3.0": "701c2d05", "0.4.0": "2f31c4f0"}
 """The folder of each release's wheel, oldest first. Since 0.2.0 it is named after the commit."""

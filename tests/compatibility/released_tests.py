@@ -24,17 +24,18 @@ from pathlib import Path
 
 import pytest
 
-from tests import outcomes
-from tests.capabilities import ROOT
 from tests.compatibility import expected_differences
 from tests.compatibility.expected_differences import LIST, Difference, read_differences
 from tests.compatibility.offered import PACKAGES
 from tests.compatibility.public_tests import Suite
 from tests.compatibility.released_node import LAST_RELEASE, WHEELS
 from tests.integrations.__main__ import QUIET, install
+from tests.integrations.environments import environment_of
+from tests.support.capabilities import ROOT
+from tests.tools import outcomes
 
 QUICK = ("tests/api/", "tests/facts/", "tests/server/")
-"""The folders of ``--quick``, which leaves out slow tests and those that start processes."""
+"""The release's folders for ``--quick``, which leaves out slow tests and those with processes."""
 
 _WAITING = ("tests/facts/test_judging.py", "tests/server/test_deadlines.py")
 """``--quick`` also leaves out these files, which mostly wait for the clock."""
@@ -86,11 +87,6 @@ def wrong_entries(suite: Suite, listed: Sequence[Difference]) -> Iterator[str]:
                 yield f"no public test of the release is called {pattern}"
 
 
-def _integration_of(file: str) -> str:
-    parts = file.split("/")
-    return parts[2] if parts[1] == "integrations" and len(parts) > 3 else ""
-
-
 def _pytest(home: Path, integration: str, arguments: Sequence[str]) -> int:
     """Run pytest in the environment of an integration, or without one in this environment."""
     python = install(integration, fresh=False) if integration else sys.executable
@@ -123,8 +119,8 @@ def run(checkout: Path, release: str, commit: str, given: Sequence[str], *, quic
         files = [file for file in files if chosen or not (quick and file in _WAITING)]
         files = suite.reduce(files, with_processes=not quick)
         statuses = set()
-        for integration in sorted(set(map(_integration_of, files))):
-            some = [file for file in files if _integration_of(file) == integration]
+        for integration in sorted({environment_of(home / file) for file in files}):
+            some = [file for file in files if environment_of(home / file) == integration]
             print(f"=== {len(some)} files of {release} {integration}".rstrip(), flush=True)
             statuses.add(_pytest(home, integration, [*options, *some]))
     statuses.discard(pytest.ExitCode.NO_TESTS_COLLECTED)

@@ -25,10 +25,10 @@ from typing import Any, NamedTuple, Self
 
 from crdtmem import connect_sync
 from crdtmem.node.peers.keyring import create_ring
-from tests.capabilities import ROOT
 from tests.compatibility.released_node import LAST_RELEASE, WHEELS, ReleasedNode
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import wait_until
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import wait_until
 
 _REGIONS = ("eu-west", "us-east", "ap-south")
 _WRITER = Path(__file__).with_name("upgrade_writer.py")

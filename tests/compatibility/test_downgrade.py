@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess, crdtmem
 
 pytestmark = [pytest.mark.slow]
 

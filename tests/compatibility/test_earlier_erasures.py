@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from crdtmem import SyncMemory
-from tests.capabilities import needs
 from tests.compatibility.released_node import unpacked
 from tests.node.test_stranded_budgets import command
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

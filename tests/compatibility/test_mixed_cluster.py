@@ -13,12 +13,12 @@ import pytest
 
 from crdtmem import ConditionFailed, Policy, connect_sync
 from crdtmem.node.peers.keyring import create_ring, load_ring
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode
 from tests.end_to_end.mesh_nodes import said
-from tests.node.cluster import free_ports
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.cluster import free_ports
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
 

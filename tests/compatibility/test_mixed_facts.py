@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from crdtmem import connect_sync
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

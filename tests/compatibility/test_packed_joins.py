@@ -12,11 +12,11 @@ from crdtmem.crdt.codec import unpack
 from crdtmem.replica.install_snapshot import Kind
 from crdtmem.store import open_store
 from crdtmem.store.base import KIND_MARKER
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode
 from tests.end_to_end.mesh_nodes import said
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from crdtmem import connect_sync
-from tests.capabilities import needs
 from tests.compatibility.released_node import WHEELS, ReleasedNode, unpacked
-from tests.node.processes import NodeProcess
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess
 
 OLD, NEW = "My budget is 3,000 euros.", "My budget is now 4,200 euros."
 SAID = (OLD, "I like tea.", "The dog is called Bruno.", "We travel in June.", NEW)

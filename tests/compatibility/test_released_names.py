@@ -13,8 +13,8 @@ import pytest
 
 from crdtmem._moved import MOVED
 from crdtmem.version import __version__
-from tests.capabilities import ROOT
 from tests.compatibility.offered import offered
+from tests.support.capabilities import ROOT
 
 
 def by_name(lines: list[str]) -> dict[str, str]:

@@ -12,9 +12,16 @@ from pathlib import Path
 import pytest
 
 from crdtmem.integrations.sessions import Codex
-from tests.capabilities import ROOT, needs
 from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.sessions.machines import SESSION, Machine, fork, length_below, offset_of, rollout
+from tests.integrations.sessions.machines import (
+    SESSION,
+    Machine,
+    fork,
+    length_below,
+    offset_of,
+    rollout,
+)
+from tests.support.capabilities import ROOT, needs
 
 pytestmark = pytest.mark.slow
 

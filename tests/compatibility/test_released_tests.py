@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import outcomes
-from tests.capabilities import needs
 from tests.compatibility import released_tests
 from tests.compatibility.public_tests import Suite
+from tests.support.capabilities import needs
+from tests.tools import outcomes
 
 FILE = "tests/api/test_planted.py"
 PLANTED = {
@@ -28,7 +28,7 @@ import subprocess
 import pytest
 from crdtmem import Memory, inner
 from tests.helpers import kernel, memory
-from tests.memories import opened
+from tests.support.memories import opened
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_public(number): assert Memory().double(number) == 2 * number

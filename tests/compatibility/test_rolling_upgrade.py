@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import needs
 from tests.compatibility.released_node import WHEELS
 from tests.compatibility.rolling_upgrade import upgrade
+from tests.support.capabilities import needs
 
 pytestmark = [pytest.mark.slow]
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from crdtmem import InsufficientRights, SyncMemory, connect_sync
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.node.processes import NodeProcess
 from tests.node.test_stranded_budgets import command, figures
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from crdtmem import SyncMemory
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess, crdtmem
 
 pytestmark = [pytest.mark.slow]
 

@@ -18,7 +18,7 @@ from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.errors import MalformedFrame
-from tests.kernel_node import KernelNode, operation, puts, settle
+from tests.support.kernel_node import KernelNode, operation, puts, settle
 
 FINDINGS: list[bytes] = []
 

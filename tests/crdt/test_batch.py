@@ -35,7 +35,7 @@ from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.transaction import Transaction
 from tests.crdt.fuzz_batch import FINDINGS, check, corpus, mutated, reshaped
-from tests.kernel_node import SPACE, KernelNode, operation, puts, settle
+from tests.support.kernel_node import SPACE, KernelNode, operation, puts, settle
 
 REPLICA, OTHER, THIRD = 2**63 + 11, 5, 2**64 - 1
 

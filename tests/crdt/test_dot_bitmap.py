@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.version_vector import VersionVector
-from tests.depth import examples
+from tests.support.depth import examples
 
 _REPLICAS = (1, 2, (1 << 64) - 1)
 _SEQUENCES = st.integers(1, 20) | st.integers(250, 260) | st.integers(510, 515) | st.just(1 << 62)

@@ -15,9 +15,9 @@ from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.errors import LocalError, MalformedFrame
 from crdtmem.replica.transaction import Transaction
-from tests.conformance.strategies import OPERATIONS
-from tests.depth import examples
-from tests.kernel_node import SPACE, KernelNode, operation, puts, settle
+from tests.support.depth import examples
+from tests.support.kernel_node import SPACE, KernelNode, operation, puts, settle
+from tests.support.strategies import OPERATIONS
 
 _OTHER = ("other",)
 _MANY = [f"a key {number}" for number in range(12)]

@@ -15,9 +15,9 @@ import jsonschema_rs
 import pytest
 import yaml
 
-from tests.capabilities import ROOT, needs
 from tests.deploy.settings_of import settings_of
-from tests.servers import program
+from tests.support.capabilities import ROOT, needs
+from tests.support.servers import program
 
 CHART = ROOT / "deploy" / "helm" / "crdtmem"
 VALUES: dict[str, Any] = {

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.capabilities import ROOT, needs
 from tests.deploy.settings_of import settings_of
 from tests.deploy.test_chart import CHART, VALUES, helm, node_environment, pod, rendered
+from tests.support.capabilities import ROOT, needs
 
 INSIDE: dict[str, Any] = {"port": 9092, "tlsSecret": "123"}
 _EXAMPLE = (ROOT / "deploy" / "README.md").read_text(encoding="utf-8").split("```yaml")[1]

@@ -15,8 +15,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from tests.deploy.test_chart import CHART, VALUES, helm, rendered
-from tests.node.cluster import free_ports
-from tests.servers import Server, program
+from tests.support.cluster import free_ports
+from tests.support.servers import Server, program
 
 FILE = """
 [place]

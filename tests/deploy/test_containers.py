@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.capabilities import ROOT, needs
 from tests.deploy.settings_of import settings_of
+from tests.support.capabilities import ROOT, needs
 
 DOCKERFILE = ROOT / "deploy" / "container" / "Dockerfile"
 COMPOSE = ROOT / "deploy" / "compose" / "compose.yaml"

@@ -17,9 +17,9 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.node.health.findings import FINDINGS
 from crdtmem.node.health.metrics import Exposition
 from crdtmem.node.task_counts import QUEUES_SHOWN, total_counts, worst_queues
-from tests.capabilities import ROOT, needs
-from tests.node.inside import run, settings_of, started
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.capabilities import ROOT, needs
+from tests.support.inside import run, settings_of, started
+from tests.support.processes import NodeProcess, crdtmem
 
 DEPLOY = ROOT / "deploy"
 ALERTS = DEPLOY / "prometheus" / "alerts.yaml"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem import __version__
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 CHANGELOG = "# Changelog\n\n## {}\n\n- Something new.\n\n## 0.0.1\n\n- Something old.\n"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import ROOT, needs
-from tests.node.inside import run, settings_of, started
-from tests.readme import run_page
+from tests.support.capabilities import ROOT, needs
+from tests.support.inside import run, settings_of, started
+from tests.support.readme import run_page
 
 RUNBOOK = ROOT / "deploy" / "runbook.md"
 

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
-from tests.capabilities import ROOT, needs
-from tests.waiting import wait_until
+from tests.support.capabilities import ROOT, needs
+from tests.support.waiting import wait_until
 
 UNITS = ROOT / "deploy" / "systemd"
 

@@ -11,9 +11,9 @@ from typing import Any
 
 from crdtmem.client.client import Client, connect
 from crdtmem.node.peers.keyring import create_ring
-from tests.node.cluster import free_ports
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.cluster import free_ports
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 # Death is seen within: one round of probes, the longest suspicion of a pool of two, news.
 DEATH_S = 60.0

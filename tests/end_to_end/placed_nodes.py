@@ -12,8 +12,8 @@ from typing import Any, Final
 from crdtmem.client.client import Client, connect
 from crdtmem.node.peers.keyring import create_ring
 from tests.end_to_end.talkers import FAST, Talker
-from tests.networks import Network
-from tests.waiting import eventually_answered, wait_for_start
+from tests.support.networks import Network
+from tests.support.waiting import eventually_answered, wait_for_start
 
 REGIONS: Final = ("eu", "eu", "us", "us")
 PORT: Final = 7420

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from tests.waiting import wait_for_start, wait_until
+from tests.support.waiting import wait_for_start, wait_until
 
 READY_S = 60.0
 

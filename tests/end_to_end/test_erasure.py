@@ -10,9 +10,9 @@ import pytest
 
 from crdtmem.client.client import Client
 from crdtmem.errors import NotCaughtUp
-from tests.node.cluster import clients_of, converge, make_cluster
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import eventually_answered
+from tests.support.cluster import clients_of, converge, make_cluster
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import eventually_answered
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from crdtmem import connect_sync
-from tests.capabilities import needs
-from tests.networks import Network, Place
-from tests.node.processes import crdtmem
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.networks import Network, Place
+from tests.support.processes import crdtmem
+from tests.support.waiting import wait_until
 
 needs("namespaces", "nft")
 

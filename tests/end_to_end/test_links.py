@@ -19,10 +19,10 @@ import pytest
 
 from crdtmem import connect_sync
 from crdtmem.cli.members import is_alive
-from tests.capabilities import needs
-from tests.networks import Internet, Link, Place
-from tests.node.processes import crdtmem
-from tests.waiting import wait_for_start, wait_until
+from tests.support.capabilities import needs
+from tests.support.networks import Internet, Link, Place
+from tests.support.processes import crdtmem
+from tests.support.waiting import wait_for_start, wait_until
 
 needs("namespaces", "nft")
 

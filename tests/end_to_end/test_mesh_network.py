@@ -19,10 +19,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import needs
 from tests.end_to_end.talkers import FAST, BareMember
-from tests.networks import Meter, Network
-from tests.waiting import wait_until
+from tests.support.capabilities import needs
+from tests.support.networks import Meter, Network
+from tests.support.waiting import wait_until
 
 needs("namespaces", "nft")
 

@@ -21,10 +21,10 @@ from typing import Any, Final
 import pytest
 
 from crdtmem.client.client import Client
-from tests.capabilities import needs
 from tests.end_to_end.placed_nodes import all_alive, running
-from tests.networks import Meter, Network
-from tests.waiting import eventually, eventually_answered
+from tests.support.capabilities import needs
+from tests.support.networks import Meter, Network
+from tests.support.waiting import eventually, eventually_answered
 
 needs("namespaces", "nft")
 

@@ -23,9 +23,9 @@ from tests.end_to_end.mesh_nodes import (
     sees,
     value,
 )
-from tests.node.cluster import free_ports
-from tests.node.processes import NodeFailed, NodeProcess, crdtmem, start_all
-from tests.waiting import wait_until
+from tests.support.cluster import free_ports
+from tests.support.processes import NodeFailed, NodeProcess, crdtmem, start_all
+from tests.support.waiting import wait_until
 
 
 def all_members(nodes: list[NodeProcess]) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.end_to_end.mesh_nodes import joining, members, put, said, sees, value
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 
 def streams(node: NodeProcess) -> set[str]:

@@ -7,7 +7,7 @@ from gossip.effects import Effect, Exchange, SendDatagram
 from gossip.messages import Ack, Alive, Message, Packet, Ping, Profile, Record
 from gossip.pool.swim import Swim
 from tests.gossip.inside import plain_seal
-from tests.gossip.pool import SECOND, World
+from tests.gossip.pool_world import SECOND, World
 
 OPENER = plain_seal("test")
 

@@ -14,7 +14,7 @@ from gossip.pool.member_table import MemberView
 from gossip.pool.swim import Swim
 from gossip.wire.sealed_datagrams import Seal
 from tests.gossip.inside import plain_seal
-from tests.gossip.pool import Host, World
+from tests.gossip.pool_world import Host, World
 
 
 def mesh_of(host: Host) -> Mesh:

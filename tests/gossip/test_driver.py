@@ -28,7 +28,7 @@ from gossip.transport.memory import MemoryTransport, Network
 from gossip.transport.sockets import Sockets
 from gossip.wire.keyring import Keyring
 from tests.gossip.members import QUICK, LiveMember, plain_streams
-from tests.waiting import Scenario, eventually
+from tests.support.waiting import Scenario, eventually
 
 
 def run(body: Callable[[], Awaitable[None]], *, loop: str = "asyncio") -> None:

@@ -20,7 +20,6 @@ from gossip.wire.keyring import Keyring
 from gossip.wire.packet_codec import decode_packet
 from gossip.wire.sealed_datagrams import Seal
 from gossip.wire.sealed_streams import HELLO_BYTES, StreamSeal
-from tests.depth import deep, quick_first
 from tests.gossip.hostile import (
     HOSTILE_ADDRESS,
     KEY,
@@ -32,6 +31,7 @@ from tests.gossip.hostile import (
     two_regions,
     weight,
 )
+from tests.support.depth import deep, quick_first
 
 _LONG = [pytest.mark.deep, pytest.mark.timeout(3_600)]
 _EVERY = pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from gossip.lean_dataclass import hashable_dataclass, lean_dataclass
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 PACKAGES = ("crdtmem", "gossip")
 

@@ -14,10 +14,10 @@ from gossip.wire.frame_codec import encode_frame
 from gossip.wire.frames import Frame, ViewRequest
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_datagrams import Seal
-from tests.depth import quick_first
 from tests.gossip.inside import encode_packet, is_gateway, plain_seal
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import SECOND
+from tests.gossip.pool_world import SECOND
+from tests.support.depth import quick_first
 
 REGIONS = ((1, 2, 3), (100, 101, 102), (200, 201, 202))
 ALL = [member for region in REGIONS for member in region]

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from gossip.messages import State
-from tests.depth import deep, quick_first
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import SECOND
+from tests.gossip.pool_world import SECOND
+from tests.support.depth import deep, quick_first
 
 HEALED_WITHIN_US = 300 * SECOND
 

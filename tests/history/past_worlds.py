@@ -32,8 +32,8 @@ from crdtmem.runtime import history_expiry
 from crdtmem.runtime.checkpoints import Checkpointer, read_beginning
 from crdtmem.store import LogRecord
 from crdtmem.store.base import KIND_BATCH
-from tests.kernel_node import SPACE, KernelNode, snapshot_of, transaction_of
-from tests.memories import fresh_url, opened
+from tests.support.kernel_node import SPACE, KernelNode, snapshot_of, transaction_of
+from tests.support.memories import fresh_url, opened
 
 KEY = "k"
 

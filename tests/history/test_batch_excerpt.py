@@ -25,9 +25,9 @@ from crdtmem.history.batch_excerpt import (
     stamp_at,
 )
 from crdtmem.replica.transaction import Transaction
-from tests.conformance.strategies import OPERATIONS
-from tests.depth import examples
-from tests.kernel_node import SPACE, KernelNode, operation, puts, settle
+from tests.support.depth import examples
+from tests.support.kernel_node import SPACE, KernelNode, operation, puts, settle
+from tests.support.strategies import OPERATIONS
 
 _OTHER = ("other",)
 _KEYS = ("k", "kk", "key:1", "key:11", "ü")

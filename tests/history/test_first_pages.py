@@ -10,7 +10,7 @@ import pytest
 from crdtmem import Memory
 from crdtmem.api.versions import KeyHistory
 from crdtmem.history.log_indexer import LogIndexer
-from tests.memories import opened
+from tests.support.memories import opened
 
 _MANY = 70
 _KEYS = 40

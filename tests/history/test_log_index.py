@@ -20,8 +20,8 @@ from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.store import LogRecord, content_digest
 from crdtmem.store.base import KIND_BATCH, KIND_MARKER
 from tests.history.past_worlds import small_index
-from tests.kernel_node import SPACE, KernelNode, puts
-from tests.seeds import seeds
+from tests.support.kernel_node import SPACE, KernelNode, puts
+from tests.support.seeds import seeds
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -16,10 +16,10 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Closed, HistoryGap, InvalidValue, NotCovered, UnknownName
 from crdtmem.memory import Memory
 from tests.history.past_worlds import KEY, PastWorld, small_index
-from tests.kernel_node import NOW_US, SPACE
-from tests.memories import REGISTER, crash, fresh_url, opened, with_memory
-from tests.seeds import seeds
-from tests.waiting import eventually
+from tests.support.kernel_node import NOW_US, SPACE
+from tests.support.memories import REGISTER, crash, fresh_url, opened, with_memory
+from tests.support.seeds import seeds
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -12,7 +12,7 @@ from crdtmem import Memory
 from crdtmem.api.versions import Version
 from crdtmem.history import recent_excerpts
 from crdtmem.history.log_indexer import LogIndexer
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 
 async def _by_pages(register: Any, limit: int) -> list[Version]:

@@ -16,12 +16,12 @@ from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.memory import Memory
-from tests.conformance.strategies import OPERATIONS
-from tests.depth import deep, examples, quick_first
 from tests.history.past_worlds import KEY, PastWorld, small_index
-from tests.kernel_node import SPACE
-from tests.memories import REGISTER
-from tests.seeds import seeds
+from tests.support.depth import deep, examples, quick_first
+from tests.support.kernel_node import SPACE
+from tests.support.memories import REGISTER
+from tests.support.seeds import seeds
+from tests.support.strategies import OPERATIONS
 
 
 @pytest.fixture(autouse=True, scope="module")

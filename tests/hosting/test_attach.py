@@ -35,8 +35,8 @@ from crdtmem.hosting.candidate import CANDIDATES
 from crdtmem.hosting.host import Host
 from crdtmem.store import Store, open_store
 from tests.hosting.workers import SPACE, host_of, working
-from tests.node.processes import NodeProcess
-from tests.waiting import Scenario, wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import Scenario, wait_until
 
 
 def play(scenario: Callable[[], Awaitable[None]]) -> None:

@@ -12,8 +12,8 @@ from multiprocessing.context import ForkServerProcess
 from pathlib import Path
 
 from crdtmem import attach
-from tests.node.processes import NodeProcess
-from tests.waiting import wait_until
+from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 SPACE = ("hosting",)
 _FORKS = multiprocessing.get_context("forkserver")

@@ -1,7 +1,7 @@
 """Test each integration in an environment of its own: ``python -m tests.integrations [NAME…]``.
 
-Each folder here is an integration, named like its extra. Its ``requirements.txt`` lists what its
-tests need beyond that extra, such as the framework's own conformance suite. The environments lie in
+``environments`` finds the folder of each integration. Its ``requirements.txt`` lists what its tests
+need beyond its extra, such as the framework's own conformance suite. The environments lie in
 ``.integrations/`` and are kept; ``--fresh`` makes them anew. A page ``docs/NAME.md`` is run there
 too. Ends with a table of what ran, with versions; the status is 1 if anything failed. Other
 options go to pytest.
@@ -21,8 +21,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
+from tests.integrations.environments import ENVIRONMENT_FOLDERS
+
 ROOT = Path(__file__).resolve().parents[2]
-HERE = Path(__file__).resolve().parent
 ENVIRONMENTS = ROOT / ".integrations"
 QUIET = {"MEM0_TELEMETRY": "false"}
 """Variables that keep frameworks from sending data. pytest imports a package named like the folder
@@ -36,12 +37,13 @@ _TEST_TOOLS = ("hypothesis", "psutil", "pytest", "pytest-timeout", "pytest-xdist
 
 def names() -> list[str]:
     """Return all integrations that have tests."""
-    return sorted(path.parent.name for path in HERE.glob("*/requirements.txt"))
+    return sorted(ENVIRONMENT_FOLDERS)
 
 
 def has_smoke_tests(name: str) -> bool:
     """Return whether an integration has tests for the short run, and so needs an environment."""
-    return any("mark.smoke" in path.read_text() for path in (HERE / name).glob("test_*.py"))
+    files = ENVIRONMENT_FOLDERS[name].glob("test_*.py")
+    return any("mark.smoke" in path.read_text() for path in files)
 
 
 @cache
@@ -60,7 +62,7 @@ def install(name: str, *, fresh: bool) -> Path:
     """Make the environment of an integration, unless it is there; return its interpreter."""
     home = ENVIRONMENTS / name
     python = home / "bin" / "python"
-    requirements = HERE / name / "requirements.txt"
+    requirements = ENVIRONMENT_FOLDERS[name] / "requirements.txt"
     wanted = (ROOT / "pyproject.toml").read_text() + requirements.read_text()
     note = home / "installed.txt"
     if not fresh and note.exists() and note.read_text() == wanted:
@@ -83,7 +85,7 @@ def extra_of(name: str) -> list[str]:
 
 def versions(name: str, python: Path) -> str:
     """Return the installed versions of the libraries that an integration serves."""
-    requirements = (HERE / name / "requirements.txt").read_text()
+    requirements = (ENVIRONMENT_FOLDERS[name] / "requirements.txt").read_text()
     libraries = [*extra_of(name), *re.findall(r"^([\w.-]+)", requirements, re.MULTILINE)]
     command = [uv(), "pip", "list", "-q", "--format=freeze", "--python", str(python)]
     shown = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -97,8 +99,8 @@ def test(name: str, python: Path, options: list[str]) -> tuple[str, bool]:
     environment = {
         **os.environ, **QUIET, "TESTED_INTEGRATION": name, "PYTHONPATH": str(ROOT)
     }  # fmt: skip
-    command = [str(python), "-m", "pytest", str(HERE / name), "-q", "-m", "", "-n", "2", *options]
-    command += ["-o", f"cache_dir={ENVIRONMENTS / name / 'cache'}"]
+    command = [str(python), "-m", "pytest", str(ENVIRONMENT_FOLDERS[name]), "-q", "-m", ""]
+    command += ["-n", "2", *options, "-o", f"cache_dir={ENVIRONMENTS / name / 'cache'}"]
     done = subprocess.run(
         command,
         cwd=ROOT,

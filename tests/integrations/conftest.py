@@ -1,15 +1,15 @@
-"""Collects only the tests of the integration that this environment is for."""
+"""Leaves out the tests that need another environment than this one."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
 
-HERE = Path(__file__).parent
+from tests.integrations.environments import environment_of
+
 CHOSEN = os.environ.get("TESTED_INTEGRATION", "")
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Ignore the folders of the other integrations: the libraries of each conflict with others."""
-    parts = collection_path.relative_to(HERE).parts if collection_path != HERE else ()
-    return True if parts and (HERE / parts[0]).is_dir() and parts[0] != CHOSEN else None
+    """Ignore the folders of the other environments: the libraries of each conflict with others."""
+    return True if environment_of(collection_path) not in ("", CHOSEN) else None

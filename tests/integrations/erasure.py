@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtmem import Shared
-from tests.waiting import eventually_answered
+from tests.support.waiting import eventually_answered
 
 SECRET = "Alice-secret"
 """In all that the tests write about Alice. Only names of places may have her id, ``alice``."""

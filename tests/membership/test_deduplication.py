@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.membership.deduplication import RETRY_PREFIX, Retries
-from tests.depth import examples
-from tests.epoch.harness import SPACE, Cluster, Node, act
+from tests.support.depth import examples
+from tests.support.stepped_cluster import SPACE, Cluster, Node, act
 
 CHOICES: tuple[tuple[Any, ...], ...] = (
     ("counter", "n", "increment", 5),

@@ -8,7 +8,7 @@ from crdtmem.errors import StoreFailed
 from crdtmem.membership.durability import ACKNOWLEDGED, BYTES_PER_S, KeptAcknowledgements
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.effects import Persist
-from tests.engines import EngineNode, World
+from tests.support.engines import EngineNode, World
 
 
 def keeping(flights: EngineNode) -> int:

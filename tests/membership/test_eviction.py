@@ -8,7 +8,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.membership.eviction import Evictions
 from crdtmem.membership.eviction_votes import Promise, carries, find_verdicts, read_promises
-from tests.epoch.harness import Cluster, act
+from tests.support.stepped_cluster import Cluster, act
 
 A, B, C, D, E = range(1, 6)
 EVERYONE = frozenset({A, B, C})

@@ -13,7 +13,7 @@ from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.members import announcement_operation
 from crdtmem.replica.transaction import Operation
-from tests.engines import SPACE, EngineNode, World
+from tests.support.engines import SPACE, EngineNode, World
 
 
 def as_released(node: EngineNode) -> EngineNode:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.errors import ConditionFailed
-from tests.engines import EngineNode, World
-from tests.seeds import seeds
+from tests.support.engines import EngineNode, World
+from tests.support.seeds import seeds
 
 
 def require_eviction(world: World, victim: int, survivors: list[EngineNode]) -> None:

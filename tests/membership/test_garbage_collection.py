@@ -15,8 +15,8 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.transaction import Operation
-from tests.epoch.harness import SPACE, Cluster, Node, act
-from tests.epoch.test_rescue import UPDATES
+from tests.membership.test_rescue import UPDATES
+from tests.support.stepped_cluster import SPACE, Cluster, Node, act
 
 
 def entries(node: Node, datatype: str, key: str) -> list[Any]:

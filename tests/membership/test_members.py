@@ -12,7 +12,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.membership.members import MEMBER_PREFIX, REGISTER, Epoch, admission_operations
 from crdtmem.replica.transaction import Operation
-from tests.epoch.harness import Cluster, act
+from tests.support.stepped_cluster import Cluster, act
 
 
 def test_founder_admits_itself_and_names_cluster() -> None:

@@ -14,9 +14,9 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.eviction import Evictions
 from crdtmem.membership.eviction_votes import Promise, find_verdicts
 from crdtmem.membership.members import Epoch
-from tests.depth import deep, examples
-from tests.epoch.harness import Cluster, Node, act
 from tests.membership.world import ACTIONS, Step, Violation, World
+from tests.support.depth import deep, examples
+from tests.support.stepped_cluster import Cluster, Node, act
 
 STEPS = st.builds(
     Step,

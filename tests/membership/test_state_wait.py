@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.engines import EngineNode, World
+from tests.support.engines import EngineNode, World
 
 KEYS = 60
 WRITES_US = 100_000

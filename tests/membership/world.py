@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.membership.eviction_votes import void_members
-from tests.epoch.harness import Cluster, Node, act
+from tests.support.stepped_cluster import Cluster, Node, act
 
 ELEMENTS = ("x", "y")
 NAMES = "abcdefg"

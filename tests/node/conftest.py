@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.node.faces import FACES, open_face
-from tests.node.processes import NodeProcess
+from tests.support.faces import FACES, open_face
+from tests.support.processes import NodeProcess
 
 _numbers = count()
 

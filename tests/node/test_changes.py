@@ -15,8 +15,8 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
-from tests.client.places import serve, service_of
-from tests.feed_worlds import World, small_feeds
+from tests.support.feed_worlds import World, small_feeds
+from tests.support.relays import serve, service_of
 
 Body = Callable[[World, Client], Awaitable[None]]
 On = Callable[[Body], None]

@@ -14,9 +14,9 @@ from crdtmem.crdt.slices import finish
 from crdtmem.errors import LimitExceeded, MalformedFrame
 from crdtmem.node import containers
 from crdtmem.node.containers import check_json, check_msgpack, messages_in_slices
-from tests.node.processes import NodeProcess
-from tests.node.raw import RawConnection
-from tests.server.hostile import JSON, MIB, Wire, length, put
+from tests.node.http.hostile import JSON, MIB, Wire, length, put
+from tests.support.processes import NodeProcess
+from tests.support.raw import RawConnection
 
 _EMPTY_MAPS = [{}] * (containers.MOST_CONTAINERS + 1)
 _BRACES = 'x"{[\\' * (containers.MOST_CONTAINERS // 2 + 1)

@@ -16,8 +16,8 @@ import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import CrdtmemError, StoreError
 from crdtmem.runtime.executor import PAUSE_MAXIMUM_US
-from tests.capabilities import needs
-from tests.node.processes import NodeProcess, crdtmem
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess, crdtmem
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from crdtmem.errors import (
     UnknownName,
 )
 from crdtmem.replica.transaction import Operation
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 # ------------------------------------------------------------------ datatypes
 

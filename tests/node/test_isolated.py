@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem.client.client import connect
 from crdtmem.errors import ConditionFailed
-from tests.node.cluster import make_cluster
-from tests.node.processes import NodeProcess, start_all
+from tests.support.cluster import make_cluster
+from tests.support.processes import NodeProcess, start_all
 
 
 @pytest.mark.slow

@@ -14,9 +14,9 @@ from crdtmem.api.session import Session
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import Closed, Unreachable
 from crdtmem.replica.transaction import Committed
-from tests.depth import deep
-from tests.node.processes import NodeProcess
-from tests.waiting import eventually
+from tests.support.depth import deep
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually
 
 WRITERS = 8
 KEYS_PER_WRITER = 50

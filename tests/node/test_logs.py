@@ -17,9 +17,9 @@ import pytest
 
 from crdtmem import __version__
 from crdtmem.node.logs import JsonFormatter, TextFormatter
-from tests.capabilities import ROOT
-from tests.node.processes import NodeProcess, crdtmem
-from tests.waiting import PATIENCE_S, wait_until
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess, crdtmem
+from tests.support.waiting import PATIENCE_S, wait_until
 
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 FORGED = "key\n2026-01-01T00:00:00.000Z eu/a ERROR forged\x1b[2J\u2028\u202e"

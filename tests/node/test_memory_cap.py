@@ -14,8 +14,8 @@ import pytest
 
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import Overloaded
-from tests.capabilities import ROOT, memory_group, needs
-from tests.waiting import eventually_answered, every
+from tests.support.capabilities import ROOT, memory_group, needs
+from tests.support.waiting import eventually_answered, every
 
 MIB = 1 << 20
 

@@ -19,10 +19,10 @@ from crdtmem.client.client import Client, connect
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.errors import Closed, CrdtmemError, LocalError, MalformedFrame, StoreError, Unreachable
 from crdtmem.synchronous import SyncMemory
-from tests.client.places import hurried
-from tests.client_frames import frame_of_messages
-from tests.node.processes import NodeFailed, NodeProcess
-from tests.waiting import eventually, eventually_answered
+from tests.support.client_frames import frame_of_messages
+from tests.support.processes import NodeFailed, NodeProcess
+from tests.support.relays import hurried
+from tests.support.waiting import eventually, eventually_answered
 
 
 async def put_until_refused(session: Session, acknowledged: list[int]) -> CrdtmemError:

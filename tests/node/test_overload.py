@@ -28,11 +28,11 @@ from tests.bench.service_overload import (
     flood,
     resident_bytes,
 )
-from tests.client_frames import frame_of_messages
-from tests.node.processes import NodeProcess
-from tests.node.raw import RawConnection
-from tests.server import hostile
-from tests.waiting import assert_in_time, eventually, wait_until
+from tests.node.http import hostile
+from tests.support.client_frames import frame_of_messages
+from tests.support.processes import NodeProcess
+from tests.support.raw import RawConnection
+from tests.support.waiting import assert_in_time, eventually, wait_until
 
 MIB = 1024 * 1024
 REGISTER = 1

@@ -12,10 +12,10 @@ from crdtmem.client.client import connect
 from crdtmem.node.health.metrics import Exposition
 from crdtmem.runtime import memory_pressure
 from tests.bench.service_overload import ask
-from tests.node.inside import settings_of, started
-from tests.node.processes import NodeProcess
 from tests.node.test_small_region import MIB, VALUE, peak_bytes
-from tests.waiting import Scenario, eventually, eventually_answered
+from tests.support.inside import settings_of, started
+from tests.support.processes import NodeProcess
+from tests.support.waiting import Scenario, eventually, eventually_answered
 
 LIMIT = 64 * MIB
 CEILING = 224 * MIB

@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem.client.client import connect
 from tests.bench.service_overload import ask
-from tests.node.processes import NodeProcess
-from tests.waiting import eventually_answered
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually_answered
 
 MIB = 1 << 20
 CEILING = 160 * MIB

@@ -17,8 +17,8 @@ from crdtmem.cli import main
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.node.node import Node
 from crdtmem.replica.transaction import Operation, Transaction
-from tests.node.inside import cluster, run, settings_of, started
-from tests.waiting import eventually, eventually_answered
+from tests.support.inside import cluster, run, settings_of, started
+from tests.support.waiting import eventually, eventually_answered
 
 
 def tokens(node: Node) -> Any:

@@ -12,9 +12,9 @@ import pytest
 
 from crdtmem import ConditionFailed, Session, Unreachable, connect
 from crdtmem.errors import CrdtmemError
-from tests.depth import deep
-from tests.node.linked import LinkedNodes, linked_nodes
-from tests.waiting import eventually_answered, every
+from tests.support.depth import deep
+from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.waiting import eventually_answered, every
 
 _REGIONS = ("eu", "us", "ap")
 _LEASE_MS = 5_000

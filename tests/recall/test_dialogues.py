@@ -14,8 +14,8 @@ from crdtmem.recall.cues import CHANGE, OWN, WISH, marks_of, wanted
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.scoring import DAY_US, DEFAULT_WEIGHTS
 from crdtmem.recall.search import SearchService
-from tests.memories import fresh_url, with_memory
 from tests.recall.dialogues import TUNED, measured, talks
+from tests.support.memories import fresh_url, with_memory
 
 PLAIN = replace(DEFAULT_WEIGHTS, manner=0, update=0)
 

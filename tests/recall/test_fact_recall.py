@@ -24,10 +24,10 @@ from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.recall import indexer
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.embedders.base import FunctionEmbedder
-from tests.facts.regions import Regions, in_regions
-from tests.facts.test_keeping import facts_of
-from tests.memories import fresh_url, with_memory
-from tests.waiting import PATIENCE_S
+from tests.api.facts.test_facts import facts_of
+from tests.support.memories import fresh_url, with_memory
+from tests.support.regions import Regions, in_regions
+from tests.support.waiting import PATIENCE_S
 
 MODELS = functools.cache(make_embedder)
 TEXTS = (

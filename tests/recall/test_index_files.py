@@ -10,10 +10,10 @@ import pytest
 
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber
-from tests.facts.test_keeping import facts_of
-from tests.memories import file_contents, with_memory
+from tests.api.facts.test_facts import facts_of
 from tests.recall.test_fact_recall import blind, count_all_as_large
-from tests.waiting import eventually
+from tests.support.memories import file_contents, with_memory
+from tests.support.waiting import eventually
 
 _SECRET = "xylographica"
 

@@ -8,8 +8,8 @@ import pytest
 
 from crdtmem import Facts, Memory
 from tests.bench.verdicts import first_places_judged
-from tests.memories import fresh_url, with_memory
 from tests.recall.short_facts import short_facts
+from tests.support.memories import fresh_url, with_memory
 
 
 async def written(memory: Memory, *texts: str) -> tuple[Facts, list[str]]:

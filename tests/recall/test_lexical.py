@@ -18,7 +18,7 @@ from crdtmem.recall.documents import ONE, SearchDocument
 from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.small_texts import SmallTexts
-from tests.depth import examples
+from tests.support.depth import examples
 
 WORDS = ["lake", "lakes", "boat", "cold", "swim", "the"]
 texts = st.lists(st.lists(st.sampled_from(WORDS), max_size=8).map(" ".join), max_size=12)

@@ -17,9 +17,9 @@ from aiohttp.test_utils import RawTestServer
 
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
 from crdtmem.recall.model_judge import ModelJudge
-from tests.node.cluster import free_ports
 from tests.recall.judged_pairs import PAIRS
-from tests.servers import LlamaServer
+from tests.support.cluster import free_ports
+from tests.support.servers import LlamaServer
 
 KEY = "sk-secret"
 PAIR = ("Alice lives in Rome", "Alice moved to Oslo")

@@ -15,10 +15,10 @@ from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber, open_indexes, small_texts
-from tests.facts.test_keeping import facts_of
-from tests.memories import file_contents, fresh_url, with_memory
+from tests.api.facts.test_facts import facts_of
 from tests.recall.test_fact_recall import MODELS, TEXTS, blind, count_all_as_large, remember, told
-from tests.waiting import eventually
+from tests.support.memories import file_contents, fresh_url, with_memory
+from tests.support.waiting import eventually
 
 
 def _folders(folder: Path) -> list[Path]:

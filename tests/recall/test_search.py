@@ -25,12 +25,12 @@ from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.space_index import Hit
 from crdtmem.wall_clock import now_us
-from tests.depth import deep, examples
-from tests.facts.regions import Regions, in_regions
-from tests.facts.test_keeping import facts_of
-from tests.memories import fresh_url, opened, with_memory
+from tests.api.facts.test_facts import facts_of
 from tests.recall.test_fact_recall import remember
-from tests.waiting import Scenario, eventually
+from tests.support.depth import deep, examples
+from tests.support.memories import fresh_url, opened, with_memory
+from tests.support.regions import Regions, in_regions
+from tests.support.waiting import Scenario, eventually
 
 T = TypeVar("T")
 SPACE = ("team",)

@@ -19,12 +19,12 @@ from crdtmem.errors import Closed, InvalidValue, Unreachable
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from tests.facts.regions import Regions, in_regions
-from tests.facts.test_keeping import facts_of
-from tests.memories import fresh_url, opened, with_memory
+from tests.api.facts.test_facts import facts_of
 from tests.recall.test_fact_recall import TEXTS, count_all_as_large, told
 from tests.recall.test_search import letters
-from tests.waiting import PATIENCE_S, eventually
+from tests.support.memories import fresh_url, opened, with_memory
+from tests.support.regions import Regions, in_regions
+from tests.support.waiting import PATIENCE_S, eventually
 
 SPACE = ("team",)
 FACT = DATATYPES["fact"].code

@@ -19,7 +19,7 @@ from crdtmem.recall.scoring import PARTS, Weights
 from crdtmem.recall.space_index import Hit, SpaceIndex
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vectors import Rows, quantised
-from tests.depth import examples
+from tests.support.depth import examples
 
 DIMENSIONS = 6
 WORDS = ["lake", "boat", "cold", "swim", "Ann", "Ben", "tea"]

@@ -15,7 +15,7 @@ from crdtmem.errors import InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths, quantised
-from tests.depth import examples
+from tests.support.depth import examples
 
 DIMENSIONS = 128
 MANY = 6000  # so many are compared by their signs first

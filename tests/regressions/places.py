@@ -14,8 +14,8 @@ from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.memory import Memory
 from crdtmem.node.node import Node
 from crdtmem.node.settings_loader import load_settings
-from tests.node.cluster import free_ports
-from tests.waiting import eventually
+from tests.support.cluster import free_ports
+from tests.support.waiting import eventually
 
 
 class TwoRegions:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.crdt.version_vector import VersionVector
-from tests.depth import quick_first
-from tests.engines import EngineNode, World
-from tests.epoch.harness import Cluster, Node, act
+from tests.support.depth import quick_first
+from tests.support.engines import EngineNode, World
+from tests.support.stepped_cluster import Cluster, Node, act
 
 
 def evicted(world: World, *survivors: EngineNode, victim: EngineNode) -> None:

@@ -17,11 +17,11 @@ from crdtmem.membership.durability import DurabilityWaits
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import VerbRequest
 from crdtmem.synchronous import SyncMemory
-from tests.client.places import Gate, hurried, serve, service_of
-from tests.client.served import play, served
 from tests.regressions.places import TwoRegions
-from tests.server.serving import Served, run, serving
-from tests.waiting import eventually, eventually_answered, wait_until
+from tests.support.relays import Gate, hurried, serve, service_of
+from tests.support.served_memory import play, served
+from tests.support.serving import Served, run, serving
+from tests.support.waiting import eventually, eventually_answered, wait_until
 
 # --------------------------------------------------------------------------------------- closing
 

@@ -22,12 +22,12 @@ from simulations.environment import WorldConfig
 from simulations.plan import Injection, Place, Plan
 from simulations.runner import run as run_plan
 from simulations.world import World
-from tests.depth import quick_first
-from tests.engines import EngineNode
-from tests.engines import World as EngineWorld
-from tests.memories import crash, opened, store_of
 from tests.simulations.ground import admitted
-from tests.waiting import eventually
+from tests.support.depth import quick_first
+from tests.support.engines import EngineNode
+from tests.support.engines import World as EngineWorld
+from tests.support.memories import crash, opened, store_of
+from tests.support.waiting import eventually
 
 # ----------------------------------------------------- new nodes that know only their neighbours
 

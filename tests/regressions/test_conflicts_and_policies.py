@@ -26,10 +26,10 @@ from crdtmem.replica.read_results import describe
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.wall_clock import now_us
-from tests.depth import quick_first
-from tests.engines import SPACE, EngineNode, World
-from tests.kernel_node import KernelNode, operation, settle
-from tests.server.serving import Served, run
+from tests.support.depth import quick_first
+from tests.support.engines import SPACE, EngineNode, World
+from tests.support.kernel_node import KernelNode, operation, settle
+from tests.support.serving import Served, run
 
 # --------------------------------------------------------------------- limit on siblings in maps
 

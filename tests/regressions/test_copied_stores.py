@@ -20,10 +20,10 @@ from crdtmem.runtime import asyncio_runtime
 from crdtmem.sync.handshake import check_hello
 from simulations.cluster_setup import await_mesh, found_by_mesh
 from simulations.world import World
-from tests.depth import quick_first
 from tests.regressions.places import Home, converged, homes, increments, member
 from tests.simulations.ground import add_copy, admitted, held, put_and_wait, world_of
-from tests.waiting import eventually
+from tests.support.depth import quick_first
+from tests.support.waiting import eventually
 
 
 async def opened(path: Path) -> Memory:

@@ -13,7 +13,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import Stamp, pack_dot
 from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.errors import InsufficientRights
-from tests.conformance.harness import Fleet, Replica, deliver_all, join_snapshots
+from tests.support.datatype_fleet import Fleet, Replica, deliver_all, join_snapshots
 
 COUNTER, MAP, SET = DATATYPES["counter"], DATATYPES["map"], DATATYPES["set"]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from crdtmem import Context, Memory
 from crdtmem.runtime.streams.retention import Retention
-from tests.memories import fresh_url, with_memory
 from tests.simulations.ground import operate, world_of
+from tests.support.memories import fresh_url, with_memory
 
 
 def test_restarted_node_fetches_the_events_that_a_snapshot_covers() -> None:

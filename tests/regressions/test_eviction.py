@@ -26,12 +26,12 @@ from simulations.faults import clean_links
 from simulations.node import Machine
 from simulations.operators import cut_log, evict, rejoin
 from simulations.world import World
-from tests.epoch.harness import Cluster, act
 from tests.simulations.ground import admitted, held, put_and_wait, world_of
 from tests.simulations.machines.cluster import TINY
 from tests.simulations.machines.cluster import Cluster as MachineCluster
 from tests.simulations.machines.rescuers import lost_on, rescue_on
 from tests.simulations.small_worlds import SmallWorld
+from tests.support.stepped_cluster import Cluster, act
 
 # ------------------------------------------------------------------------------------- agreement
 

@@ -17,12 +17,12 @@ from crdtmem.recall import indexer
 from crdtmem.replica.facts import index as fact_index
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.transaction import Transaction
-from tests.epoch.harness import Cluster, Node, act
-from tests.facts.kernel_memory import KernelMemory, finish
-from tests.facts.regions import Regions, in_regions
-from tests.kernel_node import SPACE, operation
-from tests.memories import fresh_url, with_memory
-from tests.waiting import eventually, eventually_answered, set_clock_ahead
+from tests.api.facts.kernel_memory import KernelMemory, finish
+from tests.support.kernel_node import SPACE, operation
+from tests.support.memories import fresh_url, with_memory
+from tests.support.regions import Regions, in_regions
+from tests.support.stepped_cluster import Cluster, Node, act
+from tests.support.waiting import eventually, eventually_answered, set_clock_ahead
 
 
 def facts_of(memory: Memory, author: str = "ada") -> Facts:

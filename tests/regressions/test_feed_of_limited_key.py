@@ -10,8 +10,8 @@ import asyncio
 from pathlib import Path
 
 from crdtmem.client.client import connect
-from tests.access.keyed import make_key
-from tests.server.serving import Served, run
+from tests.support.keyed import make_key
+from tests.support.serving import Served, run
 
 _HANG_S = 60
 

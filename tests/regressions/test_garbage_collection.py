@@ -13,8 +13,8 @@ from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
 from simulations.node import Machine
 from simulations.operators import cut_log, evict
 from simulations.world import World
-from tests.epoch.harness import Cluster, act
 from tests.simulations.ground import REGISTER, SPACE, held, operate, put_and_wait, world_of
+from tests.support.stepped_cluster import Cluster, act
 from tests.sync.host import Cluster as SyncCluster
 
 REMOVE_WINS = DATATYPES["set_remove_wins"].code

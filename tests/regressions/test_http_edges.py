@@ -14,8 +14,8 @@ from crdtmem.errors import InvalidValue, Overloaded
 from crdtmem.node.http.openapi import describe
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds
-from tests.server.serving import Served, run
-from tests.waiting import PATIENCE_S
+from tests.support.serving import Served, run
+from tests.support.waiting import PATIENCE_S
 
 # ---------------------------------------------------------------- malformed and unusual requests
 

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem import ConditionFailed, Memory
 from crdtmem.api.handles import Register
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 
 def test_add_with_a_key_returns_the_task_of_a_write_in_flight(

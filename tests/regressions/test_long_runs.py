@@ -12,9 +12,9 @@ from crdtmem import Memory, connect
 from crdtmem.node.http import faces_of
 from crdtmem.node.node import Node
 from crdtmem.runtime.streams.retention import Retention
-from tests.memories import with_memory
-from tests.node.inside import run, settings_of, started
-from tests.waiting import eventually, eventually_answered
+from tests.support.inside import run, settings_of, started
+from tests.support.memories import with_memory
+from tests.support.waiting import eventually, eventually_answered
 
 
 @pytest.mark.parametrize("door", ["socket", "websocket"])

@@ -29,7 +29,6 @@ from gossip.regions.views import RegionView
 from gossip.wire.frames import View
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_datagrams import Seal
-from tests.depth import quick_first
 from tests.gossip.alone import Alone, record
 from tests.gossip.hostile import (
     HOSTILE_ADDRESS,
@@ -43,7 +42,8 @@ from tests.gossip.hostile import (
 )
 from tests.gossip.inside import encode_packet, plain_seal
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import SECOND, World
+from tests.gossip.pool_world import SECOND, World
+from tests.support.depth import quick_first
 
 # --------------------------------------------------------------------------------- in one region
 

@@ -13,9 +13,9 @@ from gossip.messages import Profile, Record, Stamp, State
 from gossip.regions.region_table import REPEAT_US, Regions
 from gossip.regions.views import RegionView
 from gossip.wire.frames import ViewRequest
-from tests.depth import quick_first
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import MS, SECOND
+from tests.gossip.pool_world import MS, SECOND
+from tests.support.depth import quick_first
 
 HERE = (1, 2, 3)
 """The last of them is no gateway: it knows of other regions what its gateways tell."""

@@ -24,11 +24,11 @@ from gossip.regions.views import RegionView
 from gossip.wire.frames import View
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_datagrams import Seal
-from tests.depth import quick_first
 from tests.gossip.hostile import record
 from tests.gossip.inside import encode_packet, plain_seal
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import SECOND, Host
+from tests.gossip.pool_world import SECOND, Host
+from tests.support.depth import quick_first
 
 COPIED = 3
 ELSEWHERE = "10.9.9.9:7946"

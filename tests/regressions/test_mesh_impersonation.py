@@ -29,7 +29,6 @@ from gossip.regions.gateway_lookup import WIDE
 from gossip.wire.field_checks import COUNT_MAXIMUM
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_datagrams import Seal
-from tests.depth import quick_first
 from tests.gossip.hostile import (
     HOSTILE_ADDRESS,
     KEY,
@@ -43,7 +42,8 @@ from tests.gossip.hostile import (
 )
 from tests.gossip.inside import encode_packet, is_gateway, plain_seal
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import SECOND, Host, World
+from tests.gossip.pool_world import SECOND, Host, World
+from tests.support.depth import quick_first
 
 # --------------------------------------------------------------------------------- in one region
 

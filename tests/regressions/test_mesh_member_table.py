@@ -12,7 +12,7 @@ from gossip.wire.frame_codec import encode_frame
 from gossip.wire.frames import Frame, Records
 from gossip.wire.packet_codec import encode_message
 from tests.gossip.alone import Alone, record
-from tests.gossip.pool import MS, SECOND, World
+from tests.gossip.pool_world import MS, SECOND, World
 
 # -------------------------------------------------------------------- members that are not there
 

@@ -12,10 +12,10 @@ from gossip.messages import State
 from gossip.pool.saved_peers import write_peers
 from gossip.regions import views
 from gossip.wire.packet_codec import pack
-from tests.depth import quick_first
 from tests.gossip.inside import is_gateway
 from tests.gossip.nodes import NodeWorld
-from tests.gossip.pool import MS, SECOND
+from tests.gossip.pool_world import MS, SECOND
+from tests.support.depth import quick_first
 
 # ------------------------------------------------------------- a seed that only one member knows
 

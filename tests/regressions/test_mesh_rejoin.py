@@ -9,8 +9,8 @@ import pytest
 from gossip.config import LOCAL
 from gossip.errors import UnknownMember
 from gossip.messages import State
-from tests.depth import quick_first
-from tests.gossip.pool import SECOND, World
+from tests.gossip.pool_world import SECOND, World
+from tests.support.depth import quick_first
 
 
 def _world(seed: int) -> World:

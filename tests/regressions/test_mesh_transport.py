@@ -35,9 +35,9 @@ from gossip.wire.keyring import Keyring
 from gossip.wire.packet_codec import decode_packet
 from gossip.wire.sealed_datagrams import Seal
 from gossip.wire.sealed_streams import SALT_BYTES, StreamSeal
-from tests.conformance.transport_sites import Listener
 from tests.gossip.plain_frames import PlainFrames
-from tests.waiting import PATIENCE_S, eventually
+from tests.gossip.transport.transport_sites import Listener
+from tests.support.waiting import PATIENCE_S, eventually
 
 # --------------------------------------------------------------------------------------- closing
 

@@ -33,11 +33,11 @@ from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
 from crdtmem.replica.paging import PART_BYTES
 from crdtmem.runtime.admission import SMALL_BYTES
 from tests.bench.service_overload import ask, commit_of
-from tests.client_frames import frame_of_messages
-from tests.node.processes import NodeProcess
-from tests.node.raw import RawConnection
-from tests.server.serving import Served, Wire, run
-from tests.waiting import eventually, wait_until
+from tests.support.client_frames import frame_of_messages
+from tests.support.processes import NodeProcess
+from tests.support.raw import RawConnection
+from tests.support.serving import Served, Wire, run
+from tests.support.waiting import eventually, wait_until
 
 # ------------------------------------------------------------------------------ waiting requests
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from crdtmem.runtime.asyncio_runtime import Runtime
-from tests.node.inside import run, settings_of, started
-from tests.waiting import eventually
+from tests.support.inside import run, settings_of, started
+from tests.support.waiting import eventually
 
 
 def test_first_node_is_member_when_it_has_started(

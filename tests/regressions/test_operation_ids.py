@@ -18,12 +18,12 @@ from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.runtime.subjects.scrub import _Survey
 from simulations.environment import WorldConfig
 from simulations.world import World
-from tests.epoch.harness import Cluster, act
-from tests.kernel_node import KernelNode, operation, puts, transaction_of
-from tests.memories import fresh_url, with_memory
-from tests.node.faces import FACES, open_face
-from tests.node.processes import NodeProcess
 from tests.simulations.ground import operate
+from tests.support.faces import FACES, open_face
+from tests.support.kernel_node import KernelNode, operation, puts, transaction_of
+from tests.support.memories import fresh_url, with_memory
+from tests.support.processes import NodeProcess
+from tests.support.stepped_cluster import Cluster, act
 
 
 def test_retry_through_other_nodes_counts_once() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.memories import opened
-from tests.waiting import eventually_answered
+from tests.support.memories import opened
+from tests.support.waiting import eventually_answered
 
 
 @pytest.mark.parametrize("datatype", ["register", "map"])

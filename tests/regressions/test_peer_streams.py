@@ -14,7 +14,7 @@ from simulations.network import Stream
 from simulations.node import Machine
 from simulations.world import World
 from tests.regressions.places import homes, member
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def _two_machines() -> World:

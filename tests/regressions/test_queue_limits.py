@@ -16,9 +16,9 @@ from crdtmem.memory import Memory
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Reply, SetTimer
 from crdtmem.replica.transaction import Transaction, WriteOptions
-from tests.engines import PATIENCE_US, World
-from tests.kernel_node import NOW_US, KernelNode, puts
 from tests.regressions.places import TwoRegions
+from tests.support.engines import PATIENCE_US, World
+from tests.support.kernel_node import NOW_US, KernelNode, puts
 
 # ----------------------------------------------------------------------------------- full queues
 

@@ -21,8 +21,8 @@ from crdtmem.integrations.bridge.target import TargetPart, TargetPosition
 from crdtmem.integrations.folder.driver import Folder
 from crdtmem.integrations.folder.service import keep_equal
 from crdtmem.integrations.mcp.tools import TOOLS
-from tests.away import between, send_batches, send_snapshot, two_memories
-from tests.waiting import eventually, eventually_answered
+from tests.support.away import between, send_batches, send_snapshot, two_memories
+from tests.support.waiting import eventually, eventually_answered
 
 Scene = Callable[[Memory, Memory], Awaitable[None]]
 

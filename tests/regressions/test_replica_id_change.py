@@ -26,7 +26,7 @@ from simulations.faults import clean_links
 from simulations.node import Machine
 from simulations.world import World
 from tests.simulations.ground import add_copy, admitted, held, put_and_wait, world_of
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 # ----------------------------------------------------------------------------- the change itself
 

@@ -14,7 +14,7 @@ from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Persist
 from crdtmem.replica.transaction import Transaction
 from crdtmem.sync.framing import FrameReader
-from tests.kernel_node import SPACE, KernelNode, operation, puts, settle, snapshot_of
+from tests.support.kernel_node import SPACE, KernelNode, operation, puts, settle, snapshot_of
 
 SECOND_US = 1_000_000
 

@@ -6,8 +6,8 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.membership.rescue import Rescue
 from simulations.faults.base import is_held_elsewhere
 from simulations.operators import evict
-from tests.epoch.harness import Cluster, Node, act
 from tests.simulations.ground import admitted, put_and_wait, world_of
+from tests.support.stepped_cluster import Cluster, Node, act
 
 # --------------------------------------------------------------------------------- counting once
 

@@ -23,8 +23,8 @@ from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
 from simulations.runner import run
 from simulations.workloads import WORKLOADS
-from tests.memories import fresh_url, opened, peek
-from tests.waiting import PATIENCE_S, eventually
+from tests.support.memories import fresh_url, opened, peek
+from tests.support.waiting import PATIENCE_S, eventually
 
 # ---------------------------------------------------------------------------------------- clocks
 

@@ -18,7 +18,6 @@ from crdtmem.store.memory import MemoryStore
 from crdtmem.store.memory_disk import MemoryDisk
 from simulations.node import Machine
 from simulations.world import World
-from tests.depth import quick_first
 from tests.simulations.ground import (
     REGISTER,
     SPACE,
@@ -29,6 +28,7 @@ from tests.simulations.ground import (
     submit,
     world_of,
 )
+from tests.support.depth import quick_first
 from tests.sync.host import SPACE as SYNC_SPACE
 from tests.sync.host import Cluster, SyncNode, dump
 

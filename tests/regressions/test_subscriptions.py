@@ -6,8 +6,8 @@ from typing import Any
 
 from crdtmem.memory import Memory
 from crdtmem.replica.transaction import Operation, Options
-from tests.feed_worlds import played, small_feeds
-from tests.memories import REGISTER, fresh_url, peek, with_memory
+from tests.support.feed_worlds import played, small_feeds
+from tests.support.memories import REGISTER, fresh_url, peek, with_memory
 
 VALUE: dict[str, Any] = {"plan": {"steps": [{"do": 1}]}}
 

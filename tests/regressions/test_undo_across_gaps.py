@@ -13,9 +13,9 @@ from crdtmem import HistoryGap, Memory, Undone
 from crdtmem.api.undo.places import GAP_REASON
 from crdtmem.api.undo.run import CUT
 from crdtmem.replica.transaction import Committed, Transaction
-from tests.api.test_undo import DEEDS, _deed, _value
-from tests.away import between, send_batches, send_snapshot, two_memories
+from tests.api.undo.test_undo import DEEDS, _deed, _value
 from tests.history.past_worlds import PastWorld
+from tests.support.away import between, send_batches, send_snapshot, two_memories
 
 _PLAN = st.lists(st.tuples(st.booleans(), st.integers(0, 7), st.integers(0, 2)), max_size=4)
 

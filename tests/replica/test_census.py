@@ -9,8 +9,8 @@ import pytest
 
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.replica.census import Census
-from tests.kernel_node import KernelNode, operation
-from tests.replica.test_quotas import figures
+from tests.replica.staging.test_quotas import figures
+from tests.support.kernel_node import KernelNode, operation
 
 
 def set_policy(node: KernelNode, space: tuple[str, ...], **fields: Any) -> None:

@@ -11,7 +11,7 @@ import pytest
 from crdtmem import Memory, Observed
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.replica import key_order
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 UNSEEN = Observed(())
 

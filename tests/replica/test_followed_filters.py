@@ -16,7 +16,7 @@ from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.select import newest as select_newest
 from crdtmem.replica.select import selection as select
 from crdtmem.wall_clock import now_us
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 _UNSEEN = Observed(())
 _FILTERS: list[dict[str, Any]] = [

@@ -11,8 +11,8 @@ import pytest
 from crdtmem import Memory
 from crdtmem.crdt.slices import finish
 from crdtmem.replica import key_order, lazy_order
-from tests.kernel_node import REGISTER, SPACE, KernelNode, operation, puts
-from tests.memories import fresh_url, with_memory
+from tests.support.kernel_node import REGISTER, SPACE, KernelNode, operation, puts
+from tests.support.memories import fresh_url, with_memory
 
 
 @pytest.fixture(autouse=True)

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from crdtmem.api.export import export_records, from_json, record_transaction, to_json
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.version_vector import VersionVector
-from tests.depth import examples
-from tests.kernel_node import NOW_US, SPACE, KernelNode, operation, puts
+from tests.support.depth import examples
+from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, puts
 
 NAMES = "abc"
 

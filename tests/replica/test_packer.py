@@ -15,7 +15,7 @@ from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica import packer
 from crdtmem.replica.packer import weight_of
 from crdtmem.replica.transaction import Transaction
-from tests.kernel_node import REGISTER, KernelNode, operation, puts
+from tests.support.kernel_node import REGISTER, KernelNode, operation, puts
 
 VALUE = "x" * 10_000
 ROOM = 105_000

@@ -20,7 +20,7 @@ from crdtmem.errors import (
 )
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.transaction import Transaction
-from tests.kernel_node import (
+from tests.support.kernel_node import (
     NOW_US,
     SPACE,
     KernelNode,

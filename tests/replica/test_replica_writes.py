@@ -11,7 +11,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered, SiblingLimit, StoreFailed
-from tests.kernel_node import (
+from tests.support.kernel_node import (
     NOW_US,
     SPACE,
     KernelNode,

@@ -14,7 +14,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue, LimitExceeded, LocalError, UnknownName
 from crdtmem.replica.transaction import Operation, Transaction, check_space
-from tests.kernel_node import NOW_US, SPACE, KernelNode, operation, puts
+from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, puts
 
 REGISTER = DATATYPES["register"].code
 TINY = replace(DEFAULT_LIMITS, key_bytes=16, value_bytes=64, batch_bytes=400, batch_deltas=5)

@@ -34,9 +34,9 @@ from crdtmem.replica.subjects.erased import (
 )
 from crdtmem.replica.subjects.mentions import MentionQuery, mentions
 from crdtmem.replica.transaction import Operation, Transaction
-from tests.away import send_batches, two_memories
-from tests.memories import file_contents, fresh_url, opened, with_memory
-from tests.waiting import eventually
+from tests.support.away import send_batches, two_memories
+from tests.support.memories import file_contents, fresh_url, opened, with_memory
+from tests.support.waiting import eventually
 
 USERS = [f"person-{letter}" for letter in "abcdefghijkl"]
 ALICE = USERS[0]

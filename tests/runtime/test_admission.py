@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from crdtmem.errors import Overloaded
 from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds, Share
 from crdtmem.sync.intake import Room
-from tests.depth import examples
+from tests.support.depth import examples
 
 BUDGET = Bounds(in_flight_operations=100, in_flight_bytes=1_000_000)
 

@@ -18,11 +18,11 @@ from crdtmem.errors import Closed, HistoryGap, LimitExceeded
 from crdtmem.memory import Memory
 from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
-from tests.depth import examples
-from tests.feed_worlds import STEPS, World, play, played, small_feeds
-from tests.memories import fresh_url, opened, store_of, with_memory
-from tests.seeds import seeds
-from tests.waiting import eventually
+from tests.support.depth import examples
+from tests.support.feed_worlds import STEPS, World, play, played, small_feeds
+from tests.support.memories import fresh_url, opened, store_of, with_memory
+from tests.support.seeds import seeds
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(autouse=True, scope="module")

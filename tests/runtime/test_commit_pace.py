@@ -13,8 +13,8 @@ from crdtmem.memory import Memory
 from crdtmem.runtime import asyncio_runtime
 from crdtmem.runtime.commit_pace import CommitPace
 from crdtmem.store.sqlite import database as sqlite_database
-from tests.memories import fresh_url, with_memory
-from tests.waiting import eventually
+from tests.support.memories import fresh_url, with_memory
+from tests.support.waiting import eventually
 
 
 def _threads_of_commits(memory: Memory) -> list[bool]:

@@ -25,7 +25,7 @@ from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.store import open_store
 from crdtmem.store.sql.checkpoint import SqlCheckpoints
 from crdtmem.store.verify import no_progress
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 _USERS = 44
 _WEEK_MS = 7 * 24 * 3_600_000

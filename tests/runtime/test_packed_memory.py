@@ -11,7 +11,7 @@ from crdtmem.crdt.pack_tables import may_be_packed
 from crdtmem.memory import Memory
 from crdtmem.replica.effects import Rederive, Retire
 from tests.runtime.test_shelf import checkpoint, play
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 
 def unpacked(memory: Memory) -> list[tuple[tuple[str, ...], int]]:

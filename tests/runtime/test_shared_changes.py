@@ -15,7 +15,7 @@ from crdtmem.replica.changes import Change, Lagging
 from crdtmem.runtime import change_feed, shared_changes
 from crdtmem.runtime.change_feed import Feed
 from crdtmem.runtime.shared_changes import SharedChanges, SharedPart
-from tests.memories import with_memory
+from tests.support.memories import with_memory
 
 
 async def _parts(feed: Feed, last: str) -> list[SharedPart]:

@@ -17,7 +17,7 @@ from crdtmem.memory import Memory
 from crdtmem.runtime import shelf as shelf_module
 from crdtmem.runtime.allowance import DEFAULT_BYTES, default_bytes
 from crdtmem.runtime.shelf import DiskShelf, Extents
-from tests.waiting import Scenario, eventually
+from tests.support.waiting import Scenario, eventually
 
 SECRET = b"Ada lives in Rome " * 20
 

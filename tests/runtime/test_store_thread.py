@@ -13,7 +13,7 @@ import pytest
 
 from crdtmem import Memory
 from crdtmem.errors import Closed
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 
 def _threads() -> set[threading.Thread]:

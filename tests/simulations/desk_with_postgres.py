@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.integrations.postgres.server import DECODING, Postgres
+from tests.support.postgres_server import DECODING, Postgres
 
 if __name__ == "__main__":
     with Postgres(*DECODING) as server:

@@ -44,7 +44,7 @@ def test_campaign_sums_up_the_outcomes_of_its_seeds() -> None:
 
 
 def test_seed_whose_worker_was_late_or_died_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``test_workers`` tests the processes themselves."""
+    """``test_worker_pool`` tests the processes themselves."""
     lost = {5: Lost(late=True, exit_code=-9), 6: Lost(late=False, exit_code=-9)}
 
     def workers(_: object, seeds: range, *, jobs: int, within_s: float) -> Iterator[Any]:

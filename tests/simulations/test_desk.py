@@ -36,9 +36,9 @@ from simulations.desk.ledger import (
 )
 from simulations.desk.memory_trend import Sample, trend
 from simulations.desk.regions import ALLOWANCE_BYTES, Regions
-from tests.capabilities import ROOT
-from tests.memories import opened
-from tests.waiting import PATIENCE_S
+from tests.support.capabilities import ROOT
+from tests.support.memories import opened
+from tests.support.waiting import PATIENCE_S
 
 MAIL, GONE = "a@mail.example", "b@mail.example"
 USER, GONE_USER = app.user_of(MAIL), app.user_of(GONE)

@@ -7,8 +7,8 @@ import subprocess
 import sys
 
 from simulations.runner import Outcome, run
-from tests.capabilities import ROOT
 from tests.simulations.worlds import Recipe
+from tests.support.capabilities import ROOT
 
 FAULTS = ("split", "crash", "failing_disk", "jumps", "corrupt", "pause")
 

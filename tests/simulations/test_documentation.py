@@ -22,7 +22,7 @@ from simulations.errors import (
     TimedOut,
 )
 from simulations.simulated_stage import run_scenario
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 pytestmark = pytest.mark.smoke
 

@@ -12,8 +12,8 @@ from simulations.network import Link
 from simulations.plan import Injection, Place, Plan
 from simulations.protocol_v2 import PACKED_CODE, ProtocolTranslator
 from simulations.runner import Run
-from tests.depth import quick_first
 from tests.simulations.worlds import WORLDS
+from tests.support.depth import quick_first
 
 NAMES = ("a", "b", "c", "d")
 REGIONS = dict(zip(NAMES, ("eu-west", "us-east", "us-east", "ap-south"), strict=True))

@@ -11,10 +11,10 @@ from crdtmem.runtime import executor
 from crdtmem.store.streams.archive import Archive
 from simulations.checkers.operations import Places
 from simulations.runner import Run
-from tests.depth import deep
 from tests.simulations.planted.datatypes import keep_events_for_a_second
 from tests.simulations.planted.vocabulary import Patches
 from tests.simulations.worlds import WORLDS
+from tests.support.depth import deep
 
 
 class _Objects(dict[str, bytes]):

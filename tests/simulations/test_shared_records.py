@@ -14,8 +14,8 @@ from simulations.kernel import EPOCH_US
 from simulations.runner import run
 from simulations.workloads import WORKLOADS
 from simulations.workloads.base import Drawn, operation, write
-from tests.depth import deep
 from tests.simulations.worlds import Recipe
+from tests.support.depth import deep
 
 SPACE: Final = "records"
 LIFETIMES_MS: Final = (50, 500, 3_000, 20_000)

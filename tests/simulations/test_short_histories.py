@@ -15,7 +15,7 @@ from crdtmem.store.base import KIND_MARKER
 from simulations.campaign import run_seed
 from simulations.node import Machine
 from simulations.simulated_stage import SimulatedStage
-from tests.depth import deep
+from tests.support.depth import deep
 
 _SECOND_US = 1_000_000
 

@@ -12,9 +12,9 @@ from simulations.ground_truth import History
 from simulations.plan import world_config
 from simulations.workloads import WORKLOADS, replays
 from simulations.workloads.bulky import LARGE_VALUES, bulky
-from tests.capabilities import needs
-from tests.depth import quick_first
 from tests.simulations.ground import world_of
+from tests.support.capabilities import needs
+from tests.support.depth import quick_first
 
 DRAWN = [name for name, workload in WORKLOADS.items() if not workload.needs]
 RECORDED = [name for name, workload in WORKLOADS.items() if workload.needs]

@@ -12,8 +12,8 @@ import struct
 import subprocess
 import sys
 
-from tests.capabilities import CAPABILITIES, ROOT, Capability
 from tests.store import writer
+from tests.support.capabilities import CAPABILITIES, ROOT, Capability
 
 # All tests of a process share one server to fork from, and nodes need most of it.
 _PRELOADED = ["crdtmem.node.node", "crdtmem.cli.node"]

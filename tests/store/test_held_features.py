@@ -30,9 +30,9 @@ from crdtmem.store.held_features import HELD
 from crdtmem.store.sql.database import metadata_seal
 from crdtmem.version import __version__
 from tests.compatibility.feature_uses import PLAIN, USES, expected, read, write
-from tests.conformance.store_places import A, batch, place_of, put
-from tests.node.inside import run
-from tests.shards.fleet import fleet_of
+from tests.support.inside import run
+from tests.support.shard_fleet import fleet_of
+from tests.support.store_places import A, batch, place_of, put
 
 ENGINES = ["memory", "sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
 

@@ -9,8 +9,8 @@ import pytest
 
 from crdtmem.sync.framing import HEADER_BYTES, decode_payload
 from crdtmem.sync.messages import Acknowledge, Hears, Hurry
-from tests.engines import World
-from tests.seeds import seeds
+from tests.support.engines import World
+from tests.support.seeds import seeds
 from tests.sync.host import Cluster, Stream, SyncNode
 
 SECOND_US = 1_000_000

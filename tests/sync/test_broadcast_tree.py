@@ -14,7 +14,7 @@ from crdtmem.sync import broadcast_tree
 from crdtmem.sync.broadcast_tree import BroadcastTree
 from crdtmem.sync.framing import HEADER_BYTES, decode_payload
 from crdtmem.sync.messages import Batches, Prune, Request
-from tests.depth import examples
+from tests.support.depth import examples
 from tests.sync.host import TIGHT, Cluster, Stream, SyncNode
 
 LATENCY_US = 20_000

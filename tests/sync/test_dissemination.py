@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.bench.dissemination import COPIES, IDLE_BYTES_PER_S, Case, measure
-from tests.depth import examples
+from tests.support.depth import examples
 
 
 def test_fully_linked_nodes_get_each_delta_once() -> None:

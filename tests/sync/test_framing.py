@@ -13,7 +13,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError, FrameTooLarge, MalformedFrame, RemoteError
 from crdtmem.sync.framing import HEADER_BYTES, MESSAGES, FrameReader, decode_payload, encode_frame
 from crdtmem.sync.messages import OPTIONAL_FROM, Acknowledge, Batches, Ping
-from tests.depth import deep
+from tests.support.depth import deep
 from tests.sync.fuzz_receive import attack, corpus, kinds
 
 LIMIT = 1 << 20

@@ -11,7 +11,7 @@ from crdtmem.crdt.snapshot import encode_chunks
 from crdtmem.crdt.subjects import ERASURE, SUBJECTS, record_value
 from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.replica.transaction import Transaction
-from tests.engines import EngineNode, World
+from tests.support.engines import EngineNode, World
 
 
 def write(

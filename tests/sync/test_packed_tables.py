@@ -25,10 +25,10 @@ from crdtmem.sync import anti_entropy, dot_set, snapshot_send
 from crdtmem.sync.framing import HEADER_BYTES, decode_payload, encode_frame
 from crdtmem.sync.messages import MOST_BUCKETS, ReconcileBuckets, ReconcileOnly, SnapshotBatches
 from crdtmem.sync.session import SyncConfig
-from tests.depth import examples
+from tests.support.depth import examples
 from tests.sync.host import CONFIG, Cluster, SyncNode, dump
 from tests.sync.test_anti_entropy import alarms, forget_in_store, lose, pair, touch
-from tests.sync.test_snapshot_transfer import DIFFERENCE, SLOW, SLOW_DIFFERENCE
+from tests.sync.test_snapshot_send import DIFFERENCE, SLOW, SLOW_DIFFERENCE
 
 REGISTER = DATATYPES["register"].code
 USERS = 60

@@ -15,7 +15,7 @@ from crdtmem.crdt.dot_hashes import hash_dots
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.sync.dot_set import DotSet
 from crdtmem.sync.set_reconciliation import Comparison, decode_answer, encode_answer
-from tests.depth import examples
+from tests.support.depth import examples
 
 RANGE_BYTES = 16
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from crdtmem import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.api.files import Files
-from tests.facts.regions import Regions, in_regions
+from tests.support.regions import Regions, in_regions
 
 
 def play(body: Callable[[Regions, Files, Files], Awaitable[None]]) -> None:

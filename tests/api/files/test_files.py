@@ -15,7 +15,7 @@ from crdtmem import (
     UnknownName,
 )
 from crdtmem.api.files.copies import Copies
-from tests.memories import fresh_url, with_memory
+from tests.support.memories import fresh_url, with_memory
 
 
 def play(body: Callable[[Memory], Awaitable[None]]) -> None:

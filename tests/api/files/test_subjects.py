@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem import ConditionFailed, Memory
 from crdtmem.api.blob import write_pieces
-from tests.memories import opened
+from tests.support.memories import opened
 
 _LARGE = "Alice " * 500_000
 

@@ -29,11 +29,11 @@ from crdtmem.cli.demo.customer import Customer
 from crdtmem.cli.demo.ledger import Ledger
 from crdtmem.cli.demo.picture import NEXT_COMMANDS, print_report
 from crdtmem.cli.demo.report import DemoReport, Part, Told
-from tests.capabilities import needs
 from tests.cli.conftest import Run
-from tests.interrupts import interruptible
-from tests.readme import run_page
-from tests.waiting import PATIENCE_S, Scenario, wait_until
+from tests.support.capabilities import needs
+from tests.support.interrupts import interruptible
+from tests.support.readme import run_page
+from tests.support.waiting import PATIENCE_S, Scenario, wait_until
 
 DEMO = [sys.executable, "-c", "from crdtmem.cli import main; main()", "demo"]
 REGIONS = {"eu-west", "us-east", "ap-south"}

@@ -9,7 +9,7 @@ from crdtmem.cli.demo.link import Link
 from crdtmem.cli.demo.tcp_link import LinkShape
 from crdtmem.node.settings import parse_address
 from tests.cli.demo.test_udp_link import Target
-from tests.waiting import PATIENCE_S, eventually
+from tests.support.waiting import PATIENCE_S, eventually
 
 
 def test_link_passes_streams_and_datagrams_once_it_has_a_target() -> None:

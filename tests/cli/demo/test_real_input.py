@@ -17,7 +17,7 @@ from crdtmem.memory import Memory
 from crdtmem.node.node import Node
 from crdtmem.node.settings_loader import load_settings
 from simulations.workloads.text_editing import ROOT, read_editing, replay
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.needs_data, pytest.mark.slow]
 

@@ -11,7 +11,7 @@ import pytest
 
 from crdtmem.cli.demo.tcp_link import BACKWARD, FORWARD, LinkShape, Relay
 from crdtmem.errors import ConfigError
-from tests.waiting import PATIENCE_S, eventually
+from tests.support.waiting import PATIENCE_S, eventually
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 

@@ -13,7 +13,7 @@ import pytest
 from crdtmem.cli.demo.tcp_link import LinkShape
 from crdtmem.cli.demo.udp_link import DatagramRelay
 from crdtmem.errors import Closed, ConfigError
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 Send = Callable[[bytes], None]
 

@@ -17,8 +17,8 @@ from anthropic.lib.tools._beta_builtin_memory_tool import BetaLocalFilesystemMem
 
 from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.integrations.anthropic import AsyncMemoryTool, MemoryTool
-from tests.capabilities import ROOT
-from tests.readme import run_page
+from tests.support.capabilities import ROOT
+from tests.support.readme import run_page
 
 PATHS = ("/memories/a.md", "/memories/b.md", "/memories/notes/c.md", "/memories/notes/old/d.md")
 LINES = ("I like tea", "tea", "Bob calls", "-", "mañana 😀")

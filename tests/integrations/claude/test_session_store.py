@@ -15,9 +15,9 @@ from claude_agent_sdk.testing import run_session_store_conformance
 
 from crdtmem import Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
-from tests.capabilities import ROOT
-from tests.node.linked import linked_nodes
-from tests.readme import run_page
+from tests.support.capabilities import ROOT
+from tests.support.linked import linked_nodes
+from tests.support.readme import run_page
 
 KEY = {"project_key": "project", "session_id": "a"}
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from claude_agent_sdk import get_session_messages, list_sessions
 
-from tests.capabilities import ROOT
-from tests.node.linked import linked_nodes
-from tests.node.processes import NodeProcess
-from tests.sessions.machines import SESSION, Machine
-from tests.waiting import eventually_answered
+from tests.integrations.sessions.machines import SESSION, Machine
+from tests.support.capabilities import ROOT
+from tests.support.linked import linked_nodes
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually_answered
 
 
 def sync(machine: Machine, node: NodeProcess, *options: str) -> list[dict[str, Any]]:

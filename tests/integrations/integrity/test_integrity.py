@@ -7,9 +7,9 @@ from agmi.attacks.at_rest import AT_REST_ATTACKS_WITH_SNAPSHOT
 from agmi.attacks.memory_specific import ALL_MEMORY_ATTACKS
 
 from crdtmem import SyncMemory
-from tests.capabilities import ROOT
 from tests.integrations.integrity.edited_store import INTERFACES, PLANTED, EditedStore
 from tests.integrations.integrity.planted_memories import PlantedMemories
+from tests.support.capabilities import ROOT
 
 PAGE = (ROOT / "docs" / "guarantees.md").read_text(encoding="utf-8")
 

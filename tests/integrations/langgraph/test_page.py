@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import ROOT
-from tests.readme import run_page
+from tests.support.capabilities import ROOT
+from tests.support.readme import run_page
 
 
 @pytest.mark.smoke

@@ -15,7 +15,7 @@ from langgraph.types import Command, interrupt
 from crdtmem import Shared
 from crdtmem.errors import NotCovered
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore, batch
-from tests.node.linked import LinkedNodes, linked_nodes
+from tests.support.linked import LinkedNodes, linked_nodes
 
 _DOCS = ("team", "docs")
 

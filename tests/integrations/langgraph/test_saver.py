@@ -17,7 +17,7 @@ from langgraph.types import Command, interrupt
 
 from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.langgraph import CrdtSaver
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 def check_conformance(url: str) -> None:

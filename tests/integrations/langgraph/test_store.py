@@ -17,8 +17,8 @@ from langgraph.store.base import GetOp, PutOp
 from crdtmem import Forbidden, InvalidValue, LimitExceeded, Memory, Shared, SyncMemory
 from crdtmem.integrations.langgraph import CrdtStore, batch, large
 from crdtmem.integrations.langgraph.conformance import letters
-from tests.access.keyed import make_key
-from tests.node.processes import NodeProcess
+from tests.support.keyed import make_key
+from tests.support.processes import NodeProcess
 
 _DOCS = ("docs",)
 

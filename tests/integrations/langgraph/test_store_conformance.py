@@ -15,7 +15,7 @@ from langgraph.store.sqlite import SqliteStore
 
 from crdtmem.integrations.langgraph import CrdtStore
 from crdtmem.integrations.langgraph.conformance import CHECKS
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 _BY_MEANING = {"best_of_several_fields_counts", "questions_find_the_nearest_texts_first"}
 _NOT_OF_SQLITE = {

@@ -14,7 +14,7 @@ from typing import Any, TextIO
 from mcp import Client, StdioServerParameters
 from mcp.client.stdio import stdio_client
 
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 TIMEOUT_S = 120
 

@@ -12,7 +12,7 @@ from mcp import Client
 
 from crdtmem.cli.demo.cluster import REGIONS, Cluster
 from tests.integrations.mcp.serving import connected, result_of, run
-from tests.waiting import eventually_answered
+from tests.support.waiting import eventually_answered
 
 _SERVERS = 2
 _CALLS = 10

@@ -10,7 +10,7 @@ import pytest
 from mcp import Client
 
 from tests.integrations.mcp.serving import connected, run
-from tests.servers import mcp_memory_script
+from tests.support.servers import mcp_memory_script
 
 _CALLS = 300
 

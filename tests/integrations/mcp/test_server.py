@@ -17,11 +17,11 @@ from mcp import Client
 
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
-from tests.access.keyed import make_key
 from tests.integrations.mcp.serving import connected, result_of, run, text_of
-from tests.node.cluster import free_ports
-from tests.node.processes import NodeProcess
-from tests.waiting import eventually_answered
+from tests.support.cluster import free_ports
+from tests.support.keyed import make_key
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually_answered
 
 _GRAPH = "memory://knowledge-graph"
 _ALICE = {"name": "Alice", "entityType": "person", "observations": ["likes tea"]}

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.capabilities import ROOT
+from tests.support.capabilities import ROOT
 
 _LATE = ("aiohttp", "crdtmem.client.client", "crdtmem.memory", "numpy", "pycrdt", "rich.table")
 _PROGRAM = f"""

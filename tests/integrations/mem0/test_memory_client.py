@@ -17,9 +17,9 @@ from mem0.exceptions import AuthenticationError, MemoryNotFoundError, Validation
 from mem0.exceptions import MemoryError as Mem0Error
 
 from crdtmem import connect_sync
-from tests.capabilities import ROOT
-from tests.node.processes import NodeProcess
-from tests.readme import run_page
+from tests.support.capabilities import ROOT
+from tests.support.processes import NodeProcess
+from tests.support.readme import run_page
 
 
 @pytest.fixture(scope="module")

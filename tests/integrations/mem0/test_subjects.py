@@ -10,7 +10,7 @@ from mem0 import MemoryClient
 
 from crdtmem import Shared
 from tests.integrations.erasure import SECRET, erase_alice
-from tests.node.processes import NodeProcess
+from tests.support.processes import NodeProcess
 
 
 @pytest.mark.smoke

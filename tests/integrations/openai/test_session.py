@@ -16,9 +16,9 @@ from agents.testing import ScriptedModel, assistant_message
 
 from crdtmem import Closed, InvalidValue, Shared
 from crdtmem.integrations.openai import CrdtSession
-from tests.capabilities import ROOT
-from tests.node.linked import linked_nodes
-from tests.readme import run_page
+from tests.support.capabilities import ROOT
+from tests.support.linked import linked_nodes
+from tests.support.readme import run_page
 
 QUIET = RunConfig(tracing_disabled=True)
 

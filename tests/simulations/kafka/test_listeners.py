@@ -12,8 +12,8 @@ from simulations.random_plans import draw_plan
 from simulations.runner import run
 from simulations.simulated_stage import run_scenario
 from simulations.world import World
-from tests.depth import deep
 from tests.simulations.kafka.listeners import KafkaListeners
+from tests.support.depth import deep
 
 FAILOVER, PARTITIONS = (
     str(Path(__file__).with_name(name)) for name in ("failover.py", "partitions.py")

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
 from crdtmem.crdt.datatypes import DATATYPES
-from tests.conformance.strategies import OPERATIONS
+from tests.support.strategies import OPERATIONS
 
 Row = list[Any]
 """``[space, datatype, key, operation, arguments, {"ttl_ms"}]``: see ``simulations.client``."""

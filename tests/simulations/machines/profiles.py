@@ -15,8 +15,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import RuleBasedStateMachine
 
-from tests.depth import HUNTING
-from tests.depth import deep as times
+from tests.support.depth import HUNTING
+from tests.support.depth import deep as times
 
 DEEP_TIMEOUT_S = 3_600
 """Wall-clock limit of one deep case, in seconds."""

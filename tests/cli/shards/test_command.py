@@ -1,0 +1,217 @@
+"""``crdtmem shards`` with real processes: run, status, split, and the proxy with a real HAProxy."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import unicodedata
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.parse import quote
+from urllib.request import Request, urlopen
+
+import pytest
+
+from crdtmem import connect_sync
+from crdtmem.cli.shards.proxy import SPACE_ROUTES, Proxy, proxy_config
+from crdtmem.crdt.placement import Placement
+from crdtmem.crdt.shard_map import ShardMap, Site
+from crdtmem.node.http.route_table import ROUTES
+from crdtmem.node.http.routes.durable_streams import DURABLE_ROUTES
+from crdtmem.node.http.routes.mem0 import MEM0_ROUTES
+from crdtmem.node.shards.shard_file import ShardFile, read_shard_file, write_shard_file
+from tests.compatibility.released_node import unpacked
+from tests.support.capabilities import needs
+from tests.support.cluster import free_ports
+from tests.support.processes import crdtmem
+from tests.support.servers import Server, program
+
+USERS = [f"user-{number}" for number in range(12)]
+
+
+class HaProxy(Server):
+    def __init__(self, folder: Path, config: str, port: int) -> None:
+        super().__init__(folder)
+        self.port = port
+        (folder / "haproxy.cfg").write_text(config)
+
+    def command(self) -> Sequence[str]:
+        return program("haproxy"), "-db", "-f", "haproxy.cfg"
+
+    def answers(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    def ask(self, path: str) -> tuple[int, Any]:
+        try:
+            with urlopen(Request(f"http://127.0.0.1:{self.port}{path}"), timeout=60) as answer:
+                return answer.status, json.load(answer)
+        except HTTPError as error:
+            with error:
+                return error.code, json.load(error)
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="cm-", dir="/tmp") as made:
+        yield Path(made)
+
+
+class Running:
+    """``crdtmem shards run``, until the block ends."""
+
+    def __init__(self, folder: Path, count: int, *options: str) -> None:
+        command = sys.executable, "-m", "crdtmem", "shards", "run", str(folder), "--json", *options
+        self._count, self.process = count, subprocess.Popen(command, stdout=subprocess.PIPE)
+
+    def __enter__(self) -> list[dict[str, Any]]:
+        ready = [json.loads(self.process.stdout.readline()) for _ in range(self._count)]
+        return sorted(ready, key=lambda one: one["shard"])
+
+    def __exit__(self, *error: object) -> None:
+        self.process.terminate()
+        self.process.communicate(timeout=120)
+
+
+def said(*arguments: str, code: int = 0) -> Any:
+    done = crdtmem(*arguments, "--json")
+    assert done.returncode == code, done.stdout + done.stderr
+    return json.loads(done.stdout)
+
+
+@pytest.mark.deep
+def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
+    file, running = f"--file={folder}/shards.toml", Running(folder, 2, "--count=2", "--prefix=app")
+    with running as ready, connect_sync(ready[1]["control"], timeout_ms=60_000) as memory:
+        node = f"--node={ready[0]['control']}"
+        for user in USERS:
+            memory.space("app", user).put("name", user)
+        before = said("shards", "status", file)["nodes"]
+        report = said("shards", "split", "1", "2", file)
+        assert report["kept_keys"] + report["moved_keys"] == before[1]["keys"]
+        assert said("shards", "split", "1", "2", file) == {"to": 2, "version": 2}
+        for source, target in ("00", "22", "10", "02"):
+            assert "exists" in crdtmem("shards", "split", source, target, file).stderr
+        after = said("shards", "status", node)["nodes"]
+        assert [row["keys"] > 0 for row in after] == [True] * 3
+        assert sum(row["keys"] for row in after) == len(USERS)
+        assert [memory.space("app", user).get("name") for user in USERS] == USERS
+
+        # An import puts each record on its shard, and a second one knows them all.
+        said("export", str(folder / "all.jsonl"), node)
+        copy = (folder / "all.jsonl").read_text().replace("user-", "copy-")
+        (folder / "copy.jsonl").write_text(copy)
+        for count in ("events", "repeated"):
+            (file_report,) = said("import", str(folder / "copy.jsonl"), node)["files"]
+            assert file_report[count] == len(USERS)
+        assert memory.count("app") == 2 * len(USERS)
+        checks = json.loads(crdtmem("doctor", "--json", node).stdout)["checks"]
+        assert [one["ok"] for one in checks if one["name"] == "shards"] == [True]
+    assert running.process.returncode == 0
+    assert "has 3 shards" in crdtmem("shards", "run", str(folder), "--count=2").stderr
+    assert not any(row["ready"] for row in said("shards", "status", file, code=6)["nodes"])
+
+
+@pytest.mark.deep
+def test_erase_reaches_the_other_shards_and_doctor_names_the_one_it_missed(folder: Path) -> None:
+    with Running(folder, 2, "--count=2", "--prefix=app") as ready:
+        node = f"--node={ready[0]['control']}"
+        with connect_sync(ready[0]["control"], timeout_ms=60_000) as memory:
+            for user in USERS:
+                memory.session(about="ada").space("app", user).put("name", user)
+        erase = "erase", "ada", "--reason=asked", "--yes", node
+        os.kill(ready[1]["pid"], signal.SIGSTOP)
+        try:
+            assert "nothing was erased" in crdtmem(*erase, "--find=x", "--timeout-ms=2s").stderr
+            assert "not reached every shard" in crdtmem(*erase, "--timeout-ms=2s").stderr
+            policy = "policy", "app", "--events-days=30", node, "--timeout-ms=2s"
+            assert "only some shards" in crdtmem(*policy).stderr
+        finally:
+            os.kill(ready[1]["pid"], signal.SIGCONT)
+        assert 0 < len(said("subject", "ada", node)["entries"]) < len(USERS)
+        assert "has not reached shard 1" in crdtmem("doctor", node).stdout
+        said(*erase)
+        assert "has not reached" not in crdtmem("doctor", node).stdout
+
+
+@pytest.mark.slow
+def test_store_and_client_of_0_3_0_work_with_shards(folder: Path) -> None:
+    needs("releases")
+    old = os.environ | unpacked("0.3.0", folder / "old")
+
+    def released(*arguments: str) -> subprocess.CompletedProcess[str]:
+        command = sys.executable, "-P", "-m", "crdtmem", *arguments
+        return subprocess.run(command, env=old, capture_output=True, text=True, check=False)
+
+    (folder / "shard-0").mkdir()
+    fill = (
+        "import sys, crdtmem\nwith crdtmem.SyncMemory.open(sys.argv[1]) as memory:\n"
+        "    memory.space('stays').put('k', 1); memory.space('moves').put('k', 2)"
+    )
+    command = sys.executable, "-P", "-c", fill, f"sqlite:///{folder}/shard-0/node.db"
+    subprocess.run(command, env=old, check=True)
+    with Running(folder, 1, "--count=1") as (ready,):
+        node = f"--node={ready['control']}"
+        file = f"--file={folder}/shards.toml"
+        assert (
+            said("shards", "split", "0", "1", file, "--prefix=moves", "--whole")["moved_keys"] == 1
+        )
+        assert said("get", "moves", "k", node)["value"] == 2
+        assert released("set", "stays", "k", "3", node).returncode == 0
+        refused = released("get", "moves", "k", node)
+        assert refused.returncode != 0
+        assert "'moves' is on shard 1" in refused.stderr
+
+
+def test_proxy_knows_every_route_with_a_space() -> None:
+    paths = [route.path for route in (*ROUTES, *MEM0_ROUTES, *DURABLE_ROUTES)]
+    beginnings = {path.partition("/{space}")[0] for path in paths if "{space}" in path}
+    assert beginnings == {f"/{name}" for name in SPACE_ROUTES}
+
+
+@pytest.mark.slow
+def test_haproxy_sends_each_request_to_the_shard_of_its_space(folder: Path) -> None:
+    *ports, port = free_ports(4)
+    sites = {
+        at: Site({"here": (f"unix://{folder}/shard-{at}/node.sock", f"http://127.0.0.1:{one}")})
+        for at, one in enumerate(ports)
+    }
+    sites[2] = sites[2]._replace(open_to=())
+    place = {"": [0, 1], "app": [1, 0, 2], "app/it's #1": [2, 1], "eu": 2, "ä/b": 1}
+    known = ShardMap(1, Placement.from_value(place), sites)
+    write_shard_file(folder / "shards.toml", ShardFile(known))
+    labels = [*USERS, "tasks", "é", "a b+c", "a,b/c", "100%", "it's #1", "b"]
+    prefixes = [(), ("app",), ("app", "it's #1"), ("eu",), ("ä",)]
+    spaces = [(*prefix, label) for prefix in prefixes for label in labels] + prefixes[1:]
+
+    def path_of(space: Sequence[str]) -> str:
+        return f"/v1/spaces/{','.join(quote(label, safe='') for label in space)}/usage"
+
+    options = f"--file={folder}/shards.toml", f"--listen=127.0.0.1:{port}"
+    with Running(folder, 3):
+        assert len(said("shards", "status", options[0])["nodes"]) == 3
+        with HaProxy(
+            folder, said("shards", "proxy", *options, "--region=here")["config"], port
+        ) as at:
+            assert [one for one in spaces if at.ask(path_of(one))[0] != 200] == []
+            decomposed = [unicodedata.normalize("NFD", "é" * n) for n in range(1, 9)]
+            answers = [at.ask(path_of(("app", label))) for label in decomposed]
+            assert {(code, body.get("code")) for code, body in answers} == {
+                (200, None), (421, "wrong_shard"),
+            }  # fmt: skip
+            with connect_sync(f"http://127.0.0.1:{port}/shard/1") as memory:
+                memory.space("eu").put("k", 1)
+            assert at.ask("/shard/2/v1/status")[1]["shard"]["number"] == 2
+        far = proxy_config(
+            read_shard_file(folder / "shards.toml").map, Proxy("far", f"127.0.0.1:{port}")
+        )
+        with HaProxy(folder, far, port) as at:
+            assert at.ask(path_of(("eu", "x")))[0] == 403
+            assert at.ask(path_of(("ä", "b")))[0] == 200

@@ -1,0 +1,288 @@
+"""The routes under ``/mem0``, as other clients than mem0's own see them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from crdtmem.api.facts import Facts
+from crdtmem.client.client import connect
+from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.timestamps import as_text
+from crdtmem.errors import InvalidValue
+from crdtmem.node.http.models.mem0 import scoped
+from crdtmem.node.http.routes import mem0
+from crdtmem.wall_clock import now_us
+from tests.support.keyed import bearer, make_key
+from tests.support.serving import Served, run
+from tests.support.waiting import eventually_answered
+
+
+def test_filter_is_split_into_scopes_and_conditions() -> None:
+    assert scoped({"user_id": "ada", "AND": [{"run_id": "r"}, {"topic": "tea"}]}) == (
+        {"user": "ada", "run": "r"},
+        {"AND": [{"metadata.topic": "tea"}]},
+    )
+    either = {"OR": [{"user_id": "ada"}, {"agent_id": "guide"}]}
+    assert scoped(either) == ({}, {"AND": [{"OR": [{"user": "ada"}, {"agent": "guide"}]}]})
+
+
+@pytest.mark.parametrize(
+    "filters",
+    [
+        {}, {"topic": "tea"}, {"user_id": None}, {"user_id": {"ne": "ada"}},
+        {"OR": [{"user_id": "ada"}, {}]}, {"OR": []}, {"NOT": {"user_id": "ada"}},
+        {"user_id": {"in": [None]}}, {"user_id": "ada", "AND": "all"},
+        {"user_id": "ada", "AND": [{"user_id": "bob"}]},
+    ],
+)  # fmt: skip
+def test_filter_that_names_no_scope_or_two_is_refused(filters: dict[str, object]) -> None:
+    with pytest.raises(InvalidValue):
+        scoped(filters)
+
+
+def test_key_is_sent_as_a_token_and_errors_are_plain_json(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with await connect(served.node.readiness()["control"]) as owner:
+            made = await make_key(owner, "write", "mem0")
+        sent = {"Authorization": f"Token {made['key']}"}
+        said = {"messages": [{"role": "user", "content": "I like tea"}], "user_id": "ada"}
+        added = await served.ask("POST", "/mem0/v3/memories/add/", said, sent)
+        assert added.value["results"][0]["event"] == "ADD"
+        foreign = await served.ask("POST", "/mem0/team/v3/memories/add/", said, sent)
+        assert (foreign.status, foreign.value["code"]) == (403, "forbidden")
+        refused = await served.ask("POST", "/mem0/v3/memories/", {"filters": {}}, sent)
+        assert (refused.status, refused.headers["content-type"]) == (400, "application/json")
+        assert "names no user" in refused.value["detail"]
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.parametrize(
+    "filters",
+    [
+        "{{}: 1}", "{[]: 1}", "{'user_id': {[]}}", "{'user_id': 'ada', 'created_at': {'gt': {}}}",
+        "{'user_id': 'ada', 'updated_at': None}", "{'user_id': 'ada', 'created_at': 1e300}",
+    ],
+)  # fmt: skip
+def test_malformed_filters_in_a_query_are_refused(filters: str, tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        refused = await served.ask("DELETE", f"/mem0/v1/memories/?filters={quote(filters)}")
+        assert (refused.status, refused.value["code"]) == (400, "invalid_value")
+
+    run(tmp_path, scene)
+
+
+def test_expiration_date_is_shown_as_it_was_given(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        for day in ("2090-06-15", "9999-12-31"):
+            said = {**_memory(f"Until {day}", user_id="ada"), "expiration_date": day}
+            added = await served.good("POST", "/mem0/v3/memories/add/", said)
+            path = f"/mem0/v1/memories/{added['results'][0]['id']}/"
+            shown = await served.good("GET", path)
+            assert (shown["expiration_date"], shown["metadata"]) == (day, None)
+        refused = await served.ask("PUT", path, {"expiration_date": "10000-01-01"})
+        assert (refused.status, refused.value["code"]) == (400, "invalid_value")
+
+    run(tmp_path, scene)
+
+
+def test_memory_that_is_added_again_leaves_its_updated_text(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        said = _memory("I cannot eat nuts", user_id="ada")
+        (first,) = (await served.good("POST", "/mem0/v3/memories/add/", said))["results"]
+        await served.good("PUT", f"/mem0/v1/memories/{first['id']}/", {"text": "No shellfish"})
+        for event in ("ADD", "NONE"):
+            (again,) = (await served.good("POST", "/mem0/v3/memories/add/", said))["results"]
+            assert again["event"] == event
+        listed = await served.good("POST", "/mem0/v3/memories/", {"filters": {"user_id": "ada"}})
+        held = {one["id"]: one["memory"] for one in listed["results"]}
+        assert held == {first["id"]: "No shellfish", again["id"]: "I cannot eat nuts"}
+
+    run(tmp_path, scene)
+
+
+def test_expired_memory_is_hidden_and_kept(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        ada = {"filters": {"user_id": "ada"}}
+        said = _memory("The trial is running", user_id="ada")
+
+        async def found(**more: Any) -> list[int]:
+            listed = await served.good("POST", "/mem0/v3/memories/", {**ada, **more})
+            asked = {"query": "Is the trial running?", **ada, **more}
+            answered = await served.good("POST", "/mem0/v3/memories/search/", asked)
+            return [listed["count"], len(listed["results"]), len(answered["results"])]
+
+        ended = {**said, "expiration_date": "2020-01-31"}
+        added = await served.good("POST", "/mem0/v3/memories/add/", ended)
+        path = f"/mem0/v1/memories/{added['results'][0]['id']}/"
+        assert await found() == [0, 0, 0]
+        assert await found(show_expired=True) == [1, 1, 1]
+        assert (await served.good("GET", path))["expiration_date"] == "2020-01-31"
+        shown = await served.good("PUT", path, {"expiration_date": None})
+        assert (shown["expiration_date"], await found()) == (None, [1, 1, 1])
+        await served.good("PUT", path, {"expiration_date": "2020-01-31"})
+        assert await found() == [0, 0, 0]
+        await served.good("POST", "/mem0/v3/memories/add/", said)
+        assert await found() == [1, 1, 1]
+
+    run(tmp_path, scene)
+
+
+def test_fact_that_ends_by_itself_is_made_permanent_by_a_null_date(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        # Until the next midnight but one, as earlier versions kept an expiration date.
+        day_us = 24 * 3_600_000_000
+        today = now_us() // day_us
+        left_ms = (today + 2) * day_us // 1_000 - now_us() // 1_000
+        facts = served.node.memory.space("mem0").facts
+        fact = await facts.of(user="ada").add("The trial is running", ttl_ms=left_ms)
+        path = f"/mem0/v1/memories/{fact.id}/"
+        shown = await served.good("GET", path)
+        assert shown["expiration_date"] == as_text((today + 1) * day_us)[:10]
+        shown = await served.good("PUT", path, {"expiration_date": None})
+        assert shown["expiration_date"] is None
+        kept = await facts.get(fact.id)
+        assert kept is not None
+        assert kept.expires_at_us is None
+
+    run(tmp_path, scene)
+
+
+def test_search_leaves_out_memories_unrelated_to_the_question(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        for text in ("My cat is called Mia", "Trains leave at noon"):
+            await served.good("POST", "/mem0/v3/memories/add/", _memory(text, user_id="ada"))
+        asked = {"query": "What is my cat called?", "filters": {"user_id": "ada"}}
+        answer = await served.good("POST", "/mem0/v3/memories/search/", asked)
+        assert [hit["memory"] for hit in answer["results"]] == ["My cat is called Mia"]
+
+    run(tmp_path, scene)
+
+
+def _memory(text: str, **named: str) -> dict[str, Any]:
+    return {"messages": [{"content": text}], **named}
+
+
+async def _is_gone(facts: Facts, fact_id: str) -> bool:
+    return await facts.get(fact_id) is None
+
+
+def test_space_may_have_the_name_of_a_word_in_a_path(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        for space in ("api", "v1", "v3"):
+            said = _memory(f"This is {space}", user_id="ada")
+            await served.good("POST", f"/mem0/{space}/v3/memories/add/", said)
+            assert await served.node.memory.space(space).facts.of(user="ada").count() == 1
+            listed = await served.good("GET", f"/mem0/{space}/v1/entities/")
+            assert [one["name"] for one in listed["results"]] == ["ada"]
+        assert (await served.good("GET", "/mem0/v1/entities/"))["count"] == 0
+
+    run(tmp_path, scene)
+
+
+def test_entity_counts_its_live_memories_in_all_unicode_forms(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("mem0").facts
+        await facts.of(user="Ren\u00e9").add("likes tea")
+        await facts.of(user="Rene\u0301", agent="guide").add("likes rain")
+        ended = await facts.of(user="bob").add("is away", ttl_ms=1)
+        bob = facts.of(user="bob")
+        await eventually_answered(lambda: _is_gone(bob, ended.id), "end of the fact")
+        listed = await served.good("GET", "/mem0/v1/entities/")
+        held = [(one["type"], one["name"], one["total_memories"]) for one in listed["results"]]
+        assert held == [("agent", "guide", 1), ("user", "Ren\u00e9", 2)]
+        monkeypatch.setattr(mem0, "_MOST_ENTITIES", 1)
+        refused = await served.ask("GET", "/mem0/v1/entities/")
+        assert (refused.status, refused.value["code"]) == (413, "limit_exceeded")
+        way_out = 'to delete their memories, call delete_all(user_id="*")'
+        said = f"over 1 users, agents, sessions and runs have facts here; {way_out}"
+        assert refused.value["detail"] == said
+
+    run(tmp_path, scene)
+
+
+def test_deletes_over_several_users_need_an_admin(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with await connect(served.node.readiness()["control"]) as owner:
+            keys = {role: await make_key(owner, role, "mem0") for role in ("write", "admin")}
+        for user in ("ada", "bob"):
+            await served.good("POST", "/mem0/v3/memories/add/", _memory("Hello", user_id=user))
+        over_all = ("/mem0/v1/memories/?user_id=*", "/mem0/v2/entities/user/bob/")
+        for path in over_all:
+            refused = await served.ask("DELETE", path, headers=bearer(keys["write"]))
+            assert (refused.status, refused.value["code"]) == (403, "forbidden")
+        own = await served.ask(
+            "DELETE", "/mem0/v1/memories/?user_id=ada", headers=bearer(keys["write"])
+        )
+        assert own.value["message"].startswith("1 memories")
+        gone = await served.ask("DELETE", over_all[0], headers=bearer(keys["admin"]))
+        assert gone.value["message"].startswith("1 memories")
+        unknown = await served.ask(
+            "DELETE", "/mem0/v2/entities/team/x/", headers=bearer(keys["admin"])
+        )
+        assert (unknown.status, unknown.value["code"]) == (400, "invalid_value")
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.parametrize("layout", ["policy", "moved"])
+def test_answers_are_the_same_with_a_space_for_each_user(layout: str, tmp_path: Path) -> None:
+    async def talk(served: Served, space: str) -> list[Any]:
+        """Return the answers to one conversation, without times and dots."""
+        host, said, memory = f"/mem0/{space}", list[Any](), served.node.memory
+        if space == "policy":
+            await memory.space(space).set_policy(Policy(facts_per_user=True))
+
+        async def ask(method: str, path: str, body: Any = None) -> Any:
+            answer = await served.good(method, host + path, *([] if body is None else [body]))
+            said.append(
+                re.sub(r"\d{4}-[\d-]+T[^']+|[0-9a-f]{16}:\d+|'score': [^,}]+", "", repr(answer))
+            )
+            return answer
+
+        named = [{"user_id": "ada"}, {"user_id": "bob", "run_id": "r"}, {"user_id": "cid"}]
+        added = [
+            await ask("POST", "/v3/memories/add/", _memory(f"I like tea {number}", **one))
+            for number, one in enumerate([*named, named[0], {"agent_id": "guide"}])
+        ]
+        first, second, *_ = [f"/v1/memories/{one['results'][0]['id']}/" for one in added]
+        await ask("PUT", first, {"text": "I like green tea"})
+        if space == "moved":
+            await served.good("POST", "/v1/admin/move-facts", {"space": [space]})
+        assert bool(memory.engine.replica.facts.users.of((space,))) == (space != "plain")
+        await ask("PUT", first, {"text": "I like black tea", "metadata": {"cups": 2}})
+        await ask("DELETE", second)
+        for path in (first, f"{first}history/", f"{second}history/", "/v1/entities/"):
+            await ask("GET", path)
+        await ask("POST", "/v3/memories/search/", {"query": "black tea", "filters": named[0]})
+        for deleted in ("/v1/memories/?user_id=ada", "/v2/entities/user/cid/"):
+            await ask("POST", "/v3/memories/", {"filters": {"user_id": "*"}})
+            await ask("DELETE", deleted)
+        assert (await ask("GET", "/v1/entities/"))["count"] == 1
+        return said
+
+    async def scene(served: Served) -> None:
+        assert await talk(served, layout) == await talk(served, "plain")
+
+    run(tmp_path, scene)
+
+
+def test_move_needs_an_operator_and_is_audited(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async with await connect(served.node.readiness()["control"]) as owner:
+            tenant = await make_key(owner, "admin", "mem0")
+            asked = "POST", "/v1/admin/move-facts", {"space": ["mem0"]}
+            assert (await served.ask(*asked, bearer(tenant))).status == 403
+            await owner.move_facts("mem0", dry_run=True)
+            await owner.move_facts("mem0")
+            records = await owner.call("audit", (10, "move facts"))
+        assert [record["details"] for record in records] == ["space mem0"]
+
+    run(tmp_path, scene)

@@ -1,0 +1,71 @@
+"""Clients that disconnect during a request, an answer, a stream or a WebSocket."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from pathlib import Path
+
+import pytest
+
+from tests.node.http.hostile import CHUNKED, get, put
+from tests.support.serving import Served, run
+from tests.support.waiting import eventually
+
+_UPGRADE = (
+    b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
+)
+_BLOB = b"/v1/spaces/team/blob/photo"
+_SOCKET = get(b"/v1/socket", _UPGRADE)
+# What a client sends, and what it reads before it leaves.
+_LEFT = {
+    "change feed": (get(b"/v1/changes"), b"event: changes"),
+    "members' feed": (get(b"/v1/members/changes"), b"event: members"),
+    "disagreements": (
+        get(b"/v1/spaces/team/facts/disagreements?everybody=true"),
+        b"event: disagreements",
+    ),
+    "export": (get(b"/v1/export"), b"200 OK"),
+    "answers that are not read": (get() * 20, b"200 OK"),
+    "half a head": (get()[:30], b""),
+    "half an upload": (put(b"Content-Length: 100\r\n", b'{"value":'), b""),
+    "half an upload in pieces": (put(CHUNKED, b'9\r\n{"value":'), b""),
+    "half a blob": (put(b"Content-Length: 9000000\r\n", bytes(4_000_000), path=_BLOB), b""),
+    "a blob that is not read": (get(_BLOB), b"200 OK"),
+    "WebSocket": (_SOCKET, b"101 Switching"),
+    "half a message": (_SOCKET + b"\x82\xfe\x10\x00abcd", b"101 Switching"),
+}
+
+
+@pytest.mark.parametrize("reset", [False, True])
+def test_disconnected_client_causes_no_log_record(
+    reset: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def leave(served: Served, sent: bytes, awaited: bytes) -> None:
+        wire = await served.wire()
+        wire.send(sent)
+        if awaited:
+            await wire.reader.readuntil(awaited)
+        else:
+            await eventually(lambda: served.connections(), "connection")
+        if reset:
+            wire.writer.transport.abort()
+        await wire.close()
+
+    async def scene(served: Served) -> None:
+        await served.node.memory.space("team").put("city", "Rome" * 10_000)
+        await served.node.memory.space("team").blob("photo").write(bytes(20_000_000))
+        # The garbage of earlier tests must not be logged below.
+        gc.collect()
+        caplog.clear()
+        await asyncio.gather(*(leave(served, *left) for left in _LEFT.values()))
+        await eventually(lambda: not served.connections(), "end of the connections")
+        await eventually(lambda: not served.face.streams, "end of the streams")
+        await eventually(lambda: not served.node.runtime.subscriptions, "end of the subscriptions")
+        # A task whose failure was never looked at is logged when it is collected.
+        gc.collect()
+        lines = [line for line in caplog.records if line.name != "crdtmem.audit"]
+        assert [line.getMessage() for line in lines] == []
+
+    run(tmp_path, scene)

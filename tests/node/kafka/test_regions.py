@@ -1,0 +1,348 @@
+"""Kafka's clients at several nodes: equal offsets, stand-ins, claims of groups, and shards."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+
+from crdtmem.membership.membership import StateWait
+from crdtmem.node.kafka.wire.codes import Code
+from tests.node.kafka.broker import (
+    NOTHING_ASSIGNED,
+    TOPIC,
+    Brokers,
+    KafkaClient,
+    address_of,
+    brokers_of,
+    play,
+    service_of,
+)
+from tests.support.keyed import make_key
+from tests.support.waiting import eventually, eventually_answered
+
+
+async def _until_leader(client: KafkaClient, address: str) -> None:
+    async def leads() -> bool:
+        return await client.leader() == address
+
+    await eventually_answered(leads, f"leader at {address}")
+
+
+def test_regions_show_the_same_records_at_the_same_offsets() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        await eu.put(b"eu", partition=1)
+        assert await us.put(b"us for eu", partition=1) == -1
+        offset = await us.put(b"us", partition=5)
+        await brokers.converge()
+        assert await eu.read() == await us.read()
+        assert await eu.values(offsets={5: 0}) == [b"us for eu", b"us"]
+        assert await eu.offset(5) == offset + 1
+        ahead = (await eu.fetch({5: offset + 1_000}))[5]
+        assert (ahead["error_code"], ahead["high_watermark"]) == (Code.NONE, offset + 1_000)
+
+    play(scene, "eu", "us")
+
+
+@pytest.mark.slow
+def test_stand_in_leads_only_while_the_home_is_away() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, stand_in = await brokers.client("eu"), await brokers.client("us", home="eu")
+        member = await eu.join()
+        await eu.commit({0: await eu.put(b"read", b"unread") + 1}, member_id=member["member_id"],
+                        generation_id_or_member_epoch=member["generation_id"])  # fmt: skip
+        await brokers.converge()
+        assert await stand_in.leader() == address_of(brokers.node("eu"))
+        assert (await stand_in.produce([b"x"]))["error_code"] == Code.NOT_LEADER_OR_FOLLOWER
+        await brokers.fleet.stop(0, "eu")
+        await _until_leader(stand_in, address_of(brokers.node("us"), "eu"))
+        member = await stand_in.join()
+        assert stand_in.assigned == b"all"
+        assert await stand_in.values(offsets={0: (await stand_in.committed())[0]}) == [b"unread"]
+        await brokers.start("eu")
+        await stand_in.until_told(member, Code.NOT_COORDINATOR)
+        assert await stand_in.leader() == address_of(brokers.node("eu"))
+
+    play(scene, "eu", "us")
+
+
+def test_node_that_restarts_without_listener_is_no_broker() -> None:
+    async def scene(brokers: Brokers) -> None:
+        await brokers.fleet.stop(0, "eu")
+        eu = await brokers.fleet.start(0, "eu")
+        await eu.memory.space("team").stream("calls").publish("native")
+        await brokers.converge()
+        stand_in = await brokers.client("us", home="eu")
+        await _until_leader(stand_in, address_of(brokers.node("us"), "eu"))
+        assert await stand_in.values() == [b"native"]
+
+    play(scene, "eu", "us")
+
+
+@pytest.mark.slow
+def test_member_in_another_region_stands_by_until_the_group_is_free() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        await us.topic()
+        first, second = await eu.join(), await us.join()
+        assert (eu.assigned, us.assigned) == (b"all", NOTHING_ASSIGNED)
+        await eu.ask("LeaveGroup", 1, group_id="g", member_id=first["member_id"])
+        await us.until_told(second, Code.REBALANCE_IN_PROGRESS)
+        await us.join(member_id=second["member_id"])
+        assert us.assigned == b"all"
+        assert await eu.commit({0: 1}) == {Code.UNKNOWN_MEMBER_ID}
+        deleted = await eu.ask("DeleteGroups", groups_names=["g"])
+        assert deleted["results"][0]["error_code"] == Code.NON_EMPTY_GROUP
+
+    play(scene, "eu", "us")
+
+
+def test_group_that_begins_in_two_regions_at_once_works_in_one() -> None:
+    async def scene(brokers: Brokers) -> None:
+        clients = [await brokers.client("eu"), await brokers.client("us")]
+        await asyncio.gather(*[client.join() for client in clients])
+        assert {client.assigned for client in clients} == {b"all", NOTHING_ASSIGNED}
+
+    play(scene, "eu", "us")
+
+
+def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        first = await eu.put(b"a", b"b", b"c")
+        await brokers.converge()
+        brokers.node("us").peers.pause()
+        await eu.commit({0: first + 2, 1: 1})
+        await us.commit({0: first + 1, 1: 2})
+        for client in (eu, us):
+            await client.put(b"retried", producer=(7, 0, 0))
+        assert [len(await client.values()) for client in (eu, us)] == [4, 4]
+        brokers.node("us").peers.resume()
+        await brokers.converge()
+        assert await eu.read() == await us.read()
+        assert await eu.values() == [b"a", b"b", b"c", b"retried"]
+        assert await eu.committed() == await us.committed() == {0: first + 2, 1: 2, 2: 0, 3: 0}
+
+    play(scene, "eu", "us")
+
+
+def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        brokers.node("us").peers.pause()
+        for client in (eu, us):
+            await client.put(b"retried", producer=(7, 0, 0))
+        assert await us.offset(4) > 0
+        brokers.node("us").peers.resume()
+        await brokers.converge()
+        assert await us.values(offsets={4: 0}) == []
+        assert await us.offset(4) == await eu.offset(4) == 0
+        await us.commit({4: await us.put(b"end", partition=4) + 1})
+        async with await brokers.stream("us").subscribe("g") as native:
+            assert "retried" in [event.value for event in await native.take(10)]
+
+    play(scene, "eu", "us")
+
+
+def test_partitions_that_a_failover_fills_are_read_from_their_start() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        await eu.commit({0: await eu.put(b"read") + 1})
+        await us.put(b"new")
+        await brokers.converge()
+        assert await us.values(offsets=await us.committed(8)) == [b"new"]
+
+    play(scene, "eu", "us")
+
+
+def test_member_steps_back_only_from_an_offset_that_it_knows() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        await eu.topic()
+        await us.topic()
+        await eu.commit({0: 30})
+        await brokers.converge()
+        joined = await us.join()
+        member = {"member_id": joined["member_id"], "generation_id_or_member_epoch": 1}
+        for expected in (30, 20):
+            assert await us.commit({0: 20}, **member) == {Code.NONE}
+            assert (await us.committed())[0] == expected
+
+    play(scene, "eu", "us")
+
+
+def test_group_reads_a_new_writer_from_its_start() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu = await brokers.client()
+        await eu.commit({0: await eu.put(b"old") + 1})
+        us = await brokers.fleet.start(0, "us")
+        await us.memory.space("team").stream("calls").publish("new")
+        directory = service_of(brokers.node()).directory
+        await eventually(lambda: directory.has_numbers([us.memory.replica_id]), "number")
+        offsets = await eu.committed(8)
+        assert await eu.values(offsets={at: offsets[at] for at in range(4, 8)}) == [b"new"]
+
+    play(scene)
+
+
+def test_joined_node_serves_what_was_produced_and_committed_before() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu = await brokers.client()
+        await eu.commit({0: await eu.put(b"a", b"b") + 1})
+        await brokers.start("us")
+        us = await brokers.client("us")
+
+        async def has_all() -> bool:
+            return await us.values(offsets={0: (await us.committed())[0]}) == [b"b"]
+
+        await eventually_answered(has_all, "older events")
+
+    play(scene)
+
+
+@pytest.mark.slow
+def test_topic_with_two_regions_in_sync_waits_for_the_second() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, config = await brokers.client(), [{"name": "min.insync.replicas", "value": "2"}]
+        topic = {"name": TOPIC, "num_partitions": -1, "replication_factor": -1, "configs": config}
+        assert (await eu.ask("CreateTopics", topics=[topic]))["topics"][0]["error_code"] == 0
+        await brokers.fleet.stop(0, "us")
+        for _ in range(2):
+            answer = await eu.produce([b"a"], producer=(7, 0, 0))
+            assert answer["error_code"] == Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+        await brokers.start("us")
+
+        async def is_acknowledged() -> bool:
+            return not (await eu.produce([b"a"], producer=(7, 0, 0)))["error_code"]
+
+        await eventually_answered(is_acknowledged, "acknowledgement")
+        assert await eu.values() == [b"a"]
+
+    play(scene, "eu", "us")
+
+
+def test_nodes_of_one_region_share_the_buckets() -> None:
+    async def scene(brokers: Brokers) -> None:
+        await brokers.start("eu-2", region="eu")
+        clients = [await brokers.client(name) for name in ("eu", "eu-2")]
+        named = [[await client.leader(partition=at) for at in range(8)] for client in clients]
+        assert named[0] == named[1] == 2 * named[0][:4]
+        assert len(set(named[0])) == 2
+
+    play(scene)
+
+
+def test_node_that_awaits_its_state_answers_members_only_with_codes_that_clients_survive() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(b"a")
+        member = await client.join()
+        topics = [{"name": TOPIC, "partition_indexes": [0]}]
+        with patch.object(StateWait, "is_waiting", True):
+            answers = [
+                await client.ask("Heartbeat", **member),
+                await client.ask("SyncGroup", 3, **member),
+                await client.ask("LeaveGroup", 1, group_id="g", member_id=member["member_id"]),
+            ]
+            for version in (1, 3, 7):
+                fetched = await client.ask("OffsetFetch", version, group_id="g", topics=topics)
+                answers += fetched["topics"][0]["partitions"]
+        assert [one["error_code"] for one in answers] == [
+            Code.NONE, Code.REBALANCE_IN_PROGRESS, Code.UNKNOWN_MEMBER_ID,
+            *[Code.COORDINATOR_LOAD_IN_PROGRESS] * 3,
+        ]  # fmt: skip
+
+    play(scene)
+
+
+def test_silent_node_counts_as_dead_but_not_right_after_a_pause_of_the_observer() -> None:
+    async def scene(brokers: Brokers) -> None:
+        node, counts = brokers.node(), []
+        directory, resumed_us = service_of(node).directory, node.runtime.now_us() + 8_000_000
+        for step in range(3):
+            with patch.object(
+                type(node.runtime), "now_us", return_value=resumed_us + step * 600_000
+            ):
+                directory.refresh()
+            counts.append(len(directory.others))
+        assert counts == [1, 1, 0]
+
+    play(scene, "eu", "us")
+
+
+async def _shards(brokers: Brokers, *numbers: int) -> None:
+    """Tell the running nodes of each other's listeners, whose ports were not known at the start."""
+    listed = tuple(f"{one}={address_of(brokers.node(shard=one))}" for one in numbers)
+    for node in brokers.fleet.nodes.values():
+        kafka = node.settings.kafka.model_copy(update={"shards": listed})
+        node.settings = node.settings.model_copy(update={"kafka": kafka})
+
+
+def test_client_of_one_shard_reaches_topics_and_commits_of_all() -> None:
+    async def scene() -> None:
+        async with brokers_of() as brokers:
+            fleet = brokers.fleet
+            fleet.write_file({"": [0], "far": 1}, {one: fleet.site(one, ["eu"]) for one in (0, 1)})
+            for shard in (0, 1):
+                await fleet.start(shard, kafka__listen="127.0.0.1:0")
+            await fleet.until_recorded()
+            await _shards(brokers, 0, 1)
+            key = await make_key(await fleet.client(), "write", "far", "team")
+            addresses = [address_of(brokers.node(shard=one)) for one in (0, 1)]
+            near, far = [await brokers.connect(one, key) for one in addresses]
+            assert [await near.leader("far.calls"), await far.leader()] == addresses[::-1]
+            refused = await near.produce([b"x"], topic="far.calls")
+            assert refused["error_code"] == Code.NOT_LEADER_OR_FOLLOWER
+            offset = await far.put(b"x", topic="far.calls") + 1
+            assert await near.topics() == await far.topics() == ["far.calls", TOPIC]
+            found = await far.ask("FindCoordinator", 3, key="g")
+            assert f"{found['host']}:{found['port']}" == addresses[0]
+            assert await far.commit({0: offset}, topic="far.calls") == {Code.NOT_COORDINATOR}
+            assert await near.commit({0: offset}, topic="far.calls") == {Code.NONE}
+            assert (await near.committed(topic="far.calls"))[0] == offset
+            assert await brokers.node(shard=1).memory.space("far").stream("calls").lag("g") == 0
+            listed = [(await one.ask("ListGroups"))["groups"] for one in (near, far)]
+            assert [[one["group_id"] for one in groups] for groups in listed] == [["g"], []]
+            stranger = await brokers.connect(
+                addresses[0], await make_key(await fleet.client(), "write", "team")
+            )
+            assert await stranger.topics() == [TOPIC]
+            assert (await stranger.topic("far.calls"))["error_code"] != Code.NONE
+            deleted = await near.ask("DeleteGroups", groups_names=["g"])
+            assert deleted["results"][0]["error_code"] == Code.NONE
+            assert (await near.committed(topic="far.calls"))[0] == -1
+            await fleet.stop(1)
+            assert (await near.topic("far.calls"))["error_code"] == Code.LEADER_NOT_AVAILABLE
+            assert await near.commit({0: 1}, topic="far.calls") == {
+                Code.COORDINATOR_LOAD_IN_PROGRESS
+            }
+
+    asyncio.run(scene())
+
+
+@pytest.mark.slow
+def test_group_goes_on_at_the_same_offsets_after_a_split() -> None:
+    async def scene() -> None:
+        async with brokers_of() as brokers:
+            fleet = brokers.fleet
+            fleet.write_file({"": [0]}, {0: fleet.site(0, ["eu"])})
+            await brokers.start("eu")
+            await fleet.until_recorded()
+            old = await brokers.client()
+            await old.commit({0: await old.put(b"a", b"b") + 1})
+            split = await fleet.begin_split(0, 1, ("team",), whole=True)
+            await fleet.start(1, kafka__listen="127.0.0.1:0")
+            await fleet.finish_split(split)
+            await _shards(brokers, 0, 1)
+            old, heir = await brokers.client(), brokers.node(shard=1)
+            assert await old.leader() == address_of(heir)
+            directory = service_of(heir).directory
+            await eventually(lambda: directory.has_numbers([heir.memory.replica_id]), "number")
+            new = await brokers.connect(address_of(heir))
+            await new.put(b"c")
+            offsets = {at: max(one, 0) for at, one in (await old.committed(8)).items()}
+            assert await new.values(offsets=offsets) == [b"b", b"c"]
+
+    asyncio.run(scene())

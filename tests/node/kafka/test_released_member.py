@@ -1,0 +1,49 @@
+"""A node with a Kafka listener beside a member of a released version."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from crdtmem import connect
+from tests.compatibility.released_node import ReleasedNode
+from tests.compatibility.test_mixed_cluster import folder
+from tests.node.kafka.broker import KafkaClient
+from tests.support.capabilities import needs
+from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually_answered
+
+
+@pytest.mark.slow
+def test_released_member_reads_records_and_commits_and_is_a_writer(tmp_path: Path) -> None:
+    needs("releases")
+
+    async def scene(url: str, address: str) -> None:
+        async with await connect(url) as old, await KafkaClient.connect(address) as client:
+            stream = old.space("team").stream("calls")
+            await stream.publish("native")
+
+            async def has_both_writers() -> bool:
+                return len((await client.topic())["partitions"]) == 8
+
+            await eventually_answered(has_both_writers, "partitions of the released member")
+            await client.put(b'{"b": 1, "a": 2}')
+            offsets = dict.fromkeys(range(8), 0)
+            assert sorted(await client.values(offsets=offsets)) == [b"native", b'{"b": 1, "a": 2}']
+            await client.commit(offsets)
+            cursor = (await eventually_answered(stream.groups, "commit"))["g"]
+            assert [one.value for one in (await stream.read()).events] == [
+                "native",
+                {"a": 2, "b": 1},
+            ]
+            assert (await stream.read(after=cursor)).events == []
+
+    with (
+        ReleasedNode(folder(tmp_path, "old"), "--region=old", version="0.3.0") as old,
+        NodeProcess(
+            folder(tmp_path, "new"), f"--join={old.ready['listen']}", "--kafka=127.0.0.1:0"
+        ) as new,
+    ):
+        asyncio.run(scene(old.url, new.ready["kafka"]))

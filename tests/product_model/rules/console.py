@@ -1,0 +1,84 @@
+"""Rules for the console: its pages show what the model holds, and its forms change that."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import urlencode
+from urllib.request import Request, urlopen
+
+from crdtmem.node.http.pages.parts import path_to
+from tests.node.http.pages.page_reader import Page
+from tests.product_model.answers import outline
+from tests.product_model.calls import MEMORY
+from tests.product_model.doors.http import Http
+from tests.product_model.rules.facts import add_fact
+from tests.product_model.rules.work import add, check_tasks
+from tests.product_model.step import Step, rule
+from tests.support.waiting import wait_until
+
+
+def open_page(step: Step, path: str, **form: str) -> Page:
+    """Open a page of the step's node, or send its form; no page may show erased data."""
+    base = step.product.door(Http, step.region).http
+    sent = urlencode(form).encode() if form else None
+
+    def fetch() -> bytes:
+        # No form leads to a page that can be unfinished.
+        with urlopen(Request(base + path, sent, {"Origin": base}), timeout=60) as answer:
+            return b"" if "Refresh" in answer.headers else answer.read()
+
+    data = wait_until(fetch, f"finished page {path}")
+    step.product.trace.append(f"  page {path} {form or ''}")
+    page = Page(data, scripts=data.count(b"<script>"))
+    step.product.check_not_erased(page.text, f"the page {path}")
+    return page
+
+
+def _listed(step: Step, path: str | None, more: str) -> str:
+    """Return the text of a page and of those that follow it."""
+    text = ""
+    while path is not None:
+        page = open_page(step, path)
+        text, path = text + page.text, page.links.get(more)
+    return text
+
+
+@rule
+def read_console(step: Step) -> None:
+    """Open the pages of a space, and compare their counts and facts with the model."""
+    step.key, space = None, step.labels
+    add_fact(step, "The console is open.")
+    held = step.model.facts(space, step.user)
+    facts = _listed(step, path_to("facts", space, user=step.user), "Older facts")
+    for texts in held.values():
+        assert any(text[:40] in facts for text in texts) or " lives_in " in texts[0], (texts, facts)
+    summary = open_page(step, path_to("spaces", space)).text
+    counted = step.read(step.space.facts.count(everybody=True))
+    step.expect(step.read(MEMORY.call("contents", (space,)))["fact"], counted)
+    assert re.search(rf"\b{counted} facts .* {len(step.model.tasks[space])} tasks", summary), (
+        summary
+    )
+    for name in ("values", "files", "events", "runs", "tasks", "budgets"):
+        open_page(step, path_to(name, space))
+    for path in ("/", "/conflicts", "/work", "/budgets", "/access", "/access/audit", "/persons"):
+        open_page(step, path)
+    _listed(step, "/activity", "Older activity")
+    step.read(MEMORY.call("queues", (space,)), view=len)
+    step.read(MEMORY.call("activity", (space, 0, 0)), view=len)
+    step.read(MEMORY.call("load", ()), view=lambda _: None, role="operator")
+
+
+@rule
+def change_task_in_console(step: Step) -> None:
+    """Cancel a new task by its page, and perhaps retry it; the audit log has each change."""
+    step.key = None
+    name = add(step)
+    task = step.model.tasks[step.labels][name]
+    for do in step.one_of(("cancel",), ("cancel", "retry")):
+        open_page(step, path_to("tasks", step.labels, name), do=do)
+        step.cluster.settle()
+        task.state, task.was_retried = ("waiting", True) if do == "retry" else ("cancelled", False)
+        check_tasks(step, step.labels)
+        assert f"console: {do} task" in open_page(step, "/access/audit?words=console").text
+    step.write(MEMORY.call("record", ("settle", "space shop", "done")), role="operator")
+    step.read(MEMORY.call("api_keys", (True,)), view=outline, role="operator")

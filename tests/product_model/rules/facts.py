@@ -1,0 +1,258 @@
+"""Rules for facts, their conflicts and instructions, for recall and for prompts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtmem import LastEvents
+from crdtmem.api.facts.decision import DEFAULT_POLICY
+from tests.product_model.answers import differences
+from tests.product_model.calls import IT, MEMORY, items, plain, within
+from tests.product_model.doors.mcp import STREAM
+from tests.product_model.model import REMOVED, Model, Space
+from tests.product_model.step import Step, rule
+from tests.product_model.stories import ADDITIONS, changes_of
+
+
+def facts_of(step: Step, trust: int = 0) -> Any:
+    """Return the facts of the step's user, in a session of its author."""
+    session = MEMORY.session(author=step.author, **({"trust": trust} if trust else {}))
+    return session.space(*step.labels).facts.of(user=step.user)
+
+
+def compare_facts(step: Step, found: Any, model: Model, space: Space, user: str) -> None:
+    """Compare all facts of a user with a model: their ids and the texts of all their claims."""
+    shown = {fact.id: sorted({str(claim) for claim in fact.claims or [fact]}) for fact in found}
+    held = model.facts(space, user)
+    step.expect(shown, {name: sorted(set(texts)) for name, texts in held.items()})
+
+
+def check_facts(step: Step, space: Space, user: str) -> None:
+    found = step.read(MEMORY.space(*space).facts.of(user=user).get_all())
+    compare_facts(step, found, step.model, space, user)
+    compare_verdicts(found, step.model, space, user)
+
+
+def compare_verdicts(found: Any, model: Model, space: Space, user: str) -> None:
+    shown = {(fact.id, one.fact_id): one.relation for fact in found for one in fact.verdicts}
+    certain, possible = model.verdicts(space, user)
+    assert certain.items() <= shown.items() <= possible.items(), (certain, shown, possible)
+
+
+def note_fact(step: Step, fact_id: str, text: str, *, trust: int = 0, beside: bool = False) -> None:
+    write = step.written(text, "" if text == REMOVED else step.user, trust)
+    step.model.write(step.place("fact", fact_id, step.user), write, beside=beside)
+
+
+def _tagged(step: Step, statement: str) -> str:
+    # Recall would take a tag at the beginning for the subject of the statement.
+    return f"{statement} {step.text('fact', step.user)}"
+
+
+def add_fact(step: Step, statement: str, **said: Any) -> str:
+    text = _tagged(step, statement)
+    added = step.write(facts_of(step).add(text, **said))
+    assert added["action"] == ("update" if added["id"] in _held(step) else "add"), added
+    note_fact(step, added["id"], text)
+    return added["id"]
+
+
+def _held(step: Step) -> dict[str, list[str]]:
+    return step.model.facts(step.labels, step.user)
+
+
+def _plain_facts(step: Step) -> list[str]:
+    """Return the ids of the facts that are sentences; the rule ``disagree`` writes the others."""
+    return [name for name, texts in _held(step).items() if " lives_in " not in texts[0]]
+
+
+@rule
+def tell_a_change(step: Step) -> None:
+    """Add a statement and the later one that outdates it, then ask about them."""
+    change = step.one_of(*changes_of(step.user))
+    add_fact(step, change.before)
+    add_fact(step, change.after)
+    _ask(step, change.question)
+
+
+@rule
+def tell_an_addition(step: Step) -> None:
+    """Add a statement and a later one that adds to it; neither may count as replaced."""
+    told = step.one_of(*ADDITIONS)
+    pair = add_fact(step, told.before), add_fact(step, told.after)
+    hits = step.read(facts_of(step).recall(told.question)).hits
+    assert pair not in [(hit.instead_of, hit.fact.id) for hit in hits]
+    _ask(step, told.question)
+
+
+@rule
+def add_fact_with_details(step: Step) -> None:
+    details = {
+        "confidence": 0.75,
+        "source": "a call",
+        "tags": ["pinned"],
+        "metadata": {"page": 3},
+        "evidence": ["mail:17"],
+        "valid_at": "2025-03-01T12:00:00Z",
+        "invalid_at": "2125-03-01T12:00:00Z",
+        "ttl_ms": 86_400_000,
+    }
+    said = {name: value for name, value in details.items() if step.one_of(True, False)}
+    key = step.one_of({}, {"key": "diet"})
+    fact_id = add_fact(step, step.one_of(*changes_of(step.user)).after, **said, **key)
+    fact = step.read(facts_of(step).get(fact_id))
+    step.expect((fact.author, fact.about, fact.user), (step.author, (step.user,), step.user))
+    step.expect((fact.confidence, fact.source), (said.get("confidence"), said.get("source")))
+
+
+@rule
+def confirm_fact(step: Step) -> None:
+    """State a known fact again, perhaps as another author."""
+    text = _tagged(step, step.one_of(*changes_of(step.user)).before)
+    facts = step.one_of(facts_of(step), facts_of(step).decided_by(DEFAULT_POLICY))
+    fact_id = step.write(facts.add(text))["id"]
+    note_fact(step, fact_id, text)
+    step.key, step.author = None, step.one_of("ada", "bob")
+    again = step.write(facts_of(step).add(text))
+    step.expect((again["id"], again["action"]), (fact_id, "noop"))
+    note_fact(step, fact_id, text, beside=True)
+    assert step.author in step.read(facts_of(step).get(fact_id)).authors
+
+
+@rule
+def update_or_delete_fact(step: Step) -> None:
+    fact_id = step.one_of(*(_plain_facts(step) or [add_fact(step, "has a dog.")]))
+    if step.one_of(True, False):
+        text = _tagged(step, step.one_of(*changes_of(step.user)).after)
+        step.expect(step.write(facts_of(step).update(fact_id, text=text))["action"], "update")
+        note_fact(step, fact_id, text)
+    else:
+        by_filter = step.one_of(True, False)
+        facts = facts_of(step)
+        step.write(facts.delete_all(where={"id": fact_id}) if by_filter else facts.delete(fact_id))
+        note_fact(step, fact_id, REMOVED)
+    step.read(facts_of(step).get(fact_id))
+    step.read(facts_of(step).history(fact_id), may=step.gaps)
+    check_facts(step, step.labels, step.user)
+
+
+@rule
+def disagree(step: Step) -> None:
+    """Let an author of low trust contradict a trusted one; perhaps settle the conflict."""
+    trusted, other = step.text("fact", step.user), step.text("fact", step.user)
+    fact_id = step.write(facts_of(step, trust=1).set(step.user, "lives_in", trusted))["id"]
+    note_fact(step, fact_id, f"{step.user} lives_in {trusted}", trust=1)
+    before = step.cluster.settle()
+    step.key, step.author = None, "bob" if step.author == "ada" else "ada"
+    facts = facts_of(step)
+    step.write(facts.set(step.user, "lives_in", other))
+    note_fact(step, fact_id, f"{step.user} lives_in {other}")
+    (fact,) = step.read(facts.conflicts())
+    step.expect((fact.id, fact.contested), (fact_id, True))
+    feed = within(facts.disagreements(after=before), items(IT, 1))
+    ((opened,),) = step.read(feed)
+    step.expect((opened.kind, opened.id), ("opened", fact_id))
+    _ask(step, "Where does the user live?")
+    if step.one_of(True, False):
+        (claim,) = [claim for claim in fact.claims if claim.object == other]
+        step.write(facts_of(step, trust=1).resolve(fact_id, dot=claim.dot))
+        note_fact(step, fact_id, str(claim), trust=1)
+    check_facts(step, step.labels, step.user)
+
+
+@rule
+def change_instruction(step: Step) -> None:
+    """Add a fact under an instruction, and then outdate the instruction."""
+    instructions, texts = step.space.facts.instructions, step.model.instructions[step.labels]
+    step.key = None
+    for is_first in (True, False):
+        text = f"Answer in {len(texts) + 1} sentences."
+        version = step.write(instructions.write("triage", text))["version"]
+        texts.append(text)
+        if is_first:
+            fact_id = add_fact(step, "wants short answers.", instruction=("triage", version))
+    step.expect([one.text for one in step.read(instructions.versions("triage"))], texts)
+    step.expect(
+        step.read(instructions.current("triage")), step.read(instructions.require("triage"))
+    )
+    step.expect(step.read(instructions.names()), ["triage"])
+    drifted = [fact.id for fact in step.read(facts_of(step).drift())]
+    assert fact_id in drifted
+    found = step.read(facts_of(step).get_all(where=step.read(facts_of(step).drift_filter())))
+    step.expect([fact.id for fact in found], drifted)
+
+
+@rule
+def list_facts(step: Step) -> None:
+    facts, held = facts_of(step), _held(step)
+    compare_facts(step, step.read(items(facts.every())), step.model, step.labels, step.user)
+    step.expect(step.read(facts.count()), len(held))
+    step.expect(len(step.read(facts.get_all(limit=2))), min(2, len(held)))
+    for fact_id in _plain_facts(step)[:1]:
+        found = step.read(facts.search(held[fact_id][0].split()[-1]))
+        step.expect([fact.id for fact in found], [fact_id])
+
+
+@rule
+def ask(step: Step) -> None:
+    _ask(step, step.one_of(*changes_of(step.user)).question)
+
+
+def _ask(step: Step, question: str) -> None:
+    """Recall at every node, and assemble a prompt with the last events."""
+    facts, held = facts_of(step), _held(step)
+    asked = step.one_of({}, {}, {"count": 3}, {"weights": {"trust": 500, "confidence": 500}})
+    hits = step.read(facts.recall(question, **asked)).hits
+    assert bool(hits) == bool(held), (hits, held)
+    for hit in hits:
+        assert str(hit.fact) in held.get(hit.fact.id, ()), f"the model lacks {hit}"
+    for region in step.cluster.nodes:
+        there = step.product.embedded(facts.recall(question, **asked), region).hits
+        wrong = list(differences(_ranking(hits), _ranking(there)))
+        assert not wrong, f"{region} recalls otherwise than {step.region}: {wrong}"
+    events = step.read(step.space.stream(STREAM).view(LastEvents(5)))
+    budget = step.one_of(20, 400, 4_000)
+    with_events = step.one_of({}, {"events": events}, {"events": events})
+    check_prompt(step, facts.assemble(question, budget_tokens=budget, **with_events), budget)
+    check_whole_prompt(step, question, step.user)
+    _check_account(step, question, budget)
+
+
+def check_whole_prompt(step: Step, question: str, user: str) -> None:
+    """With room for all, a prompt says each fact of a user unless a verdict replaces or repeats it.
+
+    Whatever their wording, no other fact is called outdated.
+    """
+    facts = step.space.facts.of(user=user)
+    prompt = step.read(facts.assemble(question, budget_tokens=1_000_000, count=500))
+    _, verdicts = step.model.verdicts(step.labels, user)
+    judged = {name for (name, _), relation in verdicts.items() if relation != "replaces"}
+    for name, claims in step.model.facts(step.labels, user).items():
+        lines = [line for line in prompt.text.splitlines() if line[2:].startswith(tuple(claims))]
+        if name not in judged:
+            assert lines, f"{claims} has no line in {prompt.text}"
+            assert not all(line.endswith("outdated)") for line in lines), lines
+    for one in prompt.left_out:
+        assert (one.reason, one.id in judged) in (("replaced", True), ("same", True)), one
+    step.expect(prompt.degraded, "")
+
+
+def _check_account(step: Step, question: str, budget: int) -> None:
+    """Each hit is said by a prompt, or is listed once with a reason."""
+    hits = step.read(facts_of(step).recall(question, count=7)).hits
+    prompt = step.read(facts_of(step).assemble(question, budget_tokens=budget, count=7))
+    listed = [one.id for one in (*prompt.facts, *prompt.quoted, *prompt.left_out)]
+    step.expect(sorted(listed), sorted([hit.fact.id for hit in hits]))
+    assert prompt.cut or all(str(fact) in prompt.text for fact in (*prompt.facts, *prompt.quoted))
+
+
+def check_prompt(step: Step, assemble: Any, budget: int) -> None:
+    prompt = step.read(assemble)
+    assert prompt.tokens <= budget, prompt
+    for word, tag in step.model.tags_in(prompt.text).items():
+        if tag.is_undone:
+            step.product.report(f"undone {tag.origin} is in a prompt", f"{word} in {prompt.text}")
+
+
+def _ranking(hits: Any) -> Any:
+    return plain([(hit.fact.id, hit.score, hit.parts, hit.instead_of) for hit in hits])

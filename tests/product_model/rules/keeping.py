@@ -1,0 +1,96 @@
+"""Rules for what a user expects to stay: a correction, the labels of a fact, a trusted verdict."""
+
+from __future__ import annotations
+
+from crdtmem import SyncMemory
+from tests.product_model.calls import MEMORY
+from tests.product_model.model import REMOVED, Write
+from tests.product_model.product import DOORS
+from tests.product_model.rules.facts import check_facts, facts_of, note_fact
+from tests.product_model.rules.operation import bring_back, send_node_away
+from tests.product_model.step import Step, costly_rule, rule
+
+_ROOM = 64
+"""The number of facts on which one fact stores verdicts, as the manual states it."""
+
+
+@rule
+def repeat_a_corrected_sentence(step: Step) -> None:
+    """Add the first sentence of a corrected fact again: both stay, and each once."""
+    # Clients before 0.5.0 add the sentence to the corrected fact, as a competing claim.
+    step.doors = [door for door in step.doors if door in DOORS]
+    first = f"cannot eat nuts. {step.text('fact', step.user)}"
+    corrected, held = f"cannot eat nuts or shellfish. {step.text('fact', step.user)}", []
+    for _ in range(step.one_of(1, 2)):
+        fact_id = step.write(facts_of(step).add(first))["id"]
+        assert fact_id not in held, "the add has taken a corrected fact"
+        note_fact(step, fact_id, first)
+        text = f"{corrected} {step.text('fact', step.user)}"
+        step.write(facts_of(step).update(fact_id, text=text))
+        note_fact(step, fact_id, text)
+        held.append(fact_id)
+    step.key, step.author = None, step.one_of("ada", "bob")
+    again = step.write(facts_of(step).add(first))
+    step.expect((again["action"], again["id"] in held), ("add", False))
+    note_fact(step, again["id"], first)
+    if step.one_of(True, False):
+        step.write(facts_of(step).delete(held[0]))
+        note_fact(step, held[0], REMOVED)
+    repeated = step.write(facts_of(step).add(first))
+    step.expect((repeated["id"], repeated["action"]), (again["id"], "noop"))
+    check_facts(step, step.labels, step.user)
+
+
+@costly_rule
+def delete_beside_an_edit(step: Step) -> None:
+    """Delete a private fact while a node that is away edits it: it stays, and stays private."""
+    step.key = None
+    bring_back(step)
+    text, edited = (f"earns {sum_}. {step.text('fact', step.user)}" for sum_ in (61_000, 63_000))
+    labels = {"tags": ["private"], "metadata": {"team": "payroll"}}
+    fact_id = step.write(facts_of(step).add(text, **labels))["id"]
+    note_fact(step, fact_id, text)
+    send_node_away(step)
+    with SyncMemory.open(step.cluster.url(step.region)) as alone:
+        facts = alone.session(author="nomad").space(*step.labels).facts.of(user=step.user)
+        facts.update(fact_id, text=edited)
+    step.region, facts = min(step.cluster.nodes), facts_of(step)
+    step.write(step.one_of(facts.delete(fact_id), facts.delete_all(where={"id": fact_id})))
+    place = step.place("fact", fact_id, step.user)
+    seen = list(step.model.places[place])
+    note_fact(step, fact_id, REMOVED)
+    step.model.places[place].append(Write(edited, "nomad", step.user, 0, hides=seen))
+    bring_back(step)
+    fact = step.read(facts.get(fact_id))
+    step.expect((fact.text, list(fact.tags), fact.metadata), (edited, *labels.values()))
+    public = {"NOT": {"tags": {"contains": "private"}}}
+    prompt = step.read(facts.assemble("Who earns what?", budget_tokens=4_000, where=public))
+    assert edited not in prompt.text, prompt.text
+
+
+@rule
+def crowd_a_trusted_fact(step: Step) -> None:
+    """Let a guest relate its notes to a trusted fact: its author can still replace that fact.
+
+    The facts have a user of their own and are deleted at the end, so other rules meet none.
+    """
+    step.key, relation = None, step.one_of("compatible", "same", "conflicts")
+    memory, number = step.cluster.nodes[step.region].memory, len(step.product.step_times_us)
+    clerk = MEMORY.session(author="clerk", trust=5).space(*step.labels).facts.of(user="visitor")
+    old, new = (step.write(clerk.add(f"Refunds go to {one}-{number}."))["id"] for one in "ab")
+
+    async def crowd() -> None:
+        guest = memory.session(author="guest")
+        async with guest.transaction() as transaction:
+            facts = transaction.space(*step.labels).facts.of(user="visitor")
+            notes = [await facts.add(f"Note {at}.") for at in range(_ROOM)]
+        async with guest.transaction() as transaction:
+            facts = transaction.space(*step.labels).facts.of(user="visitor")
+            for note in notes:
+                await facts.relate(old, relation, note.id)
+
+    step.cluster.run(crowd)
+    step.write(clerk.relate(new, "replaces", old))
+    step.expect(step.read(clerk.verdict(new, old)).relation, "replaces")
+    assert len(step.product.embedded(clerk.get(old), step.region).verdicts) <= _ROOM
+    step.expect(step.write(clerk.delete_all())["deleted"], _ROOM + 2)

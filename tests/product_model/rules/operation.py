@@ -1,0 +1,258 @@
+"""Rules for what operators do: API keys, the key ring, nodes that stop, return, join and leave."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from crdtmem import NotCaughtUp, SyncMemory, attach_sync
+from tests.product_model.answers import as_json, outline
+from tests.product_model.calls import IT, MEMORY, items, within
+from tests.product_model.cluster import PATIENCE_MS
+from tests.product_model.doors.command import Command, run_command
+from tests.product_model.doors.mcp import STREAM
+from tests.product_model.model import Write
+from tests.product_model.product import Key
+from tests.product_model.rules.across import check_disks, check_everything
+from tests.product_model.rules.console import open_page
+from tests.product_model.step import AUTHORS, SHOP, Step, costly_rule, rule
+from tests.support.waiting import wait_until
+
+_KEYS = 3
+
+
+def _command(step: Step) -> Command:
+    return step.product.door(Command, step.region)
+
+
+# ------------------------------------------------------------------ keys
+
+
+@rule
+def make_key(step: Step) -> None:
+    """Create an API key for later steps; beyond three, revoke the oldest."""
+    role, author = step.one_of("read", "write", "write", "admin"), step.one_of(*AUTHORS)
+    wanted = {"name": "bot", "author": author, "role": role, "trust": 5, "spaces": (SHOP,)}
+    made = step.write(MEMORY.call("create_api_key", (wanted,)), role="operator")
+    keys = step.product.keys
+    keys.append(Key(made["id"], made["key"], role, author, SHOP))
+    if len(keys) > _KEYS:
+        revoke_key(step)
+    listed = step.read(MEMORY.call("api_keys", ()), view=outline)
+    assert {key.id for key in keys} <= {key["id"] for key in listed}
+
+
+@rule
+def revoke_key(step: Step) -> None:
+    """Revoke the oldest key: every door of every node then refuses what the key allowed."""
+    keys, shop = step.product.keys, MEMORY.space(*SHOP)
+    step.key = None
+    if not keys:
+        make_key(step)
+    # An open connection lasts a second longer.
+    step.product.close_doors()
+    step.write(MEMORY.call("revoke_api_key", (keys[0].id,)))
+    doors, region, step.key = step.doors, step.region, keys.pop(0)
+    step.doors = [door for door in doors if door.takes_keys]
+    for running in sorted(step.cluster.nodes):
+        step.region = running
+        step.refused(shop.facts.of(user=step.user).get_all(), "unauthenticated", role="read")
+    for call in (shop.put("city", "Rome"), shop.tasks.claim(timeout_ms=100)):
+        step.refused(call, "unauthenticated", role="read")
+    step.doors, step.region, step.key = doors, region, None
+
+
+@costly_rule
+def rotate_key_ring(step: Step) -> None:
+    bring_back(step)
+    step.key = None
+    before = step.read(MEMORY.call("keyring", ()), view=outline)["keys"]
+    _command(step).run("keyring", "rotate")
+    (after,) = step.read(MEMORY.call("keyring", ()), view=outline)["keys"]
+    assert after["key"] not in [one["key"] for one in before]
+
+
+@rule
+def inspect_node(step: Step) -> None:
+    """Ask what operators ask of a sound node."""
+    step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
+    for verb in ("status", "health", "members", "peers", "links"):
+        step.read(MEMORY.call(verb, ()), view=outline)
+    step.write(MEMORY.call("checkpoint", ()))
+    step.write(within(MEMORY.events("member_changes", ()), items(IT, 1)))
+    step.write(MEMORY.call("rescue", (None,)))
+    step.refused(MEMORY.call("rejoin", ()), "condition_failed")
+    command = _command(step)
+    step.expect(command.run("verify", deep=True)["sound"], True)
+    step.expect(command.run("rescue", "list")["writes"], [])
+    step.expect(command.run("index", "verify", "/".join(step.labels))["sound"], True)
+
+
+# ------------------------------------------------------------------ nodes
+
+
+def _start(step: Step, region: str) -> None:
+    """Start a node, and wait until it has fetched the events that a snapshot does not bring."""
+
+    def has_all_streams() -> bool:
+        # Searches and exports need every stream, also those of bridges, sessions and copies.
+        try:
+            step.product.embedded(MEMORY.mentions(about="nobody"), region)
+        except NotCaughtUp:
+            return False
+        return True
+
+    step.cluster.start(region)
+    wait_until(has_all_streams, "end of the fetching of older events")
+    for space in step.model.streams:
+        read = MEMORY.space(*space).stream(STREAM).read()
+        wait_until(lambda read=read: not step.product.embedded(read, region).lacking, "events")
+
+
+@rule
+def send_node_away(step: Step) -> None:
+    """Stop the node for some steps. Meanwhile a process on its machine counts in its store."""
+    product, region = step.product, step.region
+    if product.away:
+        bring_back(step)
+        return
+    # No writer gets its partitions while a member is away.
+    step.cluster.await_writers()
+    step.write(MEMORY.call("stop", ()), role="operator")
+    step.cluster.wait(step.cluster.nodes[region].stopping.is_set, f"stop of {region}")
+    product.close_doors()
+    step.cluster.stop(region)
+    product.away = region
+    # Only a store of SQLite can be shared.
+    is_shared, url = region not in step.cluster.schemas, step.cluster.url(region)
+    with attach_sync(url, timeout_ms=PATIENCE_MS) if is_shared else SyncMemory.open(url) as alone:
+        alone.session(author="nomad").space(*SHOP).counter("visits", grow_only=True).increment(100)
+
+
+@rule
+def bring_back(step: Step) -> None:
+    product = step.product
+    if not product.away:
+        return
+    step.region, product.away = product.away, ""
+    _start(step, step.region)
+    visits = step.place("g_counter", "visits")._replace(space=SHOP)
+    step.model.write(visits, Write(100, "nomad", "", 0), beside=True)
+    check_disks(step)
+    check_everything(step)
+
+
+@rule
+def back_up(step: Step) -> None:
+    file = step.product.folder / f"backup-{len(step.product.step_times_us)}.db"
+    _command(step).run("backup", file)
+    step.product.backups[step.region] = file
+
+
+@costly_rule
+def restore(step: Step) -> None:
+    """Lose the disk of a node, start it from its backup, and evict its former replica."""
+    product, cluster = step.product, step.cluster
+    bring_back(step)
+    if not product.backups:
+        back_up(step)
+    region = step.one_of(*sorted(product.backups))
+    former, store = cluster.nodes[region].memory.replica_id, cluster.store(region)
+    product.close_doors()
+    cluster.settle()
+    cluster.stop(region)
+    # The backup of a store on PostgreSQL is a file of SQLite, from which the node goes on.
+    if cluster.schemas.pop(region, None) is None:
+        _move_store(store, product.folder / "lost")
+    run_command("restore", product.backups[region], store)
+    _start(step, region)
+    product.has_gaps, step.key = True, None
+    step.region = step.one_of(*sorted(cluster.nodes.keys() - {region}))
+    step.write(MEMORY.call("evict", (former, False)))
+    _await_eviction(step, former)
+    for tasks in step.model.tasks.values():
+        for task in tasks.values():
+            task.home = "" if task.home == region else task.home
+    _reclaim_budgets(step)
+    step.region = region
+    check_disks(step)
+    check_everything(step)
+
+
+def _reclaim_budgets(step: Step) -> None:
+    """Take back the rights of the former replica, which has spent nothing that the others lack."""
+    stranded = step.read(MEMORY.call("stranded", ()), view=as_json)["stranded"]
+    if stranded and not step.cluster.is_sharded and step.one_of(True, False):
+        for path in [one for one in open_page(step, "/budgets").hrefs if "/reclaim?" in one]:
+            assert "stranded unit" in open_page(step, path).text
+            open_page(step, path, spent="0")
+        step.cluster.settle()
+    elif stranded:
+        reclaimed = _command(step).run("budgets", "reclaim", all=True, spent=0)
+        step.expect(reclaimed["returned"], stranded)
+        step.cluster.settle()
+    step.expect(step.read(MEMORY.call("stranded", ()), view=as_json)["stranded"], 0)
+
+
+def _move_store(store: Path, folder: Path) -> None:
+    folder.mkdir()
+    for path in [store, *store.parent.glob(f"{store.name}-*")]:
+        path.rename(folder / path.name)
+
+
+def _await_eviction(step: Step, replica: int) -> None:
+    def is_evicted() -> bool:
+        nodes = step.cluster.nodes.values()
+        return all(replica not in node.memory.engine.epoch.members for node in nodes)
+
+    step.cluster.wait(is_evicted, "eviction")
+    step.cluster.settle()
+
+
+@costly_rule
+def join_with_memories(step: Step) -> None:
+    """Invite a laptop that has a fact, a value and an event of its own; then let it leave."""
+    bring_back(step)
+    step.key, step.labels, step.author, step.person = None, ("laptop",), "nomad", step.user
+    folder = step.product.folder / "laptop"
+    folder.mkdir()
+    store, settings = folder / "memory.db", folder / "crdtmem.toml"
+    # A shard admits nodes of its own regions only.
+    region = step.region if step.cluster.is_sharded else "laptop"
+    settings.write_text(f'store = "sqlite:///{store}"\nregion = "{region}"\n')
+    fact, value, event = (step.text(f"joined {kind}") for kind in ("fact", "value", "event"))
+    with SyncMemory.open(store) as alone:
+        space = alone.session(author=step.author, about=step.user).space(*step.labels)
+        fact_id = space.facts.of(user=step.user).add(fact).id
+        space.put("plan", value)
+        asked = space.stream("diary").publish(event)
+        space.stream("diary").publish(event, answers=asked.dot)
+        times = [one.at_us for one in space.stream("diary").read().events]
+    line = step.write(MEMORY.call("invite", ((), 3_600_000)))["line"]
+    join = "join", line, "--listen=127.0.0.1:0", "--no-service", "--yes", "--json"
+    command = [sys.executable, "-m", "crdtmem", *join, f"--config={settings}"]
+    with (
+        (folder / "log").open("w") as log,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, cwd=folder) as laptop,
+    ):
+        try:
+            joined = json.loads(laptop.stdout.readline() or "{}")
+            # The last line comes first: the summary of a run shows only the start of a message.
+            log = (folder / "log").read_text().splitlines()
+            assert joined.get("copied") == 4, "\n".join([*reversed(log), str(joined)])
+            where = {"node": store.with_suffix(".sock"), "timeout_ms": PATIENCE_MS}
+            (status,) = run_command("status", **where)
+            run_command("leave", **where)
+        finally:
+            laptop.terminate()
+    step.cluster.settle()
+    _command(step).run("evict", status["replica"], exclude=True, yes=True)
+    _await_eviction(step, int(status["replica"], 16))
+    step.model.write(step.place("fact", fact_id, step.user), step.written(fact))
+    step.model.write(step.place("register", "plan"), step.written(value))
+    events = step.read(step.space.stream("diary").read()).events
+    kept = [(one.value, one.answers, one.at_us) for one in events]
+    step.expect(kept, [(event, "", times[0]), (event, events[0].dot, times[1])])
+    check_everything(step)

@@ -1,0 +1,94 @@
+"""Rules for spaces that keep their facts per user, and for the move of a space's facts there.
+
+The model knows neither: where a fact lies must change no answer. So these rules also look into the
+nodes, to make sure that the facts do lie in their users' spaces.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtmem import Policy
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.user_spaces import user_space
+from tests.product_model.calls import MEMORY, items, plain
+from tests.product_model.rules.facts import add_fact, check_facts, compare_facts
+from tests.product_model.rules.operation import bring_back
+from tests.product_model.step import Step, rule
+from tests.product_model.stories import PERSONS
+
+
+def _ids_in(step: Step, space: SpaceName) -> set[str]:
+    """Return the ids of the facts that the node of the step holds in one table."""
+
+    def ids() -> set[str]:
+        table = step.cluster.nodes[step.region].memory.engine.state.find(space, FACT)
+        return set() if table is None else set(table.view().slots)
+
+    return step.cluster.run(ids)
+
+
+def _per_user(step: Step) -> dict[str, Any]:
+    """Note that the step's space keeps its facts per user; return the fields of its policy."""
+    fields = {"below": False, **step.model.policy(step.labels), "facts_per_user": True}
+    step.model.policies[step.labels], step.product.has_new_policy = fields, True
+    return fields
+
+
+@rule
+def keep_facts_per_user(step: Step) -> None:
+    """Turn the setting on: a new fact lies in its user's space, and the older ones still show."""
+    step.key = None
+    step.write(step.space.set_policy(Policy(**_per_user(step))))
+    fact_id = add_fact(step, "collects stamps.")
+    assert fact_id in _ids_in(step, user_space(step.labels, step.user)) - _ids_in(step, step.labels)
+    assert step.labels in step.read(MEMORY.spaces())
+    assert user_space(step.labels, step.user) not in step.read(MEMORY.spaces())
+    check_facts(step, step.labels, step.user)
+
+
+@rule
+def list_everybody(step: Step) -> None:
+    """Ask about the facts of all users at once, and for a fact by its id alone."""
+    facts = step.space.facts
+    found = step.read(items(facts.every(everybody=True)))
+    for user in PERSONS:
+        own = [fact for fact in found if fact.user == user]
+        compare_facts(step, own, step.model, step.labels, user)
+    step.expect(step.read(facts.count(everybody=True)), len(found))
+    first = step.read(facts.get_all(everybody=True, limit=2))
+    step.expect([fact.id for fact in first], [fact.id for fact in found[:2]])
+    for fact in found[-1:]:
+        alone = step.read(facts.get(fact.id))
+        step.expect(plain(alone) | {"context": None}, plain(fact))
+
+
+def _answers(step: Step) -> Any:
+    """Return all facts of the step's space with their histories, which a move must not change."""
+    facts, ask = step.space.facts, step.product.embedded
+    found = ask(items(facts.every(everybody=True)), step.region)
+    histories = [ask(facts.history(fact.id), step.region).versions for fact in found]
+    return plain([found, histories])
+
+
+@rule
+def move_facts(step: Step) -> None:
+    """Move all facts of the space into their users' spaces; the move waits for every member."""
+    bring_back(step)
+    add_fact(step, "keeps bees.")
+    held = {user: step.model.facts(step.labels, user).keys() for user in PERSONS}
+    at_home = _ids_in(step, step.labels) & {name for names in held.values() for name in names}
+    before, had_policy = _answers(step), step.model.policy(step.labels).get("facts_per_user")
+    planned = step.read(MEMORY.move_facts(step.labels, dry_run=True), role="operator")
+    moved = step.write(MEMORY.move_facts(step.labels), role="operator")
+    if not had_policy:
+        _per_user(step)
+    step.expect((planned.moved, moved["moved"], moved["remaining"]), (len(at_home),) * 2 + (0,))
+    step.expect(_answers(step), before)
+    for region in step.cluster.nodes:
+        step.region = region
+        for user, names in held.items():
+            assert names <= _ids_in(step, user_space(step.labels, user))
+            assert not names & _ids_in(step, step.labels)
+    list_everybody(step)

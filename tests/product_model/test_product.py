@@ -1,0 +1,164 @@
+"""The product agrees with its model, through every door, and the model reaches all of it."""
+
+from __future__ import annotations
+
+import inspect
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import crdtmem
+from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.wire.verbs import VERBS
+from crdtmem.client.connection import NodeConnection as Connection
+from tests.product_model.answers import differences
+from tests.product_model.doors.kafka import Kafka
+from tests.product_model.doors.python import CALLED, Socket
+from tests.product_model.doors.released import released_doors
+from tests.product_model.known_faults import KNOWN_FAULTS
+from tests.product_model.machine import play, tour
+from tests.product_model.product import DOORS, Fault, Record
+from tests.product_model.step import COSTLY, RULES, SHOP
+from tests.support.capabilities import needs
+from tests.support.depth import deep
+from tests.support.store_places import shared_server
+
+REACHED_FROM_A_SPACE = (
+    "Space", "Facts", "Files", "Stream", "Subscription", "SharedSubscription", "Tasks", "Blob",
+    "Register", "Flag", "Counter", "BoundedCounter", "Set", "Map", "Log", "Document",
+)  # fmt: skip
+
+
+def public_methods() -> set[str]:
+    """Return the methods and properties of a space, and of all that it hands out."""
+    classes = [Instructions, *(getattr(crdtmem, name) for name in REACHED_FROM_A_SPACE)]
+    return {
+        f"{base.__name__}.{name}"
+        for kind in classes
+        for base in kind.__mro__
+        for name, member in vars(base).items()
+        if not name.startswith("_")
+        and (inspect.isfunction(member) or isinstance(member, property))
+        and inspect.getattr_static(kind, name) is member
+    }
+
+
+@pytest.fixture
+def verbs(monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """Return the verbs that clients have sent so far."""
+    sent: set[str] = set()
+
+    def noting(method: Any) -> Any:
+        def send(connection: Any, verb: str, *args: Any, **kwargs: Any) -> Any:
+            sent.add(verb)
+            return method(connection, verb, *args, **kwargs)
+
+        return send
+
+    for name in ("call", "events"):
+        monkeypatch.setattr(Connection, name, noting(getattr(Connection, name)))
+    return sent
+
+
+@pytest.mark.timeout(600)
+def test_product_agrees_with_its_model_after_each_rule() -> None:
+    record = Record(KNOWN_FAULTS)
+    play(record, tour(rounds=1))
+    assert record.answers.keys() == {door.name for door in DOORS}
+    assert record.packed > 50
+
+
+@pytest.mark.slow
+def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> None:
+    record = Record(KNOWN_FAULTS, [Socket])
+    CALLED.clear()
+    # Each rule takes its choices in turn, until it has used them all.
+    names = [name for name in RULES if name not in COSTLY for _ in range(7)]
+    play(record, [*names, *sorted(COSTLY)], labels=SHOP, key=None, turns=Counter())
+    play(Record(KNOWN_FAULTS, [Socket], shards=True), ["split_shard"])
+    lacking = sorted(VERBS.keys() - verbs) + sorted(public_methods() - CALLED)
+    assert not lacking, "add rules for these to tests/product_model/rules"
+    assert "Recollection.instead_of" in record.fields.filled()
+
+
+@pytest.mark.slow
+def test_product_agrees_with_its_model_on_three_shards_before_and_after_a_split() -> None:
+    record = Record(KNOWN_FAULTS, shards=True)
+    rules = [name for name in tour(rounds=1) if name != "split_shard"]
+    cheap = [name for name in rules if name not in COSTLY]
+    play(record, [*cheap, "split_shard", *rules])
+    assert record.answers.keys() == {door.name for door in DOORS}
+
+
+@pytest.mark.slow
+def test_released_clients_agree_with_the_model(tmp_path: Path) -> None:
+    needs("releases")
+    with released_doors(tmp_path) as released:
+        record = Record(KNOWN_FAULTS, [*DOORS, *released])
+        for seed in range(1, 1 + deep(1)):
+            play(record, tour(rounds=1, first_seed=seed), seed)
+    assert record.answers.keys() == {door.name for door in record.doors}
+
+
+@pytest.mark.slow
+def test_erased_person_leaves_postgresql_and_the_archive() -> None:
+    record = Record(KNOWN_FAULTS, [Socket], shared_server())
+    planting = "publish", "write_file", "add_task", "change_set", "archive_events"
+    names = [*planting, "erase", *planting, "send_node_away", "erase", "bring_back"]
+    play(record, names, labels=SHOP, key=None, person="kezia", user="kezia")
+
+
+@pytest.mark.slow
+def test_facts_keep_their_answers_through_a_move_an_undo_and_an_erasure() -> None:
+    record = Record(KNOWN_FAULTS, [Socket])
+    writing = ["tell_a_change", "confirm_fact", "disagree", "update_or_delete_fact", "look_back"]
+    names = [*writing, "keep_facts_per_user", *writing, "list_everybody", "move_facts", *writing]
+    names += ["export_and_import", "find_person", "undo", "list_everybody", "erase"]
+    play(record, names, labels=SHOP, key=None, turns=Counter())
+
+
+@pytest.mark.slow
+def test_bridges_bring_back_nothing_after_an_erasure_and_an_undo() -> None:
+    record = Record(KNOWN_FAULTS, [Socket], shared_server())
+    taking = ["take_row"] * 3 + ["take_unfit_row"] * 2
+    names = ["follow", "sync_session", *taking, "erase", "sync_session", *taking, "undo"]
+    names += [*taking, *["take_deletion"] * 3, *["damage_followed_rows"] * 4]
+    play(record, names, labels=SHOP, key=None, author="ada", user="kezia", turns=Counter())
+
+
+@pytest.mark.slow
+def test_kafka_group_passes_a_cut_and_skips_nothing_through_an_erasure() -> None:
+    names = ["produce_batch", "cut_stream", *["commit_offsets"] * 3, "consume", "set_stream_rule"]
+    names += ["produce_batch", "erase", "commit_offsets", "undo"]
+    fixed = {"labels": SHOP, "key": None, "region": "eu", "turns": Counter()}
+    play(Record(KNOWN_FAULTS, [Socket, Kafka]), names, **fixed)
+
+
+def _expected_to_fail(name: str) -> Any:
+    return pytest.param(name, marks=pytest.mark.xfail(raises=Fault, reason=name, strict=True))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [_expected_to_fail(name) for name in KNOWN_FAULTS])
+def test_known_fault_is_mended(name: str) -> None:
+    same = {"labels": SHOP, "author": "ada", "person": "kezia", "user": "kezia"}
+    server = shared_server() if "follow" in KNOWN_FAULTS[name] else None
+    record = Record(KNOWN_FAULTS.keys() - {name}, [Socket], server)
+    # The rules still draw some choices, and not each of them leads to the fault.
+    for seed in range(20):
+        play(record, KNOWN_FAULTS[name], seed, **same)
+
+
+def test_rules_of_known_faults_exist() -> None:
+    assert {name for names in KNOWN_FAULTS.values() for name in names} <= RULES.keys()
+
+
+@pytest.mark.parametrize(
+    ("expected", "found"),
+    [(1, 1.0), (1, True), ([1], (1,)), ([1], [1, 1]), ({"a": None}, {}), ({}, {"a": 0}), ("", b"")],
+)
+def test_answers_differ_in_a_type_or_a_field(expected: Any, found: Any) -> None:
+    assert list(differences({"x": [expected]}, {"x": [found]}))
+    assert not list(differences({"x": [expected]}, {"x": [expected]}))

@@ -1,0 +1,152 @@
+"""Single writes of several callers, staged together, end as if each had been staged alone."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdtmem.crdt.batch import decode_batch
+from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.errors import CrdtmemError
+from crdtmem.replica.staging.put_group import PutGroup
+from crdtmem.replica.staging.single import Put
+from crdtmem.replica.transaction import Committed, Transaction
+from crdtmem.runtime.executor import answer
+from tests.support.kernel_node import REGISTER, SPACE, KernelNode, operation, puts, settle
+
+PLACES = st.tuples(st.sampled_from([SPACE, ("plans",)]), st.sampled_from("abcdef"))
+WRITES = st.lists(
+    st.tuples(
+        PLACES,
+        st.one_of(st.integers(0, 5), st.just({"kind": "trip", "days": 3})),
+        st.sampled_from(["", "ana"]),
+        st.integers(0, 1),
+        st.sampled_from([None, b"one", b"two", b"three"]),
+    ),
+    max_size=12,
+)
+
+
+class Caller:
+    """The ticket of one write."""
+
+    def __init__(self) -> None:
+        self.outcome: Any = None
+
+    def done(self) -> bool:
+        return self.outcome is not None
+
+    def set_result(self, committed: Committed) -> None:
+        self.outcome = committed.first
+
+    def set_exception(self, error: CrdtmemError) -> None:
+        self.outcome = error.code
+
+
+def answer_all(callers: list[Caller], committed: Committed) -> None:
+    for dot, caller in enumerate(callers, committed.first):
+        caller.outcome = dot
+
+
+def submit(node: KernelNode, writes: list[Put]) -> list[Caller]:
+    """Queue writes as one group; return their tickets."""
+    group = PutGroup(answer_all, DEFAULT_LIMITS, 1_000)
+    callers = [Caller() for _ in writes]
+    for caller, write in zip(callers, writes, strict=True):
+        group.join(caller, write)
+    node.apply(node.replica.submit(group, group, node.now_us))
+    return callers
+
+
+def finish(node: KernelNode, *, fails: bool = False) -> None:
+    """Stage and commit what is queued, and answer the callers."""
+    if fails:
+        node.stage()
+        node.fail()
+    node.run()
+    for reply in node.replies.values():
+        if not isinstance(reply.ticket, int):
+            answer(reply)
+
+
+def put(key: str, value: Any, identity: bytes | None = None, space: Any = SPACE) -> Put:
+    return space, REGISTER, key, value, 20, "", 0, identity
+
+
+def content(node: KernelNode) -> list[Any]:
+    """Return all deltas that a node wrote, as other nodes read them, and their metadata."""
+    batches = [decode_batch(batch.data, known_fields=NESTED) for batch in node.written]
+    return [
+        (segment.space, delta, segment.stamp.author, segment.stamp.trust, segment.stamp.metadata)
+        for batch in batches
+        for segment in batch.segments
+        for delta in segment.deltas()
+    ]
+
+
+@given(st.lists(WRITES, max_size=3), WRITES)
+def test_group_of_puts_stages_what_single_transactions_do(
+    groups: list[list[Any]], elsewhere: list[Any]
+) -> None:
+    together, alone, other = KernelNode(1), KernelNode(1), KernelNode(2)
+    for (_, key), value, *_ in elsewhere:
+        # Concurrent values become siblings, which a group leaves to the general way.
+        other.put(key, value)
+        together.put(key, 0)
+        alone.put(key, 0)
+    for node in (together, alone):
+        node.join(other)
+    for writes in groups:
+        sealed = [
+            (space, REGISTER, key, value, 20, author, trust, identity)
+            for (space, key), value, author, trust, identity in writes
+        ]
+        callers = submit(together, sealed)
+        finish(together)
+        outcomes = []
+        for space, datatype, key, value, _, author, trust, identity in sealed:
+            transaction = Transaction(author=author, trust=trust, operation_id=identity)
+            transaction.put(space, datatype, key, value)
+            outcomes.append(alone.commit(transaction).first)
+        assert [caller.outcome for caller in callers] == outcomes
+    assert content(together) == content(alone)
+    assert together.digest == alone.digest
+    settle(together, other)
+    assert together.digest == other.digest
+    assert together.restarted().digest == together.digest
+
+
+def test_refused_put_leaves_its_neighbours_accepted_and_in_order() -> None:
+    node = KernelNode()
+    policy = Policy(quota_keys=1).as_value()
+    node.commit(operation("register", policy_key(SPACE), "set", policy, space=SYSTEM_SPACE))
+    callers = submit(node, [put("a", 1), put("b", 2), put("a", 3), put("c", 4, space=("free",))])
+    finish(node)
+    refused = [caller.outcome == "quota_exceeded" for caller in callers]
+    assert refused == [False, True, False, False]
+    assert node.value("a") == 3
+
+
+def test_group_whose_commit_failed_can_be_repeated_with_its_operation_ids() -> None:
+    node = KernelNode()
+    writes = [put("a", 1, b"first"), put("b", 2, b"second")]
+    failed = submit(node, writes)
+    finish(node, fails=True)
+    assert [caller.outcome for caller in failed] == ["store_failed"] * 2
+    again = submit(node, writes)
+    finish(node)
+    assert all(type(caller.outcome) is int for caller in again)
+    assert node.value("b") == 2
+
+
+def test_each_put_of_a_group_counts_in_the_queue() -> None:
+    node = KernelNode()
+    submit(node, [put("a", 1), put("b", 2), put("c", 3)])
+    node.submit(puts({"d": 4}))
+    assert node.replica.queues()["transactions"] == 4
+    node.run()
+    assert node.replica.queues()["transactions"] == 0

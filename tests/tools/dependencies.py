@@ -1,0 +1,41 @@
+"""Names, for each dependency, the test file that shows what it is used for.
+
+``.ci/run deep`` runs them with the oldest versions that ``pyproject.toml`` allows; as a program
+this prints them. ``tests/test_package.py`` compares the table with ``pyproject.toml``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+TESTS: Final[Mapping[str, str]] = {
+    "aiohttp": "tests/node/http/test_websocket.py",
+    "click": "tests/cli/test_members.py",
+    "cramjam": "tests/node/kafka/wire/test_records.py",
+    "cryptography": "tests/gossip/wire/test_sealed_streams.py",
+    "google-crc32c": "tests/node/kafka/wire/test_records.py",
+    "jinja2": "tests/node/http/pages/test_pages.py",
+    "jsonschema-rs": "tests/crdt/streams/test_rules.py",
+    "markupsafe": "tests/node/http/pages/test_pages.py",
+    "msgpack": "tests/crdt/test_codec.py",
+    "numpy": "tests/recall/test_vectors.py",
+    "openapi-pydantic": "tests/node/http/test_openapi.py",
+    "pathspec": "tests/cli/test_folder.py",
+    "prometheus-client": "tests/cli/test_probes.py",
+    "pycrdt": "tests/crdt/datatypes/test_yjs_updates.py",
+    "pydantic": "tests/node/http/test_problems.py",
+    "rich": "tests/cli/test_tables.py",
+    "safetensors": "tests/recall/embedders/test_embedders.py",
+    "scikit-learn": "tests/recall/embedders/test_embedders.py",
+    "sortedcontainers": "tests/replica/test_key_order.py",
+    "tokenizers": "tests/recall/embedders/test_embedders.py",
+    "tomlkit": "tests/cli/test_join.py",
+    "tzdata": "tests/api/streams/test_event_time.py",
+    "uvloop": "tests/node/test_node.py",
+    "wordllama": "tests/recall/embedders/test_embedders.py",
+    "zstandard": "tests/integrations/sessions/test_rollouts.py",
+}
+
+if __name__ == "__main__":
+    print(*sorted(set(TESTS.values())))
