@@ -10,6 +10,7 @@ that it uses is *internal*. A statement is internal if it
 The modules of ``HARNESS`` start nodes and memories. They may use anything, and stay as they are.
 In all other modules the internal statements become empty lines, so a module still loads after
 today's tree has changed an internal name, and a traceback has the line numbers of the release.
+The modules and folders that this file names are those of the last release.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import io
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -27,7 +28,7 @@ import pytest
 from tests.compatibility import expected_differences
 from tests.compatibility.expected_differences import LIST, Difference, read_differences
 from tests.compatibility.offered import PACKAGES
-from tests.compatibility.public_tests import Suite
+from tests.compatibility.public_tests import HARNESS, NOT_OF_THE_API, TOOLS, Suite
 from tests.compatibility.released_node import LAST_RELEASE, WHEELS
 from tests.integrations.__main__ import QUIET, install
 from tests.integrations.environments import environment_of
@@ -65,15 +66,40 @@ def unpack(checkout: Path, commit: str, home: Path) -> None:
     shutil.copy(checkout / "tests" / "compatibility" / LIST, home)
 
 
+def _with_imports_of(home: Path, source: str) -> str:
+    """Point a helper's imports from ``tests.support`` at the release's modules of those names."""
+
+    def in_release(found: re.Match[str]) -> str:
+        paths = sorted(home.glob(f"tests/**/{found[1]}.py"), key=lambda path: len(path.parts))
+        return ".".join(paths[0].relative_to(home).with_suffix("").parts) if paths else found[0]
+
+    return re.sub(r"\btests\.support\.(\w+)", in_release, source)
+
+
 def replace_helpers(checkout: Path, home: Path, listed: Sequence[Difference]) -> Iterator[str]:
     """Put today's helpers in the place of the listed ones; yield what is wrong with the entries."""
     for name in {name for difference in listed for name in difference.helpers}:
-        if not ((home / name).is_file() and (checkout / name).is_file()):
+        released, today = home / name, checkout / name
+        if not today.is_file():
+            today = checkout / "tests" / "support" / released.name
+        if not (released.is_file() and today.is_file()):
             yield f"the helper {name} is not in both versions"
-        elif (home / name).read_bytes() == (checkout / name).read_bytes():
+            continue
+        source = _with_imports_of(home, today.read_text(encoding="utf-8"))
+        if source == released.read_text(encoding="utf-8"):
             yield f"the helper {name} no longer differs"
         else:
-            shutil.copy(checkout / name, home / name)
+            released.write_text(source, encoding="utf-8")
+
+
+def missing_paths(checkout: Path, commit: str) -> list[str]:
+    """Return the paths that the choice of tests names, but that a release lacks."""
+    command = ["git", "ls-tree", "-r", "--name-only", commit]
+    held = subprocess.check_output(command, cwd=checkout, text=True).splitlines()
+    modules = [name.replace(".", "/") + ".py" for name in sorted(HARNESS | TOOLS)]
+    folders = [f"tests/{name}/" for name in sorted(NOT_OF_THE_API)]
+    named = [*QUICK, *_WAITING, *modules, *folders]
+    return [path for path in named if not any(name.startswith(path) for name in held)]
 
 
 def wrong_entries(suite: Suite, listed: Sequence[Difference]) -> Iterator[str]:
@@ -144,6 +170,9 @@ def main(arguments: Sequence[str], checkout: Path = ROOT) -> int:
             skipped = outcomes.Outcome(f"the tests of {LAST_RELEASE}", "skipped", reason)
             outcomes.write(known.outcomes, [skipped])
         return 0
+    if missing := missing_paths(checkout, commit):
+        print(f"{LAST_RELEASE} has no {', '.join(missing)}: name its own paths", file=sys.stderr)
+        return 1
     given += [f"--outcomes={known.outcomes.resolve()}"] if known.outcomes else []
     return 0 if run(checkout, LAST_RELEASE, commit, given, quick=known.quick) else 1
 

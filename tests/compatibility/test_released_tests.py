@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility import released_tests
+from tests.compatibility.expected_differences import Difference
 from tests.compatibility.public_tests import Suite
+from tests.compatibility.released_node import LAST_RELEASE, WHEELS
 from tests.support.capabilities import needs
 from tests.tools import outcomes
 
@@ -28,7 +30,7 @@ import subprocess
 import pytest
 from crdtmem import Memory, inner
 from tests.helpers import kernel, memory
-from tests.support.memories import opened
+from tests.memories import opened
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_public(number): assert Memory().double(number) == 2 * number
@@ -89,6 +91,34 @@ def test_checkout_without_history_is_reported_as_a_skip(
     assert [one.verdict for one in outcomes.read(tmp_path / "step")] == ["skipped"]
 
 
+def commit_release(folder: Path, files: dict[str, str]) -> None:
+    plant(folder, files)
+    git = ["git", "-C", folder, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    for command in (["init", "-q"], ["add", "."], ["commit", "-qm", "release"]):
+        subprocess.run([*git, *command], check=True)
+
+
+def test_command_fails_if_a_release_lacks_a_path_that_chooses_its_tests(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    needs("git")
+    commit_release(tmp_path, {"tests/conftest.py": ""})
+    monkeypatch.setitem(WHEELS, LAST_RELEASE, "HEAD")
+    assert released_tests.main([], tmp_path) == 1
+    printed = capsys.readouterr().err
+    assert released_tests.QUICK[0] in printed
+    assert "tests/conftest.py" not in printed
+
+
+def test_helper_that_has_moved_to_support_replaces_that_of_the_release(tmp_path: Path) -> None:
+    plant(tmp_path / "release", {"tests/facts/regions.py": "", "tests/node/inside.py": ""})
+    plant(tmp_path, {"tests/support/regions.py": "from tests.support.inside import run\n"})
+    listed = [Difference("A rename.", helpers=["tests/facts/regions.py"])]
+    assert [*released_tests.replace_helpers(tmp_path, tmp_path / "release", listed)] == []
+    replaced = (tmp_path / "release/tests/facts/regions.py").read_text()
+    assert replaced == "from tests.node.inside import run\n"
+
+
 def entry(*, reason: str = "Squares.", **names: list[str]) -> str:
     return f"[[difference]]\nreason = {reason!r}\n" + "".join(
         f"{k} = {v}\n" for k, v in names.items()
@@ -129,10 +159,7 @@ def test_run_passes_only_if_exactly_the_listed_tests_fail(
 ) -> None:
     needs("git")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    plant(tmp_path, PLANTED | {"crdtmem/__init__.py": PRODUCT.format("2 * number")})
-    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
-    for command in (["init", "-q"], ["add", "."], ["commit", "-qm", "release"]):
-        subprocess.run([*git, *command], check=True)
+    commit_release(tmp_path, PLANTED | {"crdtmem/__init__.py": PRODUCT.format("2 * number")})
     lists = {"1.0.txt": "Memory()", "differences.toml": listed}
     plant(tmp_path, today | {f"tests/compatibility/{name}": text for name, text in lists.items()})
     assert released_tests.run(tmp_path, "1.0", "HEAD", [], quick=False) == passes
