@@ -18,11 +18,10 @@ from collections.abc import (
     Awaitable,
     Callable,
     Collection,
-    Generator,
+    Coroutine,
     Iterable,
     Sequence,
 )
-from dataclasses import replace
 from functools import partial
 from itertools import islice
 from os import PathLike
@@ -33,81 +32,66 @@ from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.conflicts import open_conflicts
 from crdtmem.api.listing import keys_of
 from crdtmem.api.opening import Opening
-from crdtmem.api.places import AnyDatatype, AnySpace, code_of, listed, moment_us, space_name
+from crdtmem.api.places import (
+    AnyDatatype,
+    AnySpace,
+    code_of,
+    listed,
+    moment_us,
+    require_query,
+    space_name,
+)
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.span_summary import trace_calls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes.codes import FACT, LOG, REGISTER
-from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.datatypes.codes import LOG, REGISTER
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import (
-    AUDIT_SPACE,
-    ERASURES_SPACE,
     HIDDEN_SPACES,
-    POLICIES_BELOW,
-    SWITCH_FEATURES,
-    SYSTEM_SPACE,
-    Policy,
-    policy_key,
-    policy_space,
 )
-from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
-from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.timestamps import Moment
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import home_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine
-from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
 from crdtmem.history.time_travel import HistoryReader
 from crdtmem.history.timeline import history_gap
-from crdtmem.membership.deduplication import RETRY_PREFIX
-from crdtmem.membership.members import Epoch, require_features
+from crdtmem.local.former_names import BatchFeed as BatchFeed
+from crdtmem.local.former_names import FormerNames
+from crdtmem.local.reads import LocalReads
+from crdtmem.local.writes import RESERVED_IDS as RESERVED_IDS
+from crdtmem.local.writes import LocalWrites, answered
 from crdtmem.membership.node_info import NodeInfo
-from crdtmem.membership.rescue import RESCUE_PREFIX, LostWrite
+from crdtmem.membership.rescue import LostWrite
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.shared_vectors import SharedVectors
-from crdtmem.replica.changes import PublishedBatch
 from crdtmem.replica.facts.index import FactPage, FactQuery
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.held_names import forms_of_place
 from crdtmem.replica.log_page import check_page, page_of
-from crdtmem.replica.long_deletes import is_long_delete
 from crdtmem.replica.member_reading import check_member, member_of
 from crdtmem.replica.read_results import Conflict, Reading
-from crdtmem.replica.select.newest import SelectOrders
 from crdtmem.replica.select.selection import (
-    Page,
     Query,
-    Scan,
-    count_items,
-    select_by_key,
     spaces_below,
 )
-from crdtmem.replica.shard import Shard, require_one_tenant
-from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
-from crdtmem.replica.staging.put_group import PutGroup
-from crdtmem.replica.staging.quotas import only_removes, usage_of
-from crdtmem.replica.staging.single import Put
+from crdtmem.replica.shard import Shard
+from crdtmem.replica.staging.quotas import usage_of
 from crdtmem.replica.transaction import (
-    STEPS_AT_ONCE,
     Committed,
-    Operation,
     Transaction,
     WriteOptions,
     check_space,
 )
-from crdtmem.replica.wait_queue import needs_in_slices
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allowance import packing_for
-from crdtmem.runtime.asyncio_runtime import BatchQueue, Runtime
+from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import Feed, beyond_cuts, resumed
 from crdtmem.runtime.checkpoints import Checkpointer
-from crdtmem.runtime.long_deletes import delete_in_parts
 from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.rescue_writes import lost_writes, rescue_all
@@ -124,9 +108,7 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.versions import KeyHistory
-    from crdtmem.api.wire.queries import PlainPage
-    from crdtmem.replica.subjects.mentions import Mention, MentionQuery
-    from crdtmem.runtime.move_facts import Report
+    from crdtmem.replica.subjects.mentions import Mention
 
 T = TypeVar("T")
 
@@ -135,11 +117,16 @@ _KEYS_PER_SLICE = 20_000
 _RECORDS_PER_SLICE = 500
 _CONFLICTS_PER_SLICE = 10
 """Each may lie in another packed table."""
-RESERVED_IDS = (RETRY_PREFIX, RESCUE_PREFIX)
-"""The prefixes of operation ids that clients may not use."""
+_PLUMBING = frozenset({
+    "admission", "count_facts", "draw_number", "engine", "erasures_digest", "find_facts",
+    "histories", "local_reads", "local_writes", "now_us", "reader", "recall", "recall_indexer",
+    "runtime", "search_service", "services", "shared_vectors", "streams_with_key", "task_reads",
+    "traces", "turns", "written_keys", *(name for name in dir(FormerNames) if name[0] != "_"),
+})  # fmt: skip
+"""The attributes of a memory that are there for a node and for the API, not for programs."""
 
 
-class Memory(MemoryBase):
+class Memory(MemoryBase, FormerNames):
     """A full replica inside this process, with a store of its own.
 
     Open it with ``async with Memory.open(…) as memory``, and use it only on that event loop. It
@@ -154,7 +141,6 @@ class Memory(MemoryBase):
         # A node's limits on its clients' requests and on its memory; ``None`` when embedded.
         self.admission: AdmissionControl | None = None
         self.turns = Turns()
-        self._puts: PutGroup | None = None
         self.services = Services(runtime)
         self.histories = HistoryReader(runtime)
         self._events = EventReader(runtime, read_ahead=True)
@@ -163,7 +149,7 @@ class Memory(MemoryBase):
         self.shared_vectors = SharedVectors(runtime, self.recall_indexer)
         self.search_service = SearchService(runtime, self.recall_indexer)
         self.services.after_restart += [self._engine_replaced, self.recall_indexer.engine_replaced]
-        self._key_orders = SelectOrders()
+        self.local_writes, self.local_reads = LocalWrites(self), LocalReads(self)
         self._feeds_engine = runtime.engine
         self._feeds: WeakSet[Feed] = WeakSet()
         self._is_checking_erasures = False
@@ -172,6 +158,10 @@ class Memory(MemoryBase):
         self._locate_facts()
         self.engine.replica.on_shard.append(self._shard_changed)
         super().__init__(WriteOptions())
+
+    def __dir__(self) -> list[str]:
+        """Leave the plumbing out of what a shell or a notebook proposes."""
+        return [name for name in super().__dir__() if name not in _PLUMBING]
 
     @property
     def engine(self) -> Engine:
@@ -282,276 +272,21 @@ class Memory(MemoryBase):
     def draw_number(self) -> int:
         return secrets.randbits(64)
 
-    async def _commit(self, transaction: Transaction, options: WriteOptions) -> Committed:
-        self.seal(transaction)
-        if self.is_long(transaction):
-            committed, deadline_us = await self.written(transaction, options, sealed=True)
-        else:
-            # Most writes, without the coroutines that long ones need.
-            ticket: asyncio.Future[Committed] = self.runtime.ticket()
-            writer = id(asyncio.current_task())
-            deadline_us = self._queue_sealed(
-                ticket, transaction, options.timeout_ms, options.after, writer
-            )
-            committed = await ticket
-        if options.durability != "local":
-            await self.durable(committed.context, options.durability, deadline_us)
-        return committed
-
-    async def written(
-        self,
-        transaction: Transaction,
-        options: WriteOptions,
-        *,
-        until_us: int | None = None,
-        sealed: bool = False,
-    ) -> tuple[Committed, int]:
-        """Commit a transaction on this replica; return the outcome and the deadline of its waits.
-
-        Unlike ``commit``, it does not wait for other replicas: see ``durable``. Vectors of new
-        facts are committed with them if they are ready in time. A delete that takes several
-        transactions raises ``Overloaded`` after ``until_us``. Pass ``sealed`` after
-        ``seal_in_slices``.
-        """
-        if not sealed:
-            self.seal(transaction)
-        if self.is_long(transaction):
-            replica = self.engine.replica
-            for table, key in replica.log_orders.needed_by(replica.state, transaction.steps):
-                await self.turns.run(replica.log_orders.ready(table, key))
-            if is_long_delete(replica, transaction):
-                await self._await_needs(transaction, options)
-                self.seal(transaction)
-                committed = await delete_in_parts(self.runtime, transaction, until_us)
-                if committed is not None:
-                    return committed, self.runtime.now_us() + options.timeout_ms * 1_000
-            # The model adds vectors to the steps, and other names may be in use after a wait.
-            again = partial(self._submit_and_wait, transaction, sealed=False)
-            if self.shared_vectors.wants(transaction):
-                return await self.shared_vectors.write(transaction, options, again)
-            return await again(options)
-        return await self._submit_and_wait(transaction, options, sealed=True)
-
-    async def _submit_and_wait(
-        self, transaction: Transaction, options: WriteOptions, *, sealed: bool
-    ) -> tuple[Committed, int]:
-        ticket: asyncio.Future[Committed] = self.runtime.ticket()
-        deadline_us = self.submit(ticket, transaction, options, sealed=sealed)
-        return await ticket, deadline_us
-
-    def is_long(self, transaction: Transaction) -> bool:
-        """Return quickly whether a sealed transaction takes several turns of the event loop.
-
-        That is a delete that takes several transactions, the first pop from a long log, or a fact
-        that needs a vector.
-        """
-        if transaction.is_short:
-            return False
-        replica = self.engine.replica
-        return (
-            is_long_delete(replica, transaction)
-            or bool(replica.log_orders.needed_by(replica.state, transaction.steps))
-            or self.shared_vectors.wants(transaction)
-        )
-
-    async def _await_needs(self, transaction: Transaction, options: WriteOptions) -> None:
-        """Wait until the contexts that a transaction depends on have been joined."""
-        needs = await self.turns.run(needs_in_slices(transaction))
-        if options.after is not None:
-            needs.join(Context.of(options.after).vector)
-        await self.wait_for(Context(needs), timeout_ms=options.timeout_ms)
-
-    def submit(
-        self,
-        ticket: Any,
-        transaction: Transaction,
-        options: WriteOptions,
-        *,
-        sealed: bool = False,
-    ) -> int:
-        """Seal and queue a transaction; ``ticket`` gets the outcome once it is durable here.
-
-        A ticket has ``done``, ``set_result`` and ``set_exception``, like a future. Returns the
-        deadline of the transaction's waits, in microseconds. Raises the errors that are known at
-        once. ``options.durability`` is not awaited: see ``durable``.
-        """
-        if sealed:
-            self._require_writable(transaction)
-        else:
-            self.seal(transaction)
-        return self._queue_sealed(ticket, transaction, options.timeout_ms, options.after)
-
-    def put_together(
-        self, ticket: Any, put: Put, timeout_ms: int, answer: Callable[[list[Any], Committed], None]
-    ) -> None:
-        """Queue a sealed write, in one group with the other writes of this turn of the loop.
-
-        A node uses it for its clients' small writes. Once the group is durable, ``answer`` is
-        called with the tickets of all its writes and the outcome; an error is set on ``ticket``.
-        ``timeout_ms`` limits the wait. See ``PutGroup``.
-        """
-        group = self._puts
-        if group is None or group.is_full or group.timeout_ms != timeout_ms:
-            self._queue_puts()
-            group = self._puts = PutGroup(answer, self.limits, timeout_ms)
-            self.runtime.after(0, self._commit_gathered)
-        group.join(ticket, put)
-
-    def _commit_gathered(self) -> None:
-        self._queue_puts()
-        self.runtime.advance_now()
-
-    def _queue_puts(self) -> None:
-        """Queue the writes that ``put_together`` has gathered, ahead of any later transaction."""
-        group, self._puts = self._puts, None
-        if group is None:
-            return
-        try:
-            self.runtime.check_open()
-            if self.admission is not None:
-                self.admission.require_memory()
-            self._queue_sealed(group, group, group.timeout_ms)
-        except CrdtmemError as error:
-            group.set_exception(error)
-
-    def _queue_sealed(
-        self,
-        ticket: Any,
-        transaction: Transaction,
-        timeout_ms: int,
-        context: AnyContext | None = None,
-        writer: int = 0,
-    ) -> int:
-        """Queue a transaction sealed in this turn of the event loop; return its deadline."""
-        if self._puts is not None:
-            self._queue_puts()
-        runtime = self.runtime
-        now = runtime.now_us()
-        deadline_us = now + timeout_ms * 1_000
-        after = None if context is None else Context.of(context).vector
-        runtime.queued(
-            self.engine.submit(ticket, transaction, now, after=after, deadline_us=deadline_us),
-            writer,
-            now,
-        )
-        return deadline_us
-
-    def _require_writable(self, transaction: Transaction) -> None:
-        """Raise the error of a closed memory, a broken store, or a lack of memory."""
-        self.runtime.check_open()
-        admission = self.admission
-        if admission is not None and admission.full and not only_removes(transaction.steps):
-            admission.require_memory()
-
-    def seal(self, transaction: Transaction) -> None:
-        """Check a transaction and copy its values, so that the caller may change its own.
-
-        Spaces and keys get the Unicode form in which this replica already holds them. ``commit``
-        does all this by itself.
-
-        Raises first what refuses every write now: ``Closed``, the error of a failing store, or
-        ``Overloaded`` for lack of memory. Then raises ``InvalidValue`` or ``LimitExceeded`` for the
-        transaction, and ``ConditionFailed`` if it writes erased data again.
-        """
-        self._require_writable(transaction)
-        names = self.engine.replica.names
-        names.address(transaction)
-        self._check_system(transaction)
-        transaction.seal(self.limits)
-        self._check_sealed(transaction)
-
-    def _check_sealed(self, transaction: Transaction) -> None:
-        """Raise the errors of a sealed transaction that are known before it is staged."""
-        shard = self.engine.replica.shard
-        if shard is not None:
-            require_one_tenant(shard.map.placement, transaction)
-            if refusal := shard.refusal(transaction):
-                raise refusal
-        self._refuse_erased(transaction)
-        if transaction.operation_id is not None:
-            _require_free(transaction.operation_id)
+    def _commit(
+        self, transaction: Transaction, options: WriteOptions
+    ) -> Coroutine[Any, Any, Committed]:
+        return self.local_writes.commit(transaction, options)
 
     @property
     def _placement(self) -> Placement | None:
         shard = self.engine.replica.shard
         return None if shard is None else shard.map.placement
 
-    def of_this_shard(self, given: AnyContext) -> Context:
-        """Return a context without the writes that only other shards have. Internal."""
-        context, replica = Context.of(given), self.engine.replica
-        if replica.shard is None:
-            return context
-        return Context(replica.shard.lowered(context.vector, replica.state.vector))
-
     def _shard_changed(self, former: Shard | None) -> None:
         shard = self.engine.replica.shard
         if shard is not None and former is not None and former.map.placement != shard.map.placement:
             for feed in self._feeds:
                 feed.note_split(shard)
-
-    def _refuse_erased(self, transaction: Transaction) -> None:
-        """Raise ``ConditionFailed`` for a sealed transaction that writes erased data again.
-
-        If the transaction repeats a write of an erased author, it gets that author's pseudonym.
-        """
-        erased = self.engine.replica.erased
-        if not erased.erasures:
-            return
-        written = transaction.steps, self.engine.replica.state.vector
-        transaction.author = erased.author_for_reimport(transaction.author, *written)
-        found = erased.erasure_of_reimport(*written)
-        if found is not None:
-            raise ConditionFailed(
-                f"this was erased from the cluster: see the receipt {found.id}",
-                hint="leave it out; what is written anew about the person stays",
-                erasure=found.id,
-            )
-
-    def _check_system(self, transaction: Transaction) -> None:
-        """Refuse writes to crdtmem's own spaces, except for policies."""
-        for index, step in enumerate(transaction.steps):
-            if step.space == SYSTEM_SPACE:
-                transaction.steps[index] = _system_write(step, self.limits, self.engine.epoch)
-            elif step.space == AUDIT_SPACE:
-                raise InvalidValue("the audit log is written by nodes only", hint="read it")
-            elif step.space == ERASURES_SPACE:
-                raise InvalidValue("erasures are recorded by `erase` only", hint="call it")
-            elif step.datatype != FACT and type(step.space) is tuple and _is_of_user(step.space):
-                # Sealing admits this empty label, since the replica's own writes of facts have it.
-                check_space(step.space, self.limits)
-            elif (
-                step.datatype == StreamType.code and type(step) is Operation and step.name == "set"
-            ):
-                transaction.steps[index] = _rule_write(step, self.engine.epoch)
-
-    def seal_in_slices(self, transaction: Transaction) -> Generator[None, None, None]:
-        """Seal a transaction a slice at a time, after its names got the Unicode forms in use.
-
-        Submit it with ``sealed=True``, unless a step has changed since.
-        """
-        for first in range(0, len(transaction.steps), STEPS_AT_ONCE):
-            if first:
-                yield
-            self.engine.replica.names.address(transaction, first, STEPS_AT_ONCE)
-        self._check_system(transaction)
-        yield from transaction.seal_in_slices(self.limits)
-        self._check_sealed(transaction)
-        if is_worth_gathering(transaction):
-            yield from gather_in_slices(transaction)
-
-    async def durable(self, context: Context, durability: str, deadline_us: int) -> None:
-        """Wait until the writes that ``context`` covers have a ``durability`` of ``WriteOptions``.
-
-        Raises ``DurabilityTimeout`` at ``deadline_us``, in microseconds since 1970. The writes are
-        then still committed here, and go on replicating.
-        """
-        self.runtime.check_alive()
-        ticket: asyncio.Future[None] = self.runtime.ticket()
-        now = self.runtime.now_us()
-        self.runtime.apply(
-            self.engine.await_durability(ticket, context.vector, durability, now, deadline_us)
-        )
-        await self._answered(ticket)
 
     async def wait_for(self, context: AnyContext, *, timeout_ms: int = 10_000) -> Context:
         self.runtime.check_alive()
@@ -560,17 +295,9 @@ class Memory(MemoryBase):
         now = self.runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
         self.runtime.apply(self.engine.wait(ticket, wanted, now, deadline_us))
-        joined = await self._answered(ticket)
+        joined = await answered(self.runtime, ticket)
         # With the writes of other shards too: a client waits until the answer covers its question.
         return joined if self.engine.replica.shard is None else joined.merge(Context(wanted))
-
-    async def _answered(self, ticket: asyncio.Future[T]) -> T:
-        """Wait for the result of a ticket; a cancelled call frees the ticket's place."""
-        try:
-            return await ticket
-        except asyncio.CancelledError:
-            self.engine.forget(ticket)
-            raise
 
     async def read(
         self,
@@ -585,7 +312,7 @@ class Memory(MemoryBase):
         if type(space) is not tuple or type(datatype) is not int:
             space, datatype = space_name(space), code_of(datatype)
         if as_of is not None:
-            moment = self.of_this_shard(as_of)
+            moment = self.local_reads.of_this_shard(as_of)
             needed = moment if at_least is None else moment.merge(Context.of(at_least))
             await self._joined(needed, timeout_ms)
             read = partial(self.histories.read, vector=moment.vector)
@@ -656,7 +383,7 @@ class Memory(MemoryBase):
         selected = None if buckets is None else checked_buckets(buckets, last)
         if last is not None:
             return await self._events.latest(space, stream, last, key=key, order=order)
-        cursor = None if after is None else self.of_this_shard(after)
+        cursor = None if after is None else self.local_reads.of_this_shard(after)
         return await self._events.read(
             space,
             stream,
@@ -784,52 +511,18 @@ class Memory(MemoryBase):
         replica = self.engine.replica
         name = replica.names.space(space)
         if not reverse:
-            return await self._run_listing(replica.keys(name, datatype, now_us(), after, limit))
+            return await self.local_reads.run_listing(
+                replica.keys(name, datatype, now_us(), after, limit)
+            )
         work = replica.last_keys(name, datatype, now_us(), prefix=prefix, before=after, limit=limit)
-        return await self._run_listing(work)
-
-    async def _run_listing(self, work: Generator[None, None, T]) -> T:
-        """Run work that reads keys in order; build new orders of keys in the background."""
-        listed = await self.turns.run(work)
-        unbuilt = self.engine.replica.key_orders.unbuilt
-        while unbuilt:
-            self.runtime.spawn(self.turns.run_when_free(unbuilt.popitem()[1].catch_up()))
-        return listed
+        return await self.local_reads.run_listing(work)
 
     async def _select(self, query: Query) -> Selected:
-        items, after = await self.select_among(query)
+        items, after = await self.local_reads.select_among(query)
         return Selected([Item(*item) for item in items], after)
 
-    async def select_among(
-        self, query: Query, among: Callable[[SpaceName], bool] | None = None
-    ) -> Page:
-        """Return a page of items, only of spaces for which ``among`` is true."""
-        self.runtime.check_alive()
-        scan = Scan(self.engine.replica, query, now_us(), among)
-        if query.near is not None:
-            return await self.turns.run(self._orders().nearest.select(scan))
-        if query.newest:
-            return await self.turns.run(self._orders().newest.select(scan))
-        return await self._run_listing(select_by_key(scan))
-
     async def _count(self, query: Query) -> int:
-        return await self.count_among(query)
-
-    async def count_among(
-        self, query: Query, among: Callable[[SpaceName], bool] | None = None
-    ) -> int:
-        """Return the number of selected items, only of spaces for which ``among`` is true."""
-        self.runtime.check_alive()
-        scan = Scan(self.engine.replica, query, now_us(), among)
-        return await self.turns.run(count_items(scan))
-
-    def _orders(self) -> SelectOrders:
-        """Return the orders of keys, which follow the published batches from the first use on."""
-        if self._key_orders not in self.runtime.subscriptions:
-            # New, or cleared because the engine was replaced.
-            self._key_orders.forget()
-            self.runtime.subscriptions.append(self._key_orders)
-        return self._key_orders
+        return await self.local_reads.count_among(query)
 
     async def export(
         self, space: AnySpace | None = None, *, about: str = "", history: bool = False
@@ -839,43 +532,16 @@ class Memory(MemoryBase):
 
         self.runtime.check_alive()
         if about or history:
-            async for part in self.export_about(about, history=history, space=space):
+            async for part in self.local_reads.export_about(about, history=history, space=space):
                 for one in part:
                     yield one
             return
-        records = export_records(self.engine.replica, self._stored_name(space), now_us())
+        records = export_records(self.engine.replica, self.local_reads.stored_name(space), now_us())
         for number, record in enumerate(records, 1):
             if record is not None:
                 yield record
             if record is None or number % _RECORDS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-
-    async def export_about(
-        self,
-        about: str,
-        *,
-        history: bool,
-        space: SpaceName | None = None,
-        among: Callable[[SpaceName], bool] | None = None,
-    ) -> AsyncIterator[list[dict[str, Any]]]:
-        """Yield the records of ``export`` about the person ``about``, in lists.
-
-        ``history`` adds the overwritten and deleted versions. ``space`` limits the export to one
-        space, and ``among`` to the spaces for which it returns true.
-
-        Raises ``InvalidValue`` for an empty name, ``NotCaughtUp`` while this replica still fetches
-        older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
-        another member has a more complete history.
-        """
-        from crdtmem.runtime.subjects.export import export_subject
-
-        held = self._stored_name(space)
-        if history:
-            await self.histories.require_complete_history()
-        async for part in export_subject(
-            self.runtime, self.turns, about, history=history, space=held, among=among
-        ):
-            yield part
 
     async def spaces(self, *, prefix: AnySpace = (), system: bool = False) -> list[SpaceName]:
         self.runtime.check_alive()
@@ -905,26 +571,7 @@ class Memory(MemoryBase):
         from crdtmem.replica.subjects.mentions import MentionQuery, sources_of
 
         query = MentionQuery(about, author, words, moment_us(since) or 0, sources_of(based_on))
-        return await self.mentions_among(query, space_name(space))
-
-    async def mentions_among(
-        self,
-        query: MentionQuery,
-        space: SpaceName | None = None,
-        among: Callable[[SpaceName], bool] | None = None,
-    ) -> list[Mention]:
-        """Return the entries and events that match ``query``, as ``mentions`` does.
-
-        ``space`` limits the search to one space, and ``among`` to the spaces for which it returns
-        true. Raises ``NotCaughtUp`` while this replica still fetches older events, and
-        ``HistoryGap`` if it cannot read the archive.
-        """
-        from crdtmem.runtime.subjects.requests import find_events, find_mentions
-
-        self.runtime.check_alive()
-        name = None if space is None else self.engine.replica.names.space(space)
-        found = await find_mentions(self.runtime, self.turns, query, name, among)
-        return found + await find_events(self.runtime, query, name, among)
+        return await self.local_reads.mentions_among(query, space_name(space))
 
     async def erase(
         self,
@@ -958,37 +605,29 @@ class Memory(MemoryBase):
         return await signed_receipt(self.runtime, identity, subject)
 
     async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
+        require_query(query, FactQuery, "find_facts", "get_all()")
         self.runtime.check_alive()
-        replica = self.engine.replica
+        replica, space = self.engine.replica, space_name(space)
         return await self.turns.run(replica.find_facts(replica.names.space(space), query, now_us))
 
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""
+        require_query(query, FactQuery, "count_facts", "count()")
         self.runtime.check_alive()
-        replica = self.engine.replica
+        replica, space = self.engine.replica, space_name(space)
         return await self.turns.run(replica.count_facts(replica.names.space(space), query, now_us))
 
     async def recall(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
     ) -> RecallPage:
+        from crdtmem.api.facts.search_query import RecallQuery
         from crdtmem.api.wire.queries import decode_page
 
-        return decode_page(*await self.recall_plain(space, query, timeout_ms=timeout_ms))
-
-    async def recall_plain(
-        self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
-    ) -> PlainPage:
-        """Return the page of ``recall`` as plain values, in their form on the wire."""
-        if query.at_least is not None:
-            await self.wait_for(query.at_least, timeout_ms=timeout_ms)
-        space = self.engine.replica.names.space(space)
-        if query.as_of is not None:
-            from crdtmem.api.wire.queries import encode_page
-            from crdtmem.recall.search_past import recall_past
-
-            query = replace(query, as_of=self.of_this_shard(query.as_of))
-            return encode_page(await recall_past(self, self.recall_indexer, space, query))
-        return await self.search_service.answer(space, query)
+        require_query(query, RecallQuery, "recall", "recall(question)")
+        space = space_name(space)
+        return decode_page(
+            *await self.local_reads.recall_plain(space, query, timeout_ms=timeout_ms)
+        )
 
     async def move_facts(
         self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None
@@ -997,35 +636,20 @@ class Memory(MemoryBase):
             if progress is not None:
                 progress(moved, total, waiting_for)
 
-        return await self.move_reporting(space_name(space), report, dry_run=dry_run)
-
-    async def move_reporting(
-        self, space: SpaceName, report: Report, *, dry_run: bool
-    ) -> MovedFacts:
-        """Do what ``move_facts`` does, and await ``report`` with the progress."""
-        from crdtmem.runtime.move_facts import MoveRun
-
-        self.runtime.check_alive()
-        home = self.engine.replica.names.space(check_space(space, self.limits))
-        run = MoveRun(self.runtime, self.turns, self.admission, home)
-        return await (run.count() if dry_run else run.run(self, report))
+        return await self.local_reads.move_reporting(space_name(space), report, dry_run=dry_run)
 
     async def conflicts(
         self, space: AnySpace | None = None, *, merged: bool = False
     ) -> list[Conflict]:
         space = space_name(space)
         self.runtime.check_alive()
-        rows = self.engine.replica.conflicts(self._stored_name(space), now_us())
+        rows = self.engine.replica.conflicts(self.local_reads.stored_name(space), now_us())
         found: list[Conflict] = []
         for row in rows:
             found.append(Conflict(*row))
             if not len(found) % _CONFLICTS_PER_SLICE:
                 await asyncio.sleep(0)
         return found if merged else list(open_conflicts(found))
-
-    def _stored_name(self, space: SpaceName | None) -> SpaceName | None:
-        """Return a space's name in the Unicode form in use; ``None`` still means all spaces."""
-        return None if space is None else self.engine.replica.names.space(space)
 
     async def set_aside(self) -> list[LostWrite]:
         """Return the quarantined writes of this store, each with its dot and its state.
@@ -1139,7 +763,7 @@ class Memory(MemoryBase):
         redacted: bool = False,
     ) -> Feed:
         space = space_name(space)
-        begin = None if after is None else self.of_this_shard(after)
+        begin = None if after is None else self.local_reads.of_this_shard(after)
         explain = self.histories.explain
         feed = Feed(self.runtime, space, begin, limit_batches, prolonged, redacted, explain)
         self._feeds.add(feed)
@@ -1159,54 +783,6 @@ class Memory(MemoryBase):
                 before.replica.state.vector, self._feeds_engine.replica.state.vector
             )
 
-    def subscribe(self, limit_batches: int = 10_000) -> BatchFeed:
-        """Return a bounded queue of the batches published from now on.
-
-        It drops batches when it is full; a feed of ``changes`` does not.
-        """
-        return BatchFeed(self.listen(limit_batches))
-
-    def unsubscribe(self, feed: BatchFeed) -> None:
-        """End a subscription of ``subscribe``."""
-        self.stop_listening(feed.subscription)
-
-    def listen(self, limit_batches: int) -> BatchQueue:
-        """Begin a subscription to the joined batches themselves, which must not be changed."""
-        subscription = BatchQueue(limit_batches)
-        self.runtime.subscriptions.append(subscription)
-        return subscription
-
-    def stop_listening(self, subscription: BatchQueue) -> None:
-        """End a subscription."""
-        if subscription in self.runtime.subscriptions:
-            self.runtime.subscriptions.remove(subscription)
-
-
-class BatchFeed:
-    """A bounded queue of published batches, for one consumer: see ``BatchQueue``."""
-
-    __slots__ = ("subscription",)
-
-    def __init__(self, subscription: BatchQueue) -> None:
-        self.subscription = subscription
-
-    @property
-    def missed(self) -> int:
-        """The number of deltas that were dropped because the queue was full."""
-        return self.subscription.missed
-
-    async def next(self) -> PublishedBatch:
-        """Wait for the next published batch; raises ``Closed`` after the last one."""
-        return PublishedBatch(await self.subscription.next())
-
-    def pending(self) -> list[PublishedBatch]:
-        """Remove and return all queued batches."""
-        return [PublishedBatch(batch) for batch in self.subscription.pending()]
-
-    def close(self) -> None:
-        """End the feed: ``next`` raises ``Closed`` after the queued batches."""
-        self.subscription.close()
-
 
 async def _read_any_form(
     ask: Callable[[SpaceName, int, str], Awaitable[T]],
@@ -1222,60 +798,3 @@ async def _read_any_form(
             if is_held(found := await ask(name, datatype, text)):
                 return found
     return first
-
-
-def _is_of_user(space: tuple[Any, ...]) -> bool:
-    """Return whether a name that is not checked yet is that of a user's space."""
-    return bool(space) and type(space[-1]) is str and is_user_space(space)
-
-
-def _require_free(operation_id: bytes) -> None:
-    """Refuse operation ids with a prefix that crdtmem reserves for its own transactions."""
-    if operation_id.startswith(RESERVED_IDS):
-        raise InvalidValue(
-            f"the operation id {operation_id!r:.80} is reserved: clients do not use its prefix",
-            hint="draw 16 random bytes once per operation, and keep them for its retries",
-        )
-
-
-def _rule_write(step: Operation, epoch: Epoch) -> Operation:
-    """Return ``step``, changed so that all members check a stream's rule in the same way.
-
-    Raises ``ConditionFailed`` for a rule that asks for terms which some members would misread.
-    """
-    name, rule = step.arguments if len(step.arguments) == 2 else ("", {})
-    if type(name) is not str or not name.startswith(RULE):
-        return step
-    rule, needed = with_readable_terms(rule, lambda feature: not epoch.lacking([feature]))
-    require_features(epoch, needed)
-    return replace(step, arguments=(name, rule))
-
-
-def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
-    """Return a write of the system space in the form that every member can read.
-
-    Raises ``InvalidValue`` for any write but that of a whole policy under its own key, and
-    ``ConditionFailed`` for a policy that some members cannot read.
-    """
-    if type(step) is Operation and step.datatype == REGISTER:
-        space = policy_space(step.key)
-        is_named = space is not None and policy_key(check_space(space, limits)) == step.key
-        if is_named and step.name == "delete":
-            return step
-        if is_named and step.name == "set" and len(step.arguments) == 1:
-            policy = Policy.from_value(step.arguments[0])
-            # Only local writes are refused; policies of other nodes are always joined.
-            needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}
-            needed |= {
-                feature for name, feature in SWITCH_FEATURES.items() if getattr(policy, name)
-            }
-            require_features(epoch, needed)
-            if not epoch.lacking([BY_TRUST]):
-                policy = policy.reading_by_trust()
-            if epoch.lacking([POLICIES_BELOW]):
-                policy = replace(policy, below=False)
-            return replace(step, arguments=(policy.as_stored(),))
-    raise InvalidValue(
-        "the system space is written through policies and membership only",
-        hint="use space.set_policy, or 'crdtmem evict'",
-    )

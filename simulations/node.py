@@ -559,7 +559,7 @@ class Machine(Computer):
         after: Any = None,
         wait_us: int = 0,
     ) -> None:
-        """Submit a transaction to the node, like ``Memory.submit``."""
+        """Submit a transaction to the node, like ``LocalWrites.submit``."""
         executor = self.executor
         if executor is None:
             answered(None, Overloaded("the node is down"))

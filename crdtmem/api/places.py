@@ -70,6 +70,15 @@ def page_size(limit: int | None, what: str) -> int | None:
     return limit
 
 
+def require_query(query: object, kind: type, method: str, instead: str) -> None:
+    """Raise ``InvalidValue`` if a program has called ``method`` in place of that of ``Facts``."""
+    if not isinstance(query, kind):
+        raise InvalidValue(
+            f"memory.{method} is internal and takes a {kind.__name__}, not {query!r:.60}",
+            hint=f'use space.facts: memory.space("team").facts.of(user="alice").{instead}',
+        )
+
+
 def listed(values: Iterable[Any], what: str) -> list[Any]:
     """Return several values as a list. Raises ``InvalidValue`` for a text, bytes or a mapping."""
     if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):

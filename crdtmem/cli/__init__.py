@@ -58,69 +58,84 @@ class CommandEntry(NamedTuple):
     summary: str
 
 
-COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
-    {
+_GROUPS: Final = {
+    "Begin": {
         "demo": CommandEntry(
             "crdtmem.cli.demo.command", "Run three regions, cut a link, and compare them."
         ),
         "node": CommandEntry("crdtmem.cli.node", "Run a node in the foreground."),
         "console": CommandEntry("crdtmem.cli.console", "Open the pages of a store in a browser."),
+        "invite": CommandEntry("crdtmem.cli.join", "Print a line that lets a machine join."),
+        "join": CommandEntry("crdtmem.cli.join", "Join the cluster that a line invites to."),
+        "status": CommandEntry("crdtmem.cli.status", "Show the state and the load of a node."),
+    },
+    "Facts": {
+        "facts": CommandEntry("crdtmem.cli.facts", "Add and find facts, and settle conflicts."),
+        "recall": CommandEntry("crdtmem.cli.recall", "Search facts by a question, with scores."),
+        "conflicts": CommandEntry("crdtmem.cli.conflicts", "List values that compete."),
+        "judge": CommandEntry(
+            "crdtmem.cli.judge", "Let a model find facts that contradict others."
+        ),
+        "drift": CommandEntry("crdtmem.cli.facts", "List facts of instructions that changed."),
+        "index": CommandEntry("crdtmem.cli.recall", "Show, verify or rebuild recall's indexes."),
+    },
+    "Data": {
         "get": CommandEntry("crdtmem.cli.values", "Read one key."),
         "set": CommandEntry("crdtmem.cli.values", "Write one key."),
         "list": CommandEntry("crdtmem.cli.list_keys", "List the spaces, or the keys of one."),
         "select": CommandEntry("crdtmem.cli.select", "Find items in many spaces by their values."),
-        "conflicts": CommandEntry("crdtmem.cli.conflicts", "List values that compete."),
         "history": CommandEntry("crdtmem.cli.history", "List every write of one key, in order."),
-        "undo": CommandEntry("crdtmem.cli.undo", "Take back what one author wrote."),
+        "changes": CommandEntry("crdtmem.cli.changes", "Print changes, or follow them."),
         "stream": CommandEntry("crdtmem.cli.streams", "Publish events, and read or follow them."),
-        "tasks": CommandEntry("crdtmem.cli.tasks", "Hand out tasks, and claim and finish them."),
         "files": CommandEntry("crdtmem.cli.files", "List and read files, now or in the past."),
-        "folder": CommandEntry("crdtmem.cli.folder", "Keep a local folder and a space equal."),
-        "sessions": CommandEntry(
-            "crdtmem.cli.sessions", "Go on with an agent's sessions on all machines."
-        ),
-        "facts": CommandEntry("crdtmem.cli.facts", "Add and find facts, and settle conflicts."),
-        "drift": CommandEntry("crdtmem.cli.facts", "List facts of instructions that changed."),
-        "judge": CommandEntry(
-            "crdtmem.cli.judge", "Let a model find facts that contradict others."
-        ),
-        "recall": CommandEntry("crdtmem.cli.recall", "Search facts by a question, with scores."),
-        "index": CommandEntry("crdtmem.cli.recall", "Show, verify or rebuild recall's indexes."),
-        "mcp": CommandEntry("crdtmem.cli.mcp", "Serve a memory to Claude Code, Codex and others."),
-        "register": CommandEntry("crdtmem.cli.register", "Add crdtmem to an agent's settings."),
-        "policy": CommandEntry("crdtmem.cli.policy", "Show or change a space's policy and quotas."),
-        "usage": CommandEntry("crdtmem.cli.usage", "Show how much a space holds, and its quotas."),
-        "subject": CommandEntry("crdtmem.cli.subjects", "List all that is held about a person."),
-        "erase": CommandEntry("crdtmem.cli.subjects", "Erase the data of a person everywhere."),
-        "receipt": CommandEntry("crdtmem.cli.subjects", "Print or check the proof of an erasure."),
         "import": CommandEntry("crdtmem.cli.import_files", "Write the events of files."),
         "export": CommandEntry("crdtmem.cli.export", "Write all live entries as JSON lines."),
         "bridge": CommandEntry(
             "crdtmem.cli.bridge", "Keep PostgreSQL or another system equal to a memory."
         ),
-        "changes": CommandEntry("crdtmem.cli.changes", "Print changes, or follow them."),
-        "status": CommandEntry("crdtmem.cli.status", "Show the state and the load of a node."),
-        "doctor": CommandEntry("crdtmem.cli.doctor", "List a node's problems with their remedies."),
-        "verify": CommandEntry("crdtmem.cli.status", "Check everything that a node has stored."),
-        "backup": CommandEntry("crdtmem.cli.backup", "Copy a running node's store."),
-        "restore": CommandEntry("crdtmem.cli.backup", "Create a new store from a backup."),
-        "downgrade": CommandEntry("crdtmem.cli.backup", "Let version 0.4.0 open a store again."),
-        "rescue": CommandEntry("crdtmem.cli.rescue", "List or re-apply writes beyond a cut."),
-        "budgets": CommandEntry("crdtmem.cli.budgets", "Take back the budgets of lost nodes."),
+        "policy": CommandEntry("crdtmem.cli.policy", "Show or change a space's policy and quotas."),
+        "usage": CommandEntry("crdtmem.cli.usage", "Show how much a space holds, and its quotas."),
+        "subject": CommandEntry("crdtmem.cli.subjects", "List all that is held about a person."),
+        "erase": CommandEntry("crdtmem.cli.subjects", "Erase the data of a person everywhere."),
+        "receipt": CommandEntry("crdtmem.cli.subjects", "Print or check the proof of an erasure."),
+    },
+    "Agents": {
+        "register": CommandEntry("crdtmem.cli.register", "Add crdtmem to an agent's settings."),
+        "mcp": CommandEntry("crdtmem.cli.mcp", "Serve a memory to Claude Code, Codex and others."),
+        "tasks": CommandEntry("crdtmem.cli.tasks", "Hand out tasks, and claim and finish them."),
+        "folder": CommandEntry("crdtmem.cli.folder", "Keep a local folder and a space equal."),
+        "sessions": CommandEntry(
+            "crdtmem.cli.sessions", "Go on with an agent's sessions on all machines."
+        ),
+        "undo": CommandEntry("crdtmem.cli.undo", "Take back what one author wrote."),
+    },
+    "Cluster": {
         "members": CommandEntry("crdtmem.cli.members", "Show the members of the cluster."),
         "shards": CommandEntry(
             "crdtmem.cli.shards.command", "Run, show and split the shards of a memory."
         ),
-        "invite": CommandEntry("crdtmem.cli.join", "Print a line that lets a machine join."),
-        "join": CommandEntry("crdtmem.cli.join", "Join the cluster that a line invites to."),
         "leave": CommandEntry("crdtmem.cli.members", "Stop a node once others have its changes."),
         "evict": CommandEntry("crdtmem.cli.rescue", "Evict a member for good."),
-        "rejoin": CommandEntry("crdtmem.cli.rescue", "Rejoin the cluster that evicted this node."),
         "keys": CommandEntry("crdtmem.cli.keys", "Create, list and revoke clients' API keys."),
-        "audit": CommandEntry("crdtmem.cli.keys", "Show the audit log of the cluster."),
         "keyring": CommandEntry("crdtmem.cli.keyring", "Create a key ring, or rotate its keys."),
+        "audit": CommandEntry("crdtmem.cli.keys", "Show the audit log of the cluster."),
         "config": CommandEntry("crdtmem.cli.config", "Check and explain the settings."),
-    }
+        "backup": CommandEntry("crdtmem.cli.backup", "Copy a running node's store."),
+    },
+    "Repair": {
+        "doctor": CommandEntry("crdtmem.cli.doctor", "List a node's problems with their remedies."),
+        "verify": CommandEntry("crdtmem.cli.status", "Check everything that a node has stored."),
+        "restore": CommandEntry("crdtmem.cli.backup", "Create a new store from a backup."),
+        "rescue": CommandEntry("crdtmem.cli.rescue", "List or re-apply writes beyond a cut."),
+        "rejoin": CommandEntry("crdtmem.cli.rescue", "Rejoin the cluster that evicted this node."),
+        "budgets": CommandEntry("crdtmem.cli.budgets", "Take back the budgets of lost nodes."),
+        "downgrade": CommandEntry("crdtmem.cli.backup", "Let version 0.4.0 open a store again."),
+    },
+}
+"""The commands under their headings in the overview."""
+
+COMMANDS: Final[Mapping[str, CommandEntry]] = MappingProxyType(
+    {name: entry for group in _GROUPS.values() for name, entry in group.items()}
 )
 """Every command. The module has it under its name, with ``_command`` appended."""
 
@@ -175,8 +190,11 @@ class _Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the overview from the table alone."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, entry.summary) for name, entry in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for heading, group in _GROUPS.items():
+            rows = [(name.ljust(width), entry.summary) for name, entry in group.items()]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
 
 
 def _separate_values(root: click.Group, arguments: Sequence[str]) -> list[str]:

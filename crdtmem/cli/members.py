@@ -177,7 +177,11 @@ def find_member(rows: Sequence[dict[str, Any]], name: str) -> dict[str, Any]:
 
 @click.command("leave")
 @click.option(
-    "--forced", is_flag=True, help="Stop at once, even if no other member has all its changes."
+    "--force",
+    "--forced",
+    "forced",
+    is_flag=True,
+    help="Stop at once, even if no other member has all its changes.",
 )
 @node_options
 def leave_command(forced: bool, as_json: bool, **where: Any) -> None:
@@ -188,7 +192,7 @@ def leave_command(forced: bool, as_json: bool, **where: Any) -> None:
     write to the node first. The node still counts as a member, and in every majority, until
     `crdtmem evict` is run on another node. If it is started again, it continues as a member.
 
-    The node's rights of budgets go to another member. With --forced they stay, and are stranded by
+    The node's rights of budgets go to another member. With --force they stay, and are stranded by
     the eviction: see `crdtmem budgets`.
 
     Service and settings that `crdtmem join` has made for this node are removed; the store stays.

@@ -3,8 +3,8 @@
 The pages link to files of the repository. A linked Markdown file outside ``docs/`` becomes a page
 of the site, and any other linked file becomes a page that shows its text.
 
-The reference has the Python names that releases promise (``tests/compatibility/offered.py``), so it
-cannot lack an exported name.
+The reference has the Python names that releases promise, without the internal ones
+(``tests/compatibility/offered.py``), so it cannot lack an exported name.
 """
 
 from __future__ import annotations

@@ -13,10 +13,12 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
 from crdtmem import __version__, cli
-from crdtmem.cli import COMMANDS
+from crdtmem.cli import COMMANDS, _root
 from crdtmem.cli.exit_codes import fail
+from crdtmem.cli.members import leave_command
 from crdtmem.client.client import connect
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import DurabilityTimeout
@@ -34,6 +36,19 @@ def test_help_lists_every_command_with_its_summary() -> None:
     for name, entry in COMMANDS.items():
         assert re.search(rf"^  {name} +{re.escape(entry.summary)}$", shown.stdout, re.MULTILINE)
     assert crdtmem("--version").stdout == f"crdtmem, version {__version__}\n"
+
+
+def test_help_shows_the_commands_in_groups() -> None:
+    sections = re.findall(r"(?m)^(\w+):\n  (\w+)", CliRunner().invoke(_root, "--help").output)
+    assert sections == [
+        ("Begin", "demo"), ("Facts", "facts"), ("Data", "get"), ("Agents", "register"),
+        ("Cluster", "members"), ("Repair", "doctor"),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("flag", ["--force", "--forced"])
+def test_leave_takes_both_spellings_of_force(flag: str) -> None:
+    assert leave_command.make_context("leave", [flag]).params["forced"] is True
 
 
 def test_help_imports_no_command() -> None:

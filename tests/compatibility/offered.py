@@ -1,8 +1,12 @@
 """Lists what crdtmem offers to users: Python names, commands, routes, settings, metrics, errors.
 
 Each release has its list beside this file, and ``test_released_names`` compares the present program
-with them. A line names one thing, with its parameters in parentheses or its parts after a colon. To
-write the list of a release, unpack its wheel, and run this file with the packages in it::
+with them. A line names one thing, with its parameters in parentheses or its parts after a colon.
+
+A new Python name is offered only if ``ADDED`` names it. A test fails for a public name that is in
+no list, so each one is either added there, added to ``INTERNAL``, or given an underscore.
+
+To write the list of a release, unpack its wheel, and run this file with the packages in it::
 
     PYTHONPATH=/tmp/unpacked python tests/compatibility/offered.py >tests/compatibility/0.4.0.txt
 """
@@ -18,7 +22,7 @@ import subprocess
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from importlib.util import find_spec
@@ -43,13 +47,73 @@ DOCUMENTED = {
 }
 """The names that the manual imports from other modules than ``crdtmem``."""
 
-INTERNAL = {
-    "as_value_in_slices", "call", "count_among", "durable", "engine", "events", "feed_closed",
-    "is_long", "listen", "offer", "reader", "recall_plain", "runtime", "seal_in_slices",
-    "select_among", "stop_listening", "submit", "subscribe", "unsubscribe", "written",
-    "Call", "Events", "Feed", "Options", "Transaction",
-}  # fmt: skip
-"""Public members and classes that no page of the manual shows."""
+
+def named(table: str) -> set[str]:
+    """Return the names of a table. A line has classes, a colon, and members that each one has."""
+    rows = (row.partition(":") for row in table.strip().splitlines())
+    return {
+        f"{owner}.{member}".rstrip(".")
+        for owners, _, listed in rows
+        for owner in owners.split()
+        for member in listed.split() or [""]
+    }
+
+
+RELEASED = {
+    re.split(r"[(:]", row)[0]
+    for path in Path(__file__).parent.glob("*.txt")
+    for row in path.read_text(encoding="utf-8").splitlines()
+}
+"""The names in the lists of the releases."""
+
+ADDED = named("""
+Assembled: degraded events left_out quoted
+EventsRead Summary: events
+LeftOut
+LeftOut: as_value id other_id reason text
+Policy: task_handover
+Recalled: degraded filtered trusted
+Stream SyncStream: subscribe
+Task: holder
+simulations.stage.Stage: allow_large_values is_acknowledged write_noise
+""")
+"""The Python names that the next release offers too. Its list takes their place."""
+
+_MEMORIES = "Memory Client MemoryProtocol SyncMemory SyncClient"
+INTERNAL = named(f"""
+Call Events Feed Options Transaction
+{_MEMORIES}: count_facts draw_number erasures_digest find_facts now_us recall
+{_MEMORIES}: streams_with_key task_reads traces written_keys
+Memory: count_among durable engine export_about is_long listen mentions_among move_reporting
+Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slices select_among
+Memory: stop_listening submit subscribe unsubscribe written
+Client: call events feed_closed
+DayWindows SessionWindows TimeWindows TopicWindows: revised
+Observed: text_in_slices text_of
+Reading: as_value_in_slices
+RecallHit: is_trusted_answer
+RecallPage: degraded filtered
+Shared: after_fork
+""")
+"""Public names that the reference leaves out. Those in the list of a release keep working."""
+
+
+def is_offered(name: str) -> bool:
+    """Return whether all later versions have to keep a name, such as ``Space.put``."""
+    return name in RELEASED or name in ADDED
+
+
+def is_shown(name: str) -> bool:
+    """Return whether the reference shows a name."""
+    return is_offered(name) and name not in INTERNAL
+
+
+def unlisted() -> list[str]:
+    """Return the public Python names that are in no list."""
+    found = [*python_names(lambda name: is_offered(name) or name not in INTERNAL)]
+    names = {row.partition("(")[0] for row in (*found, *documented_names())}
+    return sorted(names - RELEASED - ADDED - INTERNAL)
+
 
 PROTOCOLS = {
     "__aenter__", "__aiter__", "__await__", "__call__", "__contains__", "__enter__", "__getitem__",
@@ -96,7 +160,7 @@ def classes_in(annotation: Any, module: str) -> Iterator[type]:
         home, original = imported_names(module).get(name, ("", ""))
         if found is None and is_own(home):
             found = getattr(importlib.import_module(home), original, None)
-        if inspect.isclass(found) and is_own(found.__module__) and name not in INTERNAL:
+        if inspect.isclass(found) and is_own(found.__module__):
             yield found
 
 
@@ -119,8 +183,8 @@ def parameters(function: Any) -> str:
     return str(inspect.Signature(taken)).replace("Ellipsis", "...")
 
 
-def members(cls: type) -> dict[str, Any]:
-    """Return the public members of a class, and of those of its bases that are crdtmem's."""
+def members(cls: type, wanted: Callable[[str], bool] = is_shown) -> dict[str, Any]:
+    """Return the wanted public members of a class, and of its bases that are crdtmem's."""
     found: dict[str, Any] = {}
     for base in reversed(cls.__mro__):
         if is_own(base.__module__):
@@ -128,11 +192,11 @@ def members(cls: type) -> dict[str, Any]:
     return {
         name: member
         for name, member in sorted(found.items())
-        if name in PROTOCOLS or not (name in INTERNAL or name.startswith("_"))
+        if (name in PROTOCOLS or not name.startswith("_")) and wanted(f"{cls.__name__}.{name}")
     }
 
 
-def python_objects() -> Iterator[Any]:
+def python_objects(wanted: Callable[[str], bool] = is_shown) -> Iterator[Any]:
     """Yield the exported functions and classes of ``crdtmem``, and the classes that they return."""
     import crdtmem
 
@@ -140,7 +204,7 @@ def python_objects() -> Iterator[Any]:
     seen = set()
     while waiting:
         thing = waiting.pop()
-        if thing in seen:
+        if thing in seen or not wanted(thing.__name__):
             continue
         seen.add(thing)
         yield thing
@@ -148,21 +212,21 @@ def python_objects() -> Iterator[Any]:
             waiting += results_of(thing)
             continue
         waiting += classes_in(vars(thing).get("__annotations__"), thing.__module__)
-        for member in members(thing).values():
+        for member in members(thing, wanted).values():
             waiting += results_of(getattr(member, "fget", getattr(member, "__func__", member)))
 
 
-def python_names() -> Iterator[str]:
+def python_names(wanted: Callable[[str], bool]) -> Iterator[str]:
     """Yield a line for each of ``python_objects``, and for each member of its classes."""
     import crdtmem
 
-    for thing in python_objects():
+    for thing in python_objects(wanted):
         if not inspect.isclass(thing):
             yield f"{thing.__name__}{parameters(thing)}"
             continue
         is_exported = thing.__name__ in crdtmem.__all__
         yield thing.__name__ + (constructor(thing) if is_exported else "")
-        for name, member in members(thing).items():
+        for name, member in members(thing, wanted).items():
             function = getattr(member, "__func__", member)
             if name not in PROTOCOLS and inspect.isroutine(function):
                 yield f"{thing.__name__}.{name}{parameters(function)}"
@@ -350,8 +414,8 @@ def routes(description: dict[str, Any]) -> Iterator[str]:
 def offered() -> list[str]:
     """Return the whole list."""
     return [
-        *sorted(python_names()),
-        *documented_names(),
+        *sorted(python_names(is_offered)),
+        *(row for row in documented_names() if is_offered(row.partition("(")[0])),
         *module_paths(),
         *commands(),
         *sorted(error_codes()),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import inspect
 import re
@@ -11,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from crdtmem import Memory, Space
 from crdtmem._moved import MOVED
 from crdtmem.version import __version__
-from tests.compatibility.offered import offered
+from tests.compatibility.offered import ADDED, is_shown, members, offered, python_names, unlisted
 from tests.support.capabilities import ROOT
 
 
@@ -75,6 +77,38 @@ def test_present_program_offers_what_each_release_did(monkeypatch: pytest.Monkey
             found = lost(parameters, present[name]) if name in present else ["is gone"]
             broken += [f"{release}: {name} {change}" for change in found]
     assert not broken, "\n" + "\n".join(sorted(broken))
+
+
+def test_each_public_name_is_in_a_list() -> None:
+    assert not unlisted(), "add each to ADDED or to INTERNAL in tests/compatibility/offered.py"
+
+
+def test_new_method_is_reported_and_not_offered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Space, "submit", lambda space: None, raising=False)
+    assert unlisted() == ["Space.submit"]
+    assert "submit" not in members(Space)
+
+
+def test_reference_shows_the_added_names_and_no_internal_member() -> None:
+    shown = by_name(list(python_names(is_shown)))
+    assert {name for name in ADDED if not name.startswith("simulations.")} <= shown.keys()
+    assert {"Memory.seal", "Client.task_reads", "RecallPage"}.isdisjoint(shown)
+
+
+def test_open_memory_proposes_the_names_of_the_reference() -> None:
+    async def proposed() -> list[str]:
+        async with Memory.open("memory:") as memory:
+            return [name for name in dir(memory) if not name.startswith("_")]
+
+    assert asyncio.run(proposed()) == [name for name in members(Memory) if name[0] != "_"]
+
+
+def test_first_page_of_the_reference_names_only_what_the_reference_shows() -> None:
+    page = (ROOT / "docs/reference.md").read_text(encoding="utf-8")
+    first = re.findall(r"(?m)^\| `([\w.]+)", page.partition("\n## What programs may rely on")[0])
+    names = [name[0].upper() + name[1:] if "." in name else name for name in first]
+    assert len(names) == 15
+    assert [name for name in names if not is_shown(name)] == []
 
 
 def test_version_is_above_the_last_release() -> None:

@@ -52,6 +52,7 @@ def _stopped_clock(monkeypatch: pytest.MonkeyPatch) -> int:
     """Let reads take place at this moment, so that nothing expires between two of them."""
     moment = now_us()
     monkeypatch.setattr("crdtmem.memory.now_us", lambda: moment)
+    monkeypatch.setattr("crdtmem.local.reads.now_us", lambda: moment)
     return moment
 
 

@@ -251,7 +251,7 @@ def test_newest_pages_with_a_filter_hide_nothing_from_pages_without_it() -> None
         await fill(memory)
         everything = shown(await memory.select(("app",), newest=True, limit=1_000))
         pack_all(memory)
-        memory._orders().forget()
+        memory.local_reads._orders().forget()
         found, after = [], None
         while after is not None or not found:
             await memory.select(("app",), newest=True, after=after, where={"n": 0})
@@ -282,7 +282,7 @@ def test_first_page_of_one_user_unpacks_its_table_and_packing_drops_its_order() 
         state, query = pack_all(memory), Query(("app", ALICE), newest=True)
         assert len((await memory.select_among(query))[0]) == 4
         assert (state.packing.misses, state.table(("app", ALICE), REGISTER).packed) == (1, None)
-        cache = memory._orders().newest.cache
+        cache = memory.local_reads._orders().newest.cache
         assert cache.holds(query)
         pack_all(memory)
         assert not cache.holds(query)
@@ -301,7 +301,7 @@ def test_newest_pages_of_packed_tables_end_with_items_written_meanwhile() -> Non
             await memory.space(*space).put(key, "again")
             pack_all(memory)
             if rebuilds == 0:
-                memory._orders().forget()
+                memory.local_reads._orders().forget()
         while page.after is not None:
             page = await memory.select(("app",), newest=True, limit=7, after=page.after)
             found += shown(page)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.backend import Backend
 from crdtmem.api.conflicts import open_conflicts
-from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, space_name
+from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, require_query, space_name
 from crdtmem.api.span_summary import READS
 from crdtmem.api.wire.values import decode_context
 from crdtmem.crdt.batch import SpaceName
@@ -321,17 +321,21 @@ class VerbReads(Backend):
     @traces_reads(*READS["find_facts"])
     async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
         from crdtmem.api.wire.queries import decode_position, encode_fact_query
-        from crdtmem.replica.facts.index import FactPage
+        from crdtmem.replica.facts.index import FactPage, FactQuery
 
-        facts, after = await self._items("facts", *encode_fact_query(space, query))
+        require_query(query, FactQuery, "find_facts", "get_all()")
+        facts, after = await self._items("facts", *encode_fact_query(space_name(space), query))
         return FactPage(facts, decode_position(after))
 
     @traces_reads(*READS["recall"])
     async def recall(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int | None = None
     ) -> RecallPage:
+        from crdtmem.api.facts.search_query import RecallQuery
         from crdtmem.api.wire.queries import decode_page, encode_recall_query
 
+        require_query(query, RecallQuery, "recall", "recall(question)")
+        space = space_name(space)
         wait_ms = self._default_wait_ms() if timeout_ms is None else timeout_ms
         return decode_page(
             *await self._items("recall", *encode_recall_query(space, query, wait_ms))

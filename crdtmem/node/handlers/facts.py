@@ -99,7 +99,9 @@ class _FactVerbs:
 
         # It may wait for other members for hours, and commits one small step at a time.
         request.release_admission()
-        return (await self._memory.move_reporting(space, report, dry_run=dry_run)).as_value()
+        return (
+            await self._memory.local_reads.move_reporting(space, report, dry_run=dry_run)
+        ).as_value()
 
     def recall(self, request: VerbRequest, body: Any) -> None:
         from crdtmem.api.wire.queries import decode_recall_query
@@ -119,7 +121,9 @@ class _FactVerbs:
     async def _recall(
         self, request: VerbRequest, space: SpaceName, query: RecallQuery, timeout_ms: int
     ) -> tuple[Any, ...]:
-        work = asyncio.ensure_future(self._memory.recall_plain(space, query, timeout_ms=timeout_ms))
+        work = asyncio.ensure_future(
+            self._memory.local_reads.recall_plain(space, query, timeout_ms=timeout_ms)
+        )
         try:
             await self._keep_alive(request, work)
             hits, end = await work

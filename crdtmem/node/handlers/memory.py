@@ -254,7 +254,9 @@ class _MemoryVerbs:
             return
         put = self._puts.decode(sent) if self._is_plain and tracer() is None else None
         if put is not None:
-            self._memory.put_together(request, put, options.timeout_ms, self._answer_puts)
+            self._memory.local_writes.put_together(
+                request, put, options.timeout_ms, self._answer_puts
+            )
             return
         if _takes_long_to_decode(sent):
             request.run(self._commit_many(request, sent, options, parent))
@@ -298,9 +300,9 @@ class _MemoryVerbs:
         sealed = not slow and not many
         try:
             if sealed:
-                memory.seal(transaction)
-                if options.durability == "local" and not memory.is_long(transaction):
-                    memory.submit(ticket, transaction, options, sealed=True)
+                memory.local_writes.seal(transaction)
+                if options.durability == "local" and not memory.local_writes.is_long(transaction):
+                    memory.local_writes.submit(ticket, transaction, options, sealed=True)
                     return
         except CrdtmemError as error:
             ticket.set_exception(error)
@@ -327,9 +329,9 @@ class _MemoryVerbs:
         if slow:
             await memory.runtime.compute(partial(_freeze, transaction))
         if not sealed and _have_many_steps(transaction.steps):
-            await memory.turns.run(memory.seal_in_slices(transaction))
+            await memory.turns.run(memory.local_writes.seal_in_slices(transaction))
             sealed = True
-        committed, deadline_us = await memory.written(
+        committed, deadline_us = await memory.local_writes.written(
             transaction, options, until_us=until_us, sealed=sealed
         )
         if committed.count > _MANY_RESULTS:
@@ -339,7 +341,7 @@ class _MemoryVerbs:
         if options.durability == "local":
             return committed
         request.release_admission()
-        waiting = memory.durable(committed.context, options.durability, deadline_us)
+        waiting = memory.local_writes.durable(committed.context, options.durability, deadline_us)
         await (waiting if span is None else span.waiting(waiting))
         return committed
 
@@ -738,7 +740,9 @@ class _MemoryVerbs:
 
         among = shown_spaces(self._memory, request.grant)
         query = MentionQuery(about, author, words, since_us, sources)
-        found = await kept_alive(request, self._memory.mentions_among(query, space, among))
+        found = await kept_alive(
+            request, self._memory.local_reads.mentions_among(query, space, among)
+        )
         for part in in_parts(map(encode_mention, found), _CONFLICTS_PER_EVENT):
             await request.emit(part)
         return len(found)
@@ -836,7 +840,7 @@ class _MemoryVerbs:
 
         among = shown_spaces(self._memory, request.grant)
         written = AuthorWrites(
-            space, author, since_us, self._memory.of_this_shard(after), limit, among
+            space, author, since_us, self._memory.local_reads.of_this_shard(after), limit, among
         )
         return encode_context(await self._memory.histories.written_keys(written, take))
 
@@ -886,7 +890,7 @@ class _MemoryVerbs:
         among = shown_spaces(self._memory, grant)
         if about or history:
             count, sender = 0, _RecordSender(request)
-            async for some in self._memory.export_about(
+            async for some in self._memory.local_reads.export_about(
                 about, history=history, space=space, among=among
             ):
                 count += await sender.send([*some] or [None])

@@ -37,7 +37,7 @@ class _SelectVerbs:
         request.run(self._select(_query(body), request.grant))
 
     async def _select(self, query: Query, grant: Grant | None) -> tuple[Page, Context]:
-        page = await self._memory.select_among(query, shown_spaces(self._memory, grant))
+        page = await self._memory.local_reads.select_among(query, shown_spaces(self._memory, grant))
         return page, self._memory.engine.replica.context
 
     async def _pack(self, answer: tuple[Page, Context]) -> bytearray:
@@ -50,7 +50,7 @@ class _SelectVerbs:
         request.run(self._count(_query(body), request.grant))
 
     async def _count(self, query: Query, grant: Grant | None) -> tuple[int, Any]:
-        count = await self._memory.count_among(query, shown_spaces(self._memory, grant))
+        count = await self._memory.local_reads.count_among(query, shown_spaces(self._memory, grant))
         return count, encode_context(self._memory.engine.replica.context)
 
 

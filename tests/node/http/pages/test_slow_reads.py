@@ -51,7 +51,7 @@ async def held_searches(served: Served, count: int = 1) -> Held:
     """Store entries with the words, and hold back all searches."""
     team = served.node.memory.session(about="bob").space("team")
     await team.put_many({f"t{number:03}": "Miller called" for number in range(count)})
-    return Held(served.node.memory, "mentions_among")
+    return Held(served.node.memory.local_reads, "mentions_among")
 
 
 async def _unfinished(served: Served, path: str, **headers: str) -> Page:

@@ -1,0 +1,5 @@
+"""The internal calls of an embedded memory, which ``Memory`` and the handlers of a node share.
+
+``writes`` has the steps of a commit, and ``reads`` the calls that a node restricts to the spaces of
+an API key, or answers in parts. ``former_names`` keeps them under the names that releases had.
+"""

@@ -1,0 +1,170 @@
+"""The calls that go through many entries of this replica, in the forms that a node needs.
+
+A node restricts them to the spaces that an API key covers (``among``), and sends their results and
+their progress in parts. The methods of ``Memory`` are the same calls without either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Generator,
+)
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.replica.select.newest import SelectOrders
+from crdtmem.replica.select.selection import (
+    Page,
+    Query,
+    Scan,
+    count_items,
+    select_by_key,
+)
+from crdtmem.replica.transaction import (
+    check_space,
+)
+from crdtmem.wall_clock import now_us
+
+# Imported by the methods that need them, so that programs without facts start faster.
+if TYPE_CHECKING:
+    from crdtmem.api.facts.search_query import RecallQuery
+    from crdtmem.api.moved_facts import MovedFacts
+    from crdtmem.api.wire.queries import PlainPage
+    from crdtmem.memory import Memory
+    from crdtmem.replica.subjects.mentions import Mention, MentionQuery
+    from crdtmem.runtime.move_facts import Report
+
+T = TypeVar("T")
+
+
+class LocalReads:
+    """The searches, listings and exports of a memory, and its move of facts."""
+
+    def __init__(self, memory: Memory) -> None:
+        self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
+        self._key_orders = SelectOrders()
+
+    def of_this_shard(self, given: AnyContext) -> Context:
+        """Return a context without the writes that only other shards have."""
+        context, replica = Context.of(given), self._runtime.engine.replica
+        if replica.shard is None:
+            return context
+        return Context(replica.shard.lowered(context.vector, replica.state.vector))
+
+    async def run_listing(self, work: Generator[None, None, T]) -> T:
+        """Run work that reads keys in order; build new orders of keys in the background."""
+        listed = await self._turns.run(work)
+        unbuilt = self._runtime.engine.replica.key_orders.unbuilt
+        while unbuilt:
+            self._runtime.spawn(self._turns.run_when_free(unbuilt.popitem()[1].catch_up()))
+        return listed
+
+    async def select_among(
+        self, query: Query, among: Callable[[SpaceName], bool] | None = None
+    ) -> Page:
+        """Return a page of items, only of spaces for which ``among`` is true."""
+        self._runtime.check_alive()
+        scan = Scan(self._runtime.engine.replica, query, now_us(), among)
+        if query.near is not None:
+            return await self._turns.run(self._orders().nearest.select(scan))
+        if query.newest:
+            return await self._turns.run(self._orders().newest.select(scan))
+        return await self.run_listing(select_by_key(scan))
+
+    async def count_among(
+        self, query: Query, among: Callable[[SpaceName], bool] | None = None
+    ) -> int:
+        """Return the number of selected items, only of spaces for which ``among`` is true."""
+        self._runtime.check_alive()
+        scan = Scan(self._runtime.engine.replica, query, now_us(), among)
+        return await self._turns.run(count_items(scan))
+
+    def _orders(self) -> SelectOrders:
+        """Return the orders of keys, which follow the published batches from the first use on."""
+        if self._key_orders not in self._runtime.subscriptions:
+            # New, or cleared because the engine was replaced.
+            self._key_orders.forget()
+            self._runtime.subscriptions.append(self._key_orders)
+        return self._key_orders
+
+    async def export_about(
+        self,
+        about: str,
+        *,
+        history: bool,
+        space: SpaceName | None = None,
+        among: Callable[[SpaceName], bool] | None = None,
+    ) -> AsyncIterator[list[dict[str, Any]]]:
+        """Yield the records of ``export`` about the person ``about``, in lists.
+
+        ``history`` adds the overwritten and deleted versions. ``space`` limits the export to one
+        space, and ``among`` to the spaces for which it returns true.
+
+        Raises ``InvalidValue`` for an empty name, ``NotCaughtUp`` while this replica still fetches
+        older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
+        another member has a more complete history.
+        """
+        from crdtmem.runtime.subjects.export import export_subject
+
+        held = self.stored_name(space)
+        if history:
+            await self._memory.histories.require_complete_history()
+        async for part in export_subject(
+            self._runtime, self._turns, about, history=history, space=held, among=among
+        ):
+            yield part
+
+    async def mentions_among(
+        self,
+        query: MentionQuery,
+        space: SpaceName | None = None,
+        among: Callable[[SpaceName], bool] | None = None,
+    ) -> list[Mention]:
+        """Return the entries and events that match ``query``, as ``mentions`` does.
+
+        ``space`` limits the search to one space, and ``among`` to the spaces for which it returns
+        true. Raises ``NotCaughtUp`` while this replica still fetches older events, and
+        ``HistoryGap`` if it cannot read the archive.
+        """
+        from crdtmem.runtime.subjects.requests import find_events, find_mentions
+
+        self._runtime.check_alive()
+        name = None if space is None else self._runtime.engine.replica.names.space(space)
+        found = await find_mentions(self._runtime, self._turns, query, name, among)
+        return found + await find_events(self._runtime, query, name, among)
+
+    async def recall_plain(
+        self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
+    ) -> PlainPage:
+        """Return the page of ``recall`` as plain values, in their form on the wire."""
+        if query.at_least is not None:
+            await self._memory.wait_for(query.at_least, timeout_ms=timeout_ms)
+        space = self._runtime.engine.replica.names.space(space)
+        if query.as_of is not None:
+            from crdtmem.api.wire.queries import encode_page
+            from crdtmem.recall.search_past import recall_past
+
+            query = replace(query, as_of=self.of_this_shard(query.as_of))
+            return encode_page(
+                await recall_past(self._memory, self._memory.recall_indexer, space, query)
+            )
+        return await self._memory.search_service.answer(space, query)
+
+    async def move_reporting(
+        self, space: SpaceName, report: Report, *, dry_run: bool
+    ) -> MovedFacts:
+        """Do what ``move_facts`` does, and await ``report`` with the progress."""
+        from crdtmem.runtime.move_facts import MoveRun
+
+        self._runtime.check_alive()
+        home = self._runtime.engine.replica.names.space(check_space(space, self._memory.limits))
+        run = MoveRun(self._runtime, self._turns, self._memory.admission, home)
+        return await (run.count() if dry_run else run.run(self._memory, report))
+
+    def stored_name(self, space: SpaceName | None) -> SpaceName | None:
+        """Return a space's name in the Unicode form in use; ``None`` still means all spaces."""
+        return None if space is None else self._runtime.engine.replica.names.space(space)

@@ -1,0 +1,395 @@
+"""The steps of a commit on this replica: check the transaction, queue it, await its durability.
+
+``Memory.commit`` takes them in a row. A node takes them one by one, so that it can answer small
+writes without a task, and prepare large ones between other requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import (
+    Callable,
+    Generator,
+)
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.policy import (
+    AUDIT_SPACE,
+    ERASURES_SPACE,
+    POLICIES_BELOW,
+    SWITCH_FEATURES,
+    SYSTEM_SPACE,
+    Policy,
+    policy_key,
+    policy_space,
+)
+from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
+from crdtmem.crdt.streams.rules import RULE, with_readable_terms
+from crdtmem.crdt.user_spaces import is_user_space
+from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
+from crdtmem.membership.deduplication import RETRY_PREFIX
+from crdtmem.membership.members import Epoch, require_features
+from crdtmem.membership.rescue import RESCUE_PREFIX
+from crdtmem.replica.long_deletes import is_long_delete
+from crdtmem.replica.shard import require_one_tenant
+from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
+from crdtmem.replica.staging.put_group import PutGroup
+from crdtmem.replica.staging.quotas import only_removes
+from crdtmem.replica.staging.single import Put
+from crdtmem.replica.transaction import (
+    STEPS_AT_ONCE,
+    Committed,
+    Operation,
+    Transaction,
+    WriteOptions,
+    check_space,
+)
+from crdtmem.replica.wait_queue import needs_in_slices
+from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.long_deletes import delete_in_parts
+
+if TYPE_CHECKING:
+    from crdtmem.memory import Memory
+
+T = TypeVar("T")
+
+RESERVED_IDS = (RETRY_PREFIX, RESCUE_PREFIX)
+"""The prefixes of operation ids that clients may not use."""
+
+
+class LocalWrites:
+    """The way of a transaction from a memory into its engine."""
+
+    def __init__(self, memory: Memory) -> None:
+        self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
+        self._puts: PutGroup | None = None
+
+    async def commit(self, transaction: Transaction, options: WriteOptions) -> Committed:
+        """Commit a transaction, and wait until it has the durability of ``options``."""
+        self.seal(transaction)
+        if self.is_long(transaction):
+            committed, deadline_us = await self.written(transaction, options, sealed=True)
+        else:
+            # Most writes, without the coroutines that long ones need.
+            ticket: asyncio.Future[Committed] = self._runtime.ticket()
+            writer = id(asyncio.current_task())
+            deadline_us = self._queue_sealed(
+                ticket, transaction, options.timeout_ms, options.after, writer
+            )
+            committed = await ticket
+        if options.durability != "local":
+            await self.durable(committed.context, options.durability, deadline_us)
+        return committed
+
+    async def written(
+        self,
+        transaction: Transaction,
+        options: WriteOptions,
+        *,
+        until_us: int | None = None,
+        sealed: bool = False,
+    ) -> tuple[Committed, int]:
+        """Commit a transaction on this replica; return the outcome and the deadline of its waits.
+
+        Unlike ``commit``, it does not wait for other replicas: see ``durable``. Vectors of new
+        facts are committed with them if they are ready in time. A delete that takes several
+        transactions raises ``Overloaded`` after ``until_us``. Pass ``sealed`` after
+        ``seal_in_slices``.
+        """
+        if not sealed:
+            self.seal(transaction)
+        if self.is_long(transaction):
+            replica = self._runtime.engine.replica
+            for table, key in replica.log_orders.needed_by(replica.state, transaction.steps):
+                await self._turns.run(replica.log_orders.ready(table, key))
+            if is_long_delete(replica, transaction):
+                await self._await_needs(transaction, options)
+                self.seal(transaction)
+                committed = await delete_in_parts(self._runtime, transaction, until_us)
+                if committed is not None:
+                    return committed, self._runtime.now_us() + options.timeout_ms * 1_000
+            # The model adds vectors to the steps, and other names may be in use after a wait.
+            again = partial(self._submit_and_wait, transaction, sealed=False)
+            if self._memory.shared_vectors.wants(transaction):
+                return await self._memory.shared_vectors.write(transaction, options, again)
+            return await again(options)
+        return await self._submit_and_wait(transaction, options, sealed=True)
+
+    async def _submit_and_wait(
+        self, transaction: Transaction, options: WriteOptions, *, sealed: bool
+    ) -> tuple[Committed, int]:
+        ticket: asyncio.Future[Committed] = self._runtime.ticket()
+        deadline_us = self.submit(ticket, transaction, options, sealed=sealed)
+        return await ticket, deadline_us
+
+    def is_long(self, transaction: Transaction) -> bool:
+        """Return quickly whether a sealed transaction takes several turns of the event loop.
+
+        That is a delete that takes several transactions, the first pop from a long log, or a fact
+        that needs a vector.
+        """
+        if transaction.is_short:
+            return False
+        replica = self._runtime.engine.replica
+        return (
+            is_long_delete(replica, transaction)
+            or bool(replica.log_orders.needed_by(replica.state, transaction.steps))
+            or self._memory.shared_vectors.wants(transaction)
+        )
+
+    async def _await_needs(self, transaction: Transaction, options: WriteOptions) -> None:
+        """Wait until the contexts that a transaction depends on have been joined."""
+        needs = await self._turns.run(needs_in_slices(transaction))
+        if options.after is not None:
+            needs.join(Context.of(options.after).vector)
+        await self._memory.wait_for(Context(needs), timeout_ms=options.timeout_ms)
+
+    def submit(
+        self,
+        ticket: Any,
+        transaction: Transaction,
+        options: WriteOptions,
+        *,
+        sealed: bool = False,
+    ) -> int:
+        """Seal and queue a transaction; ``ticket`` gets the outcome once it is durable here.
+
+        A ticket has ``done``, ``set_result`` and ``set_exception``, like a future. Returns the
+        deadline of the transaction's waits, in microseconds. Raises the errors that are known at
+        once. ``options.durability`` is not awaited: see ``durable``.
+        """
+        if sealed:
+            self._require_writable(transaction)
+        else:
+            self.seal(transaction)
+        return self._queue_sealed(ticket, transaction, options.timeout_ms, options.after)
+
+    def put_together(
+        self, ticket: Any, put: Put, timeout_ms: int, answer: Callable[[list[Any], Committed], None]
+    ) -> None:
+        """Queue a sealed write, in one group with the other writes of this turn of the loop.
+
+        A node uses it for its clients' small writes. Once the group is durable, ``answer`` is
+        called with the tickets of all its writes and the outcome; an error is set on ``ticket``.
+        ``timeout_ms`` limits the wait. See ``PutGroup``.
+        """
+        group = self._puts
+        if group is None or group.is_full or group.timeout_ms != timeout_ms:
+            self._queue_puts()
+            group = self._puts = PutGroup(answer, self._runtime.engine.replica.limits, timeout_ms)
+            self._runtime.after(0, self._commit_gathered)
+        group.join(ticket, put)
+
+    def _commit_gathered(self) -> None:
+        self._queue_puts()
+        self._runtime.advance_now()
+
+    def _queue_puts(self) -> None:
+        """Queue the writes that ``put_together`` has gathered, ahead of any later transaction."""
+        group, self._puts = self._puts, None
+        if group is None:
+            return
+        try:
+            self._runtime.check_open()
+            if self._memory.admission is not None:
+                self._memory.admission.require_memory()
+            self._queue_sealed(group, group, group.timeout_ms)
+        except CrdtmemError as error:
+            group.set_exception(error)
+
+    def _queue_sealed(
+        self,
+        ticket: Any,
+        transaction: Transaction,
+        timeout_ms: int,
+        context: AnyContext | None = None,
+        writer: int = 0,
+    ) -> int:
+        """Queue a transaction sealed in this turn of the event loop; return its deadline."""
+        if self._puts is not None:
+            self._queue_puts()
+        runtime = self._runtime
+        now = runtime.now_us()
+        deadline_us = now + timeout_ms * 1_000
+        after = None if context is None else Context.of(context).vector
+        runtime.queued(
+            runtime.engine.submit(ticket, transaction, now, after=after, deadline_us=deadline_us),
+            writer,
+            now,
+        )
+        return deadline_us
+
+    def _require_writable(self, transaction: Transaction) -> None:
+        """Raise the error of a closed memory, a broken store, or a lack of memory."""
+        self._runtime.check_open()
+        admission = self._memory.admission
+        if admission is not None and admission.full and not only_removes(transaction.steps):
+            admission.require_memory()
+
+    def seal(self, transaction: Transaction) -> None:
+        """Check a transaction and copy its values, so that the caller may change its own.
+
+        Spaces and keys get the Unicode form in which this replica already holds them. ``commit``
+        does all this by itself.
+
+        Raises first what refuses every write now: ``Closed``, the error of a failing store, or
+        ``Overloaded`` for lack of memory. Then raises ``InvalidValue`` or ``LimitExceeded`` for the
+        transaction, and ``ConditionFailed`` if it writes erased data again.
+        """
+        self._require_writable(transaction)
+        names = self._runtime.engine.replica.names
+        names.address(transaction)
+        self._check_system(transaction)
+        transaction.seal(self._runtime.engine.replica.limits)
+        self._check_sealed(transaction)
+
+    def _check_sealed(self, transaction: Transaction) -> None:
+        """Raise the errors of a sealed transaction that are known before it is staged."""
+        shard = self._runtime.engine.replica.shard
+        if shard is not None:
+            require_one_tenant(shard.map.placement, transaction)
+            if refusal := shard.refusal(transaction):
+                raise refusal
+        self._refuse_erased(transaction)
+        if transaction.operation_id is not None:
+            _require_free(transaction.operation_id)
+
+    def _refuse_erased(self, transaction: Transaction) -> None:
+        """Raise ``ConditionFailed`` for a sealed transaction that writes erased data again.
+
+        If the transaction repeats a write of an erased author, it gets that author's pseudonym.
+        """
+        erased = self._runtime.engine.replica.erased
+        if not erased.erasures:
+            return
+        written = transaction.steps, self._runtime.engine.replica.state.vector
+        transaction.author = erased.author_for_reimport(transaction.author, *written)
+        found = erased.erasure_of_reimport(*written)
+        if found is not None:
+            raise ConditionFailed(
+                f"this was erased from the cluster: see the receipt {found.id}",
+                hint="leave it out; what is written anew about the person stays",
+                erasure=found.id,
+            )
+
+    def _check_system(self, transaction: Transaction) -> None:
+        """Refuse writes to crdtmem's own spaces, except for policies."""
+        for index, step in enumerate(transaction.steps):
+            if step.space == SYSTEM_SPACE:
+                transaction.steps[index] = _system_write(
+                    step, self._runtime.engine.replica.limits, self._runtime.engine.epoch
+                )
+            elif step.space == AUDIT_SPACE:
+                raise InvalidValue("the audit log is written by nodes only", hint="read it")
+            elif step.space == ERASURES_SPACE:
+                raise InvalidValue("erasures are recorded by `erase` only", hint="call it")
+            elif step.datatype != FACT and type(step.space) is tuple and _is_of_user(step.space):
+                # Sealing admits this empty label, since the replica's own writes of facts have it.
+                check_space(step.space, self._runtime.engine.replica.limits)
+            elif (
+                step.datatype == StreamType.code and type(step) is Operation and step.name == "set"
+            ):
+                transaction.steps[index] = _rule_write(step, self._runtime.engine.epoch)
+
+    def seal_in_slices(self, transaction: Transaction) -> Generator[None, None, None]:
+        """Seal a transaction a slice at a time, after its names got the Unicode forms in use.
+
+        Submit it with ``sealed=True``, unless a step has changed since.
+        """
+        for first in range(0, len(transaction.steps), STEPS_AT_ONCE):
+            if first:
+                yield
+            self._runtime.engine.replica.names.address(transaction, first, STEPS_AT_ONCE)
+        self._check_system(transaction)
+        yield from transaction.seal_in_slices(self._runtime.engine.replica.limits)
+        self._check_sealed(transaction)
+        if is_worth_gathering(transaction):
+            yield from gather_in_slices(transaction)
+
+    async def durable(self, context: Context, durability: str, deadline_us: int) -> None:
+        """Wait until the writes that ``context`` covers have a ``durability`` of ``WriteOptions``.
+
+        Raises ``DurabilityTimeout`` at ``deadline_us``, in microseconds since 1970. The writes are
+        then still committed here, and go on replicating.
+        """
+        self._runtime.check_alive()
+        ticket: asyncio.Future[None] = self._runtime.ticket()
+        now = self._runtime.now_us()
+        self._runtime.apply(
+            self._runtime.engine.await_durability(
+                ticket, context.vector, durability, now, deadline_us
+            )
+        )
+        await answered(self._runtime, ticket)
+
+
+async def answered(runtime: Runtime, ticket: asyncio.Future[T]) -> T:
+    """Wait for the result of a ticket; a cancelled call frees the ticket's place."""
+    try:
+        return await ticket
+    except asyncio.CancelledError:
+        runtime.engine.forget(ticket)
+        raise
+
+
+def _is_of_user(space: tuple[Any, ...]) -> bool:
+    """Return whether a name that is not checked yet is that of a user's space."""
+    return bool(space) and type(space[-1]) is str and is_user_space(space)
+
+
+def _require_free(operation_id: bytes) -> None:
+    """Refuse operation ids with a prefix that crdtmem reserves for its own transactions."""
+    if operation_id.startswith(RESERVED_IDS):
+        raise InvalidValue(
+            f"the operation id {operation_id!r:.80} is reserved: clients do not use its prefix",
+            hint="draw 16 random bytes once per operation, and keep them for its retries",
+        )
+
+
+def _rule_write(step: Operation, epoch: Epoch) -> Operation:
+    """Return ``step``, changed so that all members check a stream's rule in the same way.
+
+    Raises ``ConditionFailed`` for a rule that asks for terms which some members would misread.
+    """
+    name, rule = step.arguments if len(step.arguments) == 2 else ("", {})
+    if type(name) is not str or not name.startswith(RULE):
+        return step
+    rule, needed = with_readable_terms(rule, lambda feature: not epoch.lacking([feature]))
+    require_features(epoch, needed)
+    return replace(step, arguments=(name, rule))
+
+
+def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
+    """Return a write of the system space in the form that every member can read.
+
+    Raises ``InvalidValue`` for any write but that of a whole policy under its own key, and
+    ``ConditionFailed`` for a policy that some members cannot read.
+    """
+    if type(step) is Operation and step.datatype == REGISTER:
+        space = policy_space(step.key)
+        is_named = space is not None and policy_key(check_space(space, limits)) == step.key
+        if is_named and step.name == "delete":
+            return step
+        if is_named and step.name == "set" and len(step.arguments) == 1:
+            policy = Policy.from_value(step.arguments[0])
+            # Only local writes are refused; policies of other nodes are always joined.
+            needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}
+            needed |= {
+                feature for name, feature in SWITCH_FEATURES.items() if getattr(policy, name)
+            }
+            require_features(epoch, needed)
+            if not epoch.lacking([BY_TRUST]):
+                policy = policy.reading_by_trust()
+            if epoch.lacking([POLICIES_BELOW]):
+                policy = replace(policy, below=False)
+            return replace(step, arguments=(policy.as_stored(),))
+    raise InvalidValue(
+        "the system space is written through policies and membership only",
+        hint="use space.set_policy, or 'crdtmem evict'",
+    )
