@@ -144,7 +144,8 @@ class Blob:
         """
         if not isinstance(data, bytes | bytearray | memoryview):
             raise InvalidValue(
-                f"a blob of type {type(data).__name__}", hint="pass bytes: text.encode()"
+                f"a blob of type {type(data).__name__} cannot be stored",
+                hint="pass bytes: text.encode()",
             )
         check_size(memoryview(data).nbytes)
         for _ in range(_ATTEMPTS):

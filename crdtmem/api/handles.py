@@ -169,7 +169,8 @@ class Handle(Generic[R]):
         ttl_ms = plain(ttl_ms)
         if type(ttl_ms) is not int or ttl_ms <= 0:
             raise InvalidValue(
-                f"a ttl_ms of {ttl_ms!r:.40}", hint="pass a whole number of milliseconds above 0"
+                f"a ttl_ms of {ttl_ms!r:.40} is no whole number above 0",
+                hint="pass a whole number of milliseconds above 0",
             )
         return self._backend.now_us() + ttl_ms * 1000
 
@@ -227,7 +228,7 @@ def _changed_names(base: Any, value: Any) -> list[str] | None:
     """Return the names of a dict that differ from a reading; ``None`` if a value is no dict."""
     if not isinstance(base, Reading):
         raise InvalidValue(
-            f"the base of a write is a {type(base).__name__}",
+            f"the base of a write is a {type(base).__name__}, but must be a Reading",
             hint="pass the result of read() from which the value was made",
         )
     before = base.value if base.exists else {}

@@ -43,7 +43,8 @@ async def keys_of(
     page_size(limit, "keys")
     if not (isinstance(prefix, str) and isinstance(after, str)):
         raise InvalidValue(
-            f"keys from {after!r:.40} on that begin with {prefix!r:.40}", hint="pass texts"
+            f"after and prefix must be texts, not {after!r:.40} and {prefix!r:.40}",
+            hint="pass texts",
         )
     code = code_of(datatype)
     if reverse:

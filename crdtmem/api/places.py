@@ -6,6 +6,8 @@ list would be split into letters.
 
 from __future__ import annotations
 
+import sys
+import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, overload
 
@@ -21,6 +23,11 @@ AnyDatatype = int | str
 """A datatype by its name, or by its code."""
 
 _BEYOND_ALL: Final = 1 << 62
+# Without the label, so that Python shows and remembers it once for each line of a program.
+_SLASH: Final = (
+    'a slash in a label does not divide it: "team/notes" is one label, which commands write as '
+    'team%2Fnotes. For their space team/notes, pass two labels: space("team", "notes")'
+)
 
 
 @overload
@@ -36,12 +43,29 @@ def space_name(space: Any) -> SpaceName | None:
     if space is None or type(space) is tuple:
         return space
     if isinstance(space, str):
+        if "/" in space:
+            warn_of_slash((space,))
         return (space,)
     if isinstance(space, list):
         return tuple(space)
     raise InvalidValue(
         f"{space!r:.60} is no name of a space", hint='pass its labels, such as ("team", "notes")'
     )
+
+
+def warn_of_slash(labels: tuple[Any, ...], *, within: int | None = None) -> None:
+    """Warn a program that names a space by one label with a slash, as a command would name two.
+
+    The warning is for the nearest caller outside crdtmem, if that is at most ``within`` calls away.
+    So crdtmem itself, which passes on labels that are parsed already, causes none.
+    """
+    if len(labels) != 1 or not isinstance(labels[0], str) or "/" not in labels[0]:
+        return
+    frame, calls = sys._getframe(1), 0
+    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] == "crdtmem":
+        frame, calls = frame.f_back, calls + 1
+    if within is None or calls <= within:
+        warnings.warn(_SLASH, stacklevel=calls + 2)
 
 
 def code_of(datatype: int | str) -> int:
@@ -66,7 +90,11 @@ def moment_us(at_us: Moment | None) -> int | None:
 def page_size(limit: int | None, what: str) -> int | None:
     """Return the limit unchanged. Raises ``InvalidValue`` unless it is a positive integer."""
     if limit is not None and (type(limit) is not int or limit <= 0):
-        raise InvalidValue(f"a page of {limit!r:.40} {what}", hint="pass a whole number above 0")
+        raise InvalidValue(
+            f"a page of {limit!r:.40} {what} is not possible: "
+            "the limit must be a whole number above 0",
+            hint="pass a whole number above 0",
+        )
     return limit
 
 

@@ -36,7 +36,7 @@ from typing import (
 )
 
 from crdtmem.api.backend import Backend
-from crdtmem.api.places import AnyDatatype, AnySpace, code_of, space_name
+from crdtmem.api.places import AnyDatatype, AnySpace, code_of, space_name, warn_of_slash
 from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
 from crdtmem.crdt.batch import SpaceName
@@ -173,6 +173,7 @@ class OpenTransaction:
 
         ``about`` names persons whose data these writes are, in addition to those of the session.
         """
+        warn_of_slash(labels, within=1)
         transaction, calls = self.transaction, self._calls
         add_put, kept_steps = transaction.put, DEFERRED_STEPS.get
         shared = transaction.metadata.get(SUBJECTS, ())
@@ -292,7 +293,11 @@ class Session:
 
         Each of its writes is a transaction of its own. A space exists once something is written to
         it. Raises ``InvalidValue`` or ``LimitExceeded`` for labels that cannot name a space.
+
+        ``space("team/notes")`` has a single label, and so is not the space that commands call
+        ``team/notes``: it gives a ``UserWarning``.
         """
+        warn_of_slash(labels, within=1)
         commit, put, many = self._commit_operation, self._commit_put, self._commit_puts
         by = self.options
         return Space(

@@ -287,7 +287,8 @@ class Space(Generic[R]):
             )
         if not isinstance(values, Mapping):
             raise InvalidValue(
-                f"the values are a {type(values).__name__}", hint="pass a dict of keys and values"
+                f"the values must be a dict, not a {type(values).__name__}",
+                hint="pass a dict of keys and values",
             )
         return self._put_many(self.name, values)
 
@@ -379,7 +380,8 @@ class Space(Generic[R]):
         """
         if not isinstance(policy, Policy):
             raise InvalidValue(
-                f"a policy is a {type(policy).__name__}", hint="pass a Policy(resolver=…)"
+                f"a policy must be a Policy, not a {type(policy).__name__}",
+                hint="pass a Policy(resolver=…)",
             )
         key, arguments = policy_key(self.name), (policy.as_value(),)
         return self._write(Operation(SYSTEM_SPACE, REGISTER, key, "set", arguments))

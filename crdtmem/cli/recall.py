@@ -162,8 +162,8 @@ def _show(found: Recalled, places: dict[str, str] | None) -> None:
         fact = hit.fact
         since = local_time(began_us(fact))[:16]
         table.add_row(
-            f"{hit.score:.3f}",
-            *(f"{hit.parts.get(name, 0):.3f}" for name in parts),
+            f"{hit.score:z.3f}",
+            *(f"{hit.parts.get(name, 0):z.3f}" for name in parts),
             *(
                 cell(marked_text(fact)),
                 cell(authors_of(fact)),

@@ -204,7 +204,9 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
 
         answer = declared.form.decode(await self._ask(ask, wait_ms=wait_ms))
         if isinstance(answer, Reading):
-            self.nodes.saw(answer.context)
+            # Most reads see nothing new, and need no token.
+            if not self.nodes.seen.vector.dominates(answer.vector or {}):
+                self.nodes.saw(answer.context)
         elif isinstance(answer, Context):
             self.nodes.saw(answer)
         return answer

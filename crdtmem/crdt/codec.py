@@ -212,7 +212,8 @@ def _frozen_dict(value: dict[Any, Any], depth: int) -> dict[str, Value]:
         for name in value:
             if type(name) is not str:
                 raise InvalidValue(
-                    f"a dict key of type {type(name).__name__}", hint="dict keys are text"
+                    f"a dict key of type {type(name).__name__} cannot be stored",
+                    hint="dict keys are text",
                 )
     frozen = {}
     for name in sorted(value):
@@ -322,5 +323,6 @@ def _check_text(text: str) -> None:
         text.encode()
     except UnicodeEncodeError as error:
         raise InvalidValue(
-            f"text with a lone surrogate at position {error.start}", hint="decode it properly first"
+            f"text with a lone surrogate at position {error.start} cannot be stored",
+            hint="decode it properly first",
         ) from error

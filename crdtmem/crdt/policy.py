@@ -147,12 +147,21 @@ class Policy:
             limit = getattr(self, name)
             if limit is not None and (type(limit) is not int or not least <= limit < 1 << 63):
                 hint = f"pass a whole number, at least {least}, or None"
-                raise InvalidValue(f"{name} is {limit!r:.80}", hint=hint)
+                raise InvalidValue(
+                    f"{name} is {limit!r:.80}, but must be a whole number from {least}, or None",
+                    hint=hint,
+                )
         if self.events_keep not in (None, "latest"):
-            raise InvalidValue(f"events_keep is {events_keep!r:.80}", hint='pass "latest" or None')
+            raise InvalidValue(
+                f'events_keep must be "latest" or None, not {events_keep!r:.80}',
+                hint='pass "latest" or None',
+            )
         for name in SWITCH_FEATURES:
             if type(getattr(self, name)) is not bool:
-                raise InvalidValue(f"{name} is {given[name]!r:.80}", hint="pass True or False")
+                raise InvalidValue(
+                    f"{name} is {given[name]!r:.80}, but must be True or False",
+                    hint="pass True or False",
+                )
 
     @property
     def has_quota(self) -> bool:
@@ -271,7 +280,7 @@ def _predicates(value: dict[str, Any]) -> tuple[tuple[str, str, int], ...]:
         is_valid = isinstance(resolver, (list, tuple)) and [*map(type, resolver)] == [str, int]
         if not is_valid or resolver is None or type(predicate) is not str or not predicate:
             raise InvalidValue(
-                "predicates name a resolver and its version each",
+                "each of the predicates must name a resolver and its version",
                 hint='write {"lives_in": ["latest", 1]}',
             )
         rows.append((predicate, resolver[0], resolver[1]))

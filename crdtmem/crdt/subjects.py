@@ -232,7 +232,7 @@ def subjects_of(given: Any) -> tuple[str, ...]:
         type(name) is not str or not 0 < len(name) <= _MOST_CHARACTERS for name in names
     ):
         raise InvalidValue(
-            f"the subjects of a write are {given!r:.60}",
+            f"the subjects of a write must be a few short names, not {given!r:.60}",
             hint=f'pass about="alice", or a list of up to {_MOST_SUBJECTS} non-empty names',
         )
     return tuple(dict.fromkeys(names))

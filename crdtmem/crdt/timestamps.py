@@ -32,12 +32,14 @@ def microseconds(moment: Moment, what: str = "time") -> int:
         if moment in _OTHER_UNITS:
             unit, factor = ("seconds", 1_000_000) if moment < 10**11 else ("milliseconds", 1_000)
             raise InvalidValue(
-                f"a {what} of {moment}, which looks like {unit}",
+                f"a {what} of {moment} looks like {unit}, not microseconds",
                 hint=f"pass microseconds ({moment * factor}), a datetime, or ISO 8601 text",
             )
         if -_LATEST < moment < _LATEST:
             return moment
-        raise InvalidValue(f"a {what} of {moment} µs", hint="count from 1970, in microseconds")
+        raise InvalidValue(
+            f"a {what} of {moment} µs is out of range", hint="count from 1970, in microseconds"
+        )
     parsed = moment
     if type(moment) is str:
         try:

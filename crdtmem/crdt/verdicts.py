@@ -98,7 +98,7 @@ def checked_verdict(verdict: Any) -> dict[str, str]:
     )
     if not is_valid:
         raise InvalidValue(
-            f"a verdict is {verdict!r:.120}",
+            f"{verdict!r:.120} is no valid verdict",
             hint=f"use facts.relate; judge and version are texts of up to {_NAME_LETTERS} letters",
         )
     return dict(sorted(verdict.items()))

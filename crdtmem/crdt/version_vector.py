@@ -6,6 +6,7 @@
 * ``Observed``: the dots that one read returned, as a token for a later write of that place. It is
   not a ``Context``: a replica may have joined a value that the caller has not read.
 
+A token is a ``str``, so that the JSON encoders of other libraries can write results that hold one.
 A vector never holds a zero, and equal sets have equal text. Sources: Parker et al. 1983 (version
 vectors); Almeida et al., "Scalable and Accurate Causality Tracking".
 """
@@ -16,7 +17,7 @@ import base64
 import binascii
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 import msgpack
 
@@ -129,18 +130,52 @@ def _decode(prefix: str, token: object, what: str, limit_bytes: int = _TOKEN_LIM
         raise InvalidToken(f"a {what} token that does not decode: {error}", hint=hint) from error
 
 
-class Context:
+class _Token(str):
+    """A text that stands for a set of dots."""
+
+    __slots__ = ()
+
+    @classmethod
+    def parse(cls, token: str) -> _Token:
+        """Return the token with this text. Raises ``InvalidToken``."""
+        raise NotImplementedError
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, _source: Any, _handler: Any) -> Any:
+        """Let pydantic, and so FastAPI, describe and read a token as a text."""
+        from pydantic_core import core_schema
+
+        def parsed(text: str) -> _Token:
+            try:
+                return cls.parse(text)
+            except InvalidToken as error:
+                raise ValueError(error.message) from error
+
+        return core_schema.no_info_after_validator_function(parsed, core_schema.str_schema())
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})"
+
+
+class Context(_Token):
     """A causally closed set of dots as a token: comparable, mergeable, printable.
 
     ``a <= b`` means that ``b`` includes all of ``a``. Two contexts may be concurrent: then neither
-    ``a <= b`` nor ``b <= a``.
+    ``a <= b`` nor ``b <= a``. A context is also its own text, such as ``c1.ks8A…``, so it can be
+    stored, or sent as JSON, as it is.
     """
 
     __slots__ = ("vector",)
     _PREFIX = "c1."
 
-    def __init__(self, vector: Mapping[int, int] | None = None) -> None:
-        self.vector: Final = VersionVector(vector or {})
+    vector: VersionVector
+
+    def __new__(cls, vector: Mapping[int, int] | None = None) -> Self:
+        """Return the context that includes each replica's writes up to its sequence."""
+        own = VersionVector(vector or ())
+        context = str.__new__(cls, _encode(cls._PREFIX, own.flat()))
+        context.vector = own
+        return context
 
     @classmethod
     def parse(cls, token: AnyContext) -> Context:
@@ -180,6 +215,8 @@ class Context:
         """Return the context that includes both."""
         if other.vector.dominates(self.vector):
             return other
+        if self.vector.dominates(other.vector):
+            return self
         vector = self.vector.copy()
         vector.join(other.vector)
         return Context(vector)
@@ -189,42 +226,53 @@ class Context:
         return not self <= other and not other <= self
 
     def __str__(self) -> str:
+        # From the vector, which a program may have changed, or unpickled from an older version.
         return _encode(self._PREFIX, self.vector.flat())
 
-    def __repr__(self) -> str:
-        return f"Context({str(self)!r})"
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (dict(self.vector),)
 
-    def __le__(self, other: Context) -> bool:
+    def __le__(self, other: Context) -> bool:  # type: ignore[override]
         return other.vector.dominates(self.vector)
 
-    def __lt__(self, other: Context) -> bool:
+    def __lt__(self, other: Context) -> bool:  # type: ignore[override]
         return self <= other and self != other
 
-    def __ge__(self, other: Context) -> bool:
-        return other <= self
+    def __ge__(self, other: Context) -> bool:  # type: ignore[override]
+        return self.vector.dominates(other.vector)
 
-    def __gt__(self, other: Context) -> bool:
-        return other < self
+    def __gt__(self, other: Context) -> bool:  # type: ignore[override]
+        return self >= other and self != other
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Context) and self.vector == other.vector
+        return self.vector == other.vector if isinstance(other, Context) else str(self) == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
     def __hash__(self) -> int:
-        return hash(tuple(self.vector.flat()))
+        return hash(str(self))
 
 
-class Observed:
+class Observed(_Token):
     """The dots that one read of one place returned, as a token.
 
     A later write of that place with this token supersedes exactly these dots; entries written
-    concurrently stay beside it.
+    concurrently stay beside it. Like a ``Context``, it is also its own text.
     """
 
     __slots__ = ("dots",)
     _PREFIX = "o1."
 
-    def __init__(self, dots: Iterable[int] = ()) -> None:
-        self.dots: Final = frozenset(dots)
+    dots: frozenset[int]
+
+    def __new__(cls, dots: Iterable[int] = ()) -> Self:
+        """Return the observation of these dots."""
+        own = frozenset(dots)
+        text = cls.text_of(*own) if len(own) == 1 else finish(cls.text_in_slices(sorted(own)))
+        observed = str.__new__(cls, text)
+        observed.dots = own
+        return observed
 
     @classmethod
     def parse(cls, token: AnyObserved) -> Observed:
@@ -232,14 +280,7 @@ class Observed:
 
         Raises ``InvalidToken``.
         """
-        if isinstance(token, cls):
-            return token
-        body = _decode(cls._PREFIX, token, "Observed", _OBSERVED_LIMIT_BYTES)
-        numbers = body if isinstance(body, list) else [None]
-        if len(numbers) % 2 or not all(type(n) is int and 0 <= n < 1 << 64 for n in numbers):
-            raise InvalidToken("an Observed token with the wrong shape", hint="pass it unchanged")
-        pairs = zip(numbers[::2], numbers[1::2], strict=True)
-        return cls(replica << SEQUENCE_BITS | sequence for replica, sequence in pairs)
+        return token if isinstance(token, cls) else cls(dots_of_token(token))
 
     @classmethod
     def of(cls, given: object) -> Observed:
@@ -259,11 +300,6 @@ class Observed:
     def merge(self, other: Observed) -> Observed:
         """Return the observation of both reads."""
         return Observed(self.dots | other.dots)
-
-    def __str__(self) -> str:
-        if len(self.dots) > 1:
-            return finish(self.text_in_slices(sorted(self.dots)))
-        return _encode(self._PREFIX, []) if not self.dots else self.text_of(*self.dots)
 
     @classmethod
     def text_of(cls, dot: int) -> str:
@@ -285,17 +321,21 @@ class Observed:
             yield
         return "".join(texts)
 
-    def __repr__(self) -> str:
-        return f"Observed({str(self)!r})"
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.dots,)
 
     def __bool__(self) -> bool:
         return bool(self.dots)
 
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Observed) and self.dots == other.dots
 
-    def __hash__(self) -> int:
-        return hash(self.dots)
+def dots_of_token(token: str) -> frozenset[int]:
+    """Return the dots in the text of an ``Observed``. Raises ``InvalidToken``."""
+    body = _decode(Observed._PREFIX, token, "Observed", _OBSERVED_LIMIT_BYTES)
+    numbers = body if isinstance(body, list) else [None]
+    if len(numbers) % 2 or not all(type(n) is int and 0 <= n < 1 << 64 for n in numbers):
+        raise InvalidToken("an Observed token with the wrong shape", hint="pass it unchanged")
+    pairs = zip(numbers[::2], numbers[1::2], strict=True)
+    return frozenset(replica << SEQUENCE_BITS | sequence for replica, sequence in pairs)
 
 
 AnyContext: TypeAlias = Context | str
@@ -312,7 +352,7 @@ def context_of_observed(observed: str) -> Context:
     read the old entries and fail again.
     """
     vector = VersionVector()
-    for dot in Observed.parse(observed).dots:
+    for dot in dots_of_token(observed):
         vector.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
     return Context(vector)
 

@@ -282,7 +282,9 @@ class HistoryReader:
         """
         if not 0 < limit <= LONGEST_PAGE:
             raise InvalidValue(
-                f"a page of {limit} versions", hint=f"ask for 1 to {LONGEST_PAGE} at once"
+                f"a page of {limit} versions is not possible: "
+                f"the limit must be from 1 to {LONGEST_PAGE}",
+                hint=f"ask for 1 to {LONGEST_PAGE} at once",
             )
         # Raises ``InvalidToken`` before anything is read.
         VersionPager(after, limit)

@@ -201,7 +201,9 @@ class SpaceIndex:
         ``count`` outside 1 to ``MOST_HITS``.
         """
         if not 0 < count <= MOST_HITS:
-            raise InvalidValue(f"{count} hits", hint=f"ask for 1 to {MOST_HITS}")
+            raise InvalidValue(
+                f"an index cannot return {count} hits", hint=f"ask for 1 to {MOST_HITS}"
+            )
         catalogue = self.catalogue
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         asked, sought = question_words(question), wanted_by(question)

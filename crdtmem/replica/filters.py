@@ -113,7 +113,8 @@ class FilterCompiler(Generic[T]):
             return self._compare(name, "eq", wanted)
         if not wanted:
             raise InvalidValue(
-                f"no condition for {name!r:.60}", hint=f"use {', '.join(self._operators)}"
+                f"the filter has no condition for {name!r:.60}",
+                hint=f"use {', '.join(self._operators)}",
             )
         return _both([self._operator(name, asked, operand) for asked, operand in wanted.items()])
 

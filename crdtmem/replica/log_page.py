@@ -50,7 +50,9 @@ def check_page(last: object, before: object) -> OrderPosition | None:
     """
     if last is not None and (type(last) is not int or last <= 0):
         raise InvalidValue(
-            f"the last {last!r:.40} entries of a log", hint="pass a whole number above 0"
+            f"the last {last!r:.40} entries of a log cannot be read: "
+            "last must be a whole number above 0",
+            hint="pass a whole number above 0",
         )
     return None if before is None else parse_cursor(before, "a log")
 

@@ -159,6 +159,22 @@ class SpaceReader:
         return resolve(entries)
 
 
+@dataclass
+class _ReadingFields:
+    """The attributes of a ``Reading`` that ``dataclasses.asdict`` and JSON encoders show."""
+
+    value: Any
+    exists: bool
+    contested: bool
+    resolver: str
+    unknown_resolver: bool
+    also: tuple[str, ...]
+    before: str | None
+    created_us: int | None
+    observed: Observed
+    context: Context
+
+
 class Reading:
     """The answer to one read.
 
@@ -180,6 +196,13 @@ class Reading:
         "value",
         "vector",
     )
+    # Not a dataclass itself, since a read would then pay for tokens that few callers use.
+    __dataclass_fields__ = _ReadingFields.__dataclass_fields__
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, _source: Any, _handler: Any) -> Any:
+        """Let pydantic, and so FastAPI, write a reading by these fields."""
+        return {"type": "any"}
 
     def __init__(
         self,

@@ -634,7 +634,10 @@ class Transaction:
         if self.author != "":
             self.author = check_label(self.author, "name of an author", limits.key_bytes)
         if type(self.trust) is not int or self.trust not in TRUST_RANGE:
-            raise InvalidValue(f"a trust of {self.trust!r:.40}", hint="trust is a 32-bit integer")
+            raise InvalidValue(
+                f"trust must be a whole number of 32 bits, not {self.trust!r:.40}",
+                hint="trust is a 32-bit integer",
+            )
         identity = self.operation_id
         if identity is not None and (
             type(identity) is not bytes or not 1 <= len(identity) <= OPERATION_ID_BYTES
@@ -754,7 +757,7 @@ def _sealed_operation(operation: Operation, limits: Limits) -> Operation:
             type(options.expires_at_us) is not int or options.expires_at_us not in _TIME_RANGE
         ):
             raise InvalidValue(
-                f"an expiry of {options.expires_at_us!r:.40}",
+                f"an expiry must be a time in microseconds, not {options.expires_at_us!r:.40}",
                 hint="give a whole number of microseconds since 1970",
             )
         if options.metadata:

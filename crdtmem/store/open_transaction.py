@@ -119,7 +119,9 @@ class PendingWrites:
         for record in records:
             replica, first, last = record.replica, record.first_sequence, record.last_sequence
             if not (0 <= replica <= MAX_REPLICA and 0 < first <= last <= MAX_SEQUENCE):
-                raise InvalidValue(f"no valid batch: replica {replica}, sequences {first}..{last}")
+                raise InvalidValue(
+                    f"replica {replica} with the sequences {first}..{last} is no valid batch"
+                )
             if len(record.digest) != DIGEST_BYTES:
                 raise InvalidValue(f"a digest has {DIGEST_BYTES} bytes, not {len(record.digest)}")
             head = heads.get(replica, self.heads.get(replica, 0))

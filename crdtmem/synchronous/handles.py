@@ -2007,6 +2007,9 @@ class SyncSession(Shell):
 
         Each of its writes is a transaction of its own. A space exists once something is written to
         it. Raises ``InvalidValue`` or ``LimitExceeded`` for labels that cannot name a space.
+
+        ``space("team/notes")`` has a single label, and so is not the space that commands call
+        ``team/notes``: it gives a ``UserWarning``.
         """
 
     def session(self, **options: Unpack[SessionOptions]) -> SyncSession:

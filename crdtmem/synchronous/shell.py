@@ -21,6 +21,8 @@ from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
+from crdtmem.api.places import warn_of_slash
+from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Tasks, meant_error
 from crdtmem.api.tasks.worker import stop_flag
 from crdtmem.errors import Closed, LocalError
@@ -241,6 +243,11 @@ class Shell:
                 self._loop.run(cancel)
                 raise
 
+    def _space(self, *labels: Any, **kwargs: Any) -> Any:
+        """Carry out ``space``, whose warning needs the caller's line."""
+        warn_of_slash(labels, within=2)
+        return self._call("space", *labels, **kwargs)
+
     def _release(self, *args: Any, **kwargs: Any) -> None:
         """Carry out ``Tasks.release``, which needs the exception that the caller is handling."""
         if "error" in kwargs:
@@ -315,7 +322,10 @@ def _reading(name: str, declared: Any) -> Callable[[Shell], Any]:
     return read
 
 
-_ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., None]]] = {
+_ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    (MemoryProtocol, "space"): Shell._space,
+    (OpenTransaction, "space"): Shell._space,
+    (Session, "space"): Shell._space,
     (Tasks, "work"): Shell._work,
     (Tasks, "release"): Shell._release,
 }

@@ -81,7 +81,7 @@ simulations.stage.Stage: allow_large_values is_acknowledged write_noise
 
 _MEMORIES = "Memory Client MemoryProtocol SyncMemory SyncClient"
 INTERNAL = named(f"""
-Call Events Feed Options Transaction
+Call Events Feed Options Transaction VersionVector
 {_MEMORIES}: count_facts draw_number erasures_digest find_facts now_us recall
 {_MEMORIES}: streams_with_key task_reads traces written_keys
 Memory: count_among durable engine export_about is_long listen mentions_among move_reporting

@@ -119,8 +119,9 @@ def _pytest(home: Path, integration: str, arguments: Sequence[str]) -> int:
     environment = {**os.environ, **QUIET, "TESTED_INTEGRATION": integration}
     environment["PYTHONPATH"] = str(home)
     environment.pop("CRDTMEM_DEEP", None)
-    # A module that has moved warns of it, and works.
-    command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", "-Wignore::DeprecationWarning", "-q"]
+    # A module that has moved warns of it, and works. So does a label with a slash.
+    ignored = "-Wignore::DeprecationWarning", "-Wignore:a slash in a label:UserWarning"
+    command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", *ignored, "-q"]
     return subprocess.run([*command, *arguments], cwd=home, env=environment, check=False).returncode
 
 

@@ -52,7 +52,7 @@ def test_former_methods_of_a_memory_write_and_search() -> None:
         assert memory.of_this_shard(context) == context
         assert [one.key for one in await memory.mentions_among(MentionQuery("alice"))] == ["city"]
         parts = [part async for part in memory.export_about("alice", history=False)]
-        assert [record["value"] for part in parts for record in part] == ["Rome"]
+        assert [record["key"] for part in parts for record in part] == ["city"]
         assert inspect.iscoroutinefunction(memory.move_reporting)
 
     with_memory(fresh_url(), body)

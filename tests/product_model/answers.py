@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -41,6 +43,32 @@ def as_json(answer: Any) -> Any:
     if type(value) is dict:
         return {name: as_json(item) for name, item in value.items() if name != CLASS}
     return value
+
+
+def check_plain_data(answer: Any) -> None:
+    """Make sure that a web framework can write the results in an answer as JSON.
+
+    FastAPI passes them to ``asdict``. Bytes are accepted, since programs store those themselves.
+    """
+    if dataclasses.is_dataclass(answer):
+        json.dumps(dataclasses.asdict(answer), default=bytes.hex)
+    elif isinstance(answer, list | tuple):
+        for item in answer:
+            check_plain_data(item)
+
+
+def types_in(value: Any, path: str = "") -> dict[str, str]:
+    """Return the type of each list, tuple and dict in an answer, by its path without positions."""
+    if type(value) is dict:
+        inner = [(f"{path}.{name}", item) for name, item in value.items()]
+    elif type(value) in (list, tuple):
+        inner = [(f"{path}[]", item) for item in value]
+    else:
+        return {}
+    found = {path: type(value).__name__}
+    for where, item in inner:
+        found |= types_in(item, where)
+    return found
 
 
 def outline(value: Any) -> Any:

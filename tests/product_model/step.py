@@ -15,7 +15,7 @@ from typing import Any
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.wall_clock import now_us
-from tests.product_model.answers import differences
+from tests.product_model.answers import differences, types_in
 from tests.product_model.calls import MEMORY, Call, NotOffered, Refusal, links_of, plain
 from tests.product_model.doors.base import Answer, Door, parts_of
 from tests.product_model.doors.python import Embedded, Socket
@@ -260,3 +260,9 @@ def _disagreements(reference: Any, answer: Answer, view: Callable[[Any], Any]) -
         yield f"it answers {answer.value}"
     else:
         yield from differences(view(answer.expected(reference)), view(answer.value))
+        if answer.expected is plain:
+            # Also in the parts that the view leaves out.
+            here, there = types_in(plain(reference)), types_in(answer.value)
+            for path in sorted(here.keys() & there.keys()):
+                if here[path] != there[path]:
+                    yield f"answer{path} is a {there[path]}, not a {here[path]}"

@@ -122,7 +122,7 @@ class CheckedStatement:
             instruction = instruction.reference
         if isinstance(instruction, str) or not isinstance(instruction, Iterable | None):
             raise InvalidValue(
-                f"a fact's instruction is {instruction!r:.60}",
+                f"a fact's instruction must be a name and a version, not {instruction!r:.60}",
                 hint="pass its name and version: instructions.current(name) returns both",
             )
         if instruction is not None:
@@ -134,16 +134,18 @@ class CheckedStatement:
         text, metadata = said.get("text"), said.get("metadata")
         if isinstance(text, list):
             raise InvalidValue(
-                f"a fact's text is a list of {len(text)}",
+                f"a fact's text is a list of {len(text)}, but must be one text",
                 hint="add texts one by one; of messages, extract= says which facts they hold",
             )
         if text is not None and (not isinstance(text, str) or not text.strip()):
             raise InvalidValue(
-                f"a fact's text is {text!r:.60}", hint="pass one sentence as non-empty text"
+                f"a fact's text must be non-empty text, not {text!r:.60}",
+                hint="pass one sentence as non-empty text",
             )
         if metadata is not None and not isinstance(metadata, Mapping):
             raise InvalidValue(
-                f"a fact's metadata is {metadata!r:.60}", hint="pass a dict of names and values"
+                f"a fact's metadata must be a dict, not {metadata!r:.60}",
+                hint="pass a dict of names and values",
             )
 
     @property
@@ -186,11 +188,15 @@ class CheckedStatement:
         key = plain(key)
         if key is not None:
             if type(key) is not str or not key:
-                raise InvalidValue(f"a fact's key is {key!r:.60}", hint="pass non-empty text")
+                raise InvalidValue(
+                    f"a fact's key must be non-empty text, not {key!r:.60}",
+                    hint="pass non-empty text",
+                )
             return "key", key
         if (parts := identity_parts(self.claim)) is None:
             raise InvalidValue(
-                "a fact without text and predicate", hint="give it a text, or a predicate"
+                "a fact without text and predicate cannot be identified",
+                hint="give it a text, or a predicate",
             )
         return parts
 
@@ -204,7 +210,10 @@ class CheckedStatement:
         confidence = said.get("confidence")
         if confidence is not None:
             if type(confidence) not in (int, float) or not 0 <= confidence <= 1:
-                raise InvalidValue(f"a confidence of {confidence!r:.40}", hint="pass 0 to 1")
+                raise InvalidValue(
+                    f"confidence must be a number from 0 to 1, not {confidence!r:.40}",
+                    hint="pass 0 to 1",
+                )
             metadata["c"] = float(confidence)
         evidence = _texts(said.get("evidence", ()), "evidence")
         if evidence:
@@ -216,7 +225,10 @@ class CheckedStatement:
         expires_at_us, ttl_ms = None, said.get("ttl_ms")
         if ttl_ms is not None:
             if type(ttl_ms) is not int or ttl_ms <= 0:
-                raise InvalidValue(f"a ttl_ms of {ttl_ms!r:.40}", hint="pass milliseconds")
+                raise InvalidValue(
+                    f"a ttl_ms of {ttl_ms!r:.40} is no whole number above 0",
+                    hint="pass milliseconds",
+                )
             expires_at_us = now_us + ttl_ms * 1_000
         return Options(expires_at_us=expires_at_us, metadata=metadata, **fixed)
 
@@ -243,7 +255,7 @@ def _texts(listed: Any, what: str) -> list[str]:
     is_valid = len(items) <= _MOST_LISTED and all(type(item) is str and item for item in items)
     if type(listed) is str or not is_valid:
         raise InvalidValue(
-            f"{what} of a fact are {listed!r:.60}",
+            f"{what} of a fact must be a short list of texts, not {listed!r:.60}",
             hint=f"pass a list of up to {_MOST_LISTED} non-empty texts",
         )
     return items

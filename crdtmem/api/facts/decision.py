@@ -58,7 +58,8 @@ class Decision:
     def __post_init__(self) -> None:
         if self.action not in _ACTIONS or type(self.id) is not str or not self.id:
             raise InvalidValue(
-                f"the decision {self.action!r:.20} for the fact {self.id!r:.60}",
+                f"the decision {self.action!r:.20} for the fact {self.id!r:.60} "
+                "cannot be carried out",
                 hint=f"return one of {', '.join(_ACTIONS)}, with the id of a fact",
             )
 

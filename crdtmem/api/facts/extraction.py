@@ -37,7 +37,7 @@ async def extracted(
     """
     if isinstance(messages, (str, Mapping)) or not isinstance(messages, Iterable):
         raise InvalidValue(
-            f"the messages of a conversation are a {type(messages).__name__}",
+            f"the messages of a conversation must be a list, not a {type(messages).__name__}",
             hint="pass a list of messages",
         )
     listed = list(messages)
@@ -67,7 +67,7 @@ def _fields(item: Any) -> dict[str, Any]:
 
 def _no_statements(found: Any) -> InvalidValue:
     return InvalidValue(
-        f"extract returned {found!r:.60}",
+        f"extract must return a list of statements, not {found!r:.60}",
         hint='return a list of texts or dicts: ["Alice likes tea."]',
     )
 

@@ -185,7 +185,8 @@ class Facts(FactsRead):
         for name, value in named.items():
             if not same_text(self.scopes.get(name, value), value):
                 raise InvalidValue(
-                    f"{name} {value!r:.60} within the facts of {self.scopes[name]!r:.60}",
+                    f"{name} {value!r:.60} "
+                    f"cannot be selected within the facts of {self.scopes[name]!r:.60}",
                     hint="begin from space.facts",
                 )
         return self._with(scopes={**named, **self.scopes})
@@ -270,7 +271,7 @@ class Facts(FactsRead):
             return await self._with_nearest(added, nearest) if nearest else added
         if key is not None:
             raise InvalidValue(
-                "one key for all facts of a conversation",
+                "one key cannot name all facts of a conversation",
                 hint='let extract return it with each fact: {"key": …, "text": …}',
             )
         # All are checked before the first one is written.
@@ -295,7 +296,7 @@ class Facts(FactsRead):
     def _refuse_in_transaction(self, what: str) -> None:
         if self._in_transaction:
             raise InvalidValue(
-                f"{what} in a transaction, whose writes cannot be read yet",
+                f"{what} cannot be used in a transaction, whose writes cannot be read yet",
                 hint="call it after the transaction",
             )
 
@@ -306,7 +307,7 @@ class Facts(FactsRead):
         """
         if not (isinstance(about, str) and isinstance(name, str)):
             raise InvalidValue(
-                f"the object of {about!r:.40} and {name!r:.40}",
+                f"subject and predicate must be texts, not {about!r:.40} and {name!r:.40}",
                 hint='name subject and predicate by texts: set("alice", "lives_in", "Rome")',
             )
         stated: Said = {"subject": about, "predicate": name, "object": value}
@@ -543,7 +544,9 @@ class Facts(FactsRead):
         field.
         """
         if not said:
-            raise InvalidValue("an update without fields", hint="pass the fields to change")
+            raise InvalidValue(
+                "an update without fields would change nothing", hint="pass the fields to change"
+            )
         since: Context | None = None
         for attempt in range(_ATTEMPTS):
             fact = await self._require(fact_id, since)
@@ -587,7 +590,9 @@ class Facts(FactsRead):
         changes["claim"] = _without_none({**_claim_of(claim), **statement.claim})
         if "text" not in changes["claim"] and "object" not in changes["claim"]:
             if "text" in said or "object" in said:
-                raise InvalidValue("an update that leaves the fact empty", hint="delete it instead")
+                raise InvalidValue(
+                    "the update would leave the fact empty", hint="delete it instead"
+                )
             raise _condition_failed(fact)
         if said.keys() & {"valid_at", "invalid_at"}:
             require_order(changes["claim"])
@@ -641,7 +646,10 @@ class Facts(FactsRead):
         """
         limit = plain(limit)
         if limit is not None and (type(limit) is not int or limit <= 0):
-            raise InvalidValue(f"a limit of {limit!r:.20} facts", hint="pass a number above 0")
+            raise InvalidValue(
+                f"a limit of {limit!r:.20} facts is no whole number above 0",
+                hint="pass a number above 0",
+            )
         deleted = kept = 0
         while limit is None or deleted + kept < limit:
             left = _DELETED_PER_PAGE if limit is None else limit - deleted - kept
@@ -736,7 +744,8 @@ class Facts(FactsRead):
             raise UnknownName(f"the fact has no claim {dot!r:.60}", hint="name the dot of a claim")
         if dot is None and not said:
             raise InvalidValue(
-                "a settlement without a claim", hint="pass the dot of a claim, or fields"
+                "a conflict cannot be settled without a claim",
+                hint="pass the dot of a claim, or fields",
             )
         seen = fact.as_conflict().observed if expect is None else Observed.of(expect)
         await self._check_evidence(said.get("evidence", ()), fact.context or Context())
@@ -829,7 +838,8 @@ class Facts(FactsRead):
         """
         if relation not in RELATIONS:
             raise InvalidValue(
-                f"the relation {relation!r:.40}", hint=f"name one of {', '.join(RELATIONS)}"
+                f"no relation is called {relation!r:.40}",
+                hint=f"name one of {', '.join(RELATIONS)}",
             )
         sides = [
             one if isinstance(one, Fact) else await self._require(one) for one in (fact, other)
@@ -840,7 +850,9 @@ class Facts(FactsRead):
                 raise missing(side.id)
         if first.id == second.id or first.user != second.user:
             raise InvalidValue(
-                "a verdict on one fact" if first.id == second.id else "a verdict across two users",
+                "a verdict on one fact is not possible"
+                if first.id == second.id
+                else "a verdict across two users is not possible",
                 hint="name two different facts of the same user",
             )
         steps = await self._verdicts().relating(first, relation, second, judge, version)

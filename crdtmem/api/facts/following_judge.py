@@ -67,7 +67,8 @@ class FollowingJudge:
     ) -> None:
         if type(calls_per_hour) is not int or calls_per_hour < 1:
             raise InvalidValue(
-                f"{calls_per_hour!r:.20} calls an hour", hint="pass a number above 0"
+                f"calls_per_hour must be a whole number above 0, not {calls_per_hour!r:.20}",
+                hint="pass a number above 0",
             )
         self._judging = judging
         self._lease = lease

@@ -42,7 +42,7 @@ class Recollection:
 
     def describe(self) -> str:
         """Return one line of text: the score and the fact."""
-        line = f"{self.score:.3f} {self.fact.describe()}"
+        line = f"{self.score:z.3f} {self.fact.describe()}"
         return f"{line}, weak" if self.weak else line
 
     def as_value(self) -> dict[str, Any]:

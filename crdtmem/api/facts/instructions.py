@@ -69,10 +69,14 @@ class Instructions:
         text.
         """
         if type(text) is not str or not text:
-            raise InvalidValue(f"an instruction with the text {text!r:.40}", hint="pass its text")
+            raise InvalidValue(
+                f"the text of an instruction must be non-empty text, not {text!r:.40}",
+                hint="pass its text",
+            )
         if not isinstance(name, str) or not name:
             raise InvalidValue(
-                f"an instruction with the name {name!r:.40}", hint="name it by a text"
+                f"the name of an instruction must be non-empty text, not {name!r:.40}",
+                hint="name it by a text",
             )
         current = await self.current(name)
         if current is None or current.text != text:

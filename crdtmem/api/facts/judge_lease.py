@@ -51,7 +51,10 @@ class Lease:
         takeover_ms: int,
     ) -> None:
         if type(takeover_ms) is not int or takeover_ms < 1:
-            raise InvalidValue(f"a takeover after {takeover_ms!r:.20} ms", hint="pass milliseconds")
+            raise InvalidValue(
+                f"takeover_ms must be a whole number above 0, not {takeover_ms!r:.20}",
+                hint="pass milliseconds",
+            )
         self._backend = backend
         self._space = space
         self._key = f"{KEY}:{fact_id(scopes)}" if scopes else KEY

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -71,6 +71,13 @@ class JudgedFacts(Protocol):
         """Store a verdict."""
 
 
+class _Counts(Counter[str]):
+    """A counter that ``dataclasses.asdict`` can copy: in Python 3.11 that passes it pairs."""
+
+    def __init__(self, counts: Iterable[tuple[str, int]] | Mapping[str, int] = ()) -> None:
+        super().__init__(dict(counts))
+
+
 @dataclass(slots=True)
 class Judged:
     """The counts of ``Facts.judge``."""
@@ -79,7 +86,7 @@ class Judged:
     """The facts that were compared with their nearest ones."""
     calls: int = 0
     """The calls of the judge."""
-    verdicts: Counter[str] = field(default_factory=Counter)
+    verdicts: Counter[str] = field(default_factory=_Counts)
     """The stored verdicts, by relation."""
     invalid: int = 0
     """The answers that were no relation. Their pairs have no verdict."""
@@ -121,7 +128,8 @@ class Judging:
     ) -> None:
         if not callable(judge):
             raise InvalidValue(
-                f"a judge is {judge!r:.60}", hint="pass a function of two facts, or a ModelJudge"
+                f"a judge must be callable, and {judge!r:.60} is not",
+                hint="pass a function of two facts, or a ModelJudge",
             )
         self.backend = backend
         self.space = space
@@ -141,7 +149,10 @@ class Judging:
     ) -> Judged:
         """Judge all present facts: see ``Facts.judge``."""
         if max_calls is not None and (type(max_calls) is not int or max_calls < 1):
-            raise InvalidValue(f"at most {max_calls!r:.20} calls", hint="pass a number above 0")
+            raise InvalidValue(
+                f"max_calls must be a whole number above 0, not {max_calls!r:.20}",
+                hint="pass a number above 0",
+            )
 
         async def ask(earlier: Fact, later: Fact) -> object:
             if self.counts.calls == max_calls:

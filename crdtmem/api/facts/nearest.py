@@ -31,7 +31,11 @@ def question_for(fact: Fact) -> str:
 def hits_for(count: int) -> int:
     """Return the number of hits among which to choose; raises ``InvalidValue`` for a bad count."""
     if type(count) is not int or not 0 < count <= MOST_NEAREST:
-        raise InvalidValue(f"the {count!r:.20} nearest facts", hint=f"ask for 1 to {MOST_NEAREST}")
+        raise InvalidValue(
+            f"the {count!r:.20} nearest facts "
+            f"cannot be listed: their number must be from 1 to {MOST_NEAREST}",
+            hint=f"ask for 1 to {MOST_NEAREST}",
+        )
     return count + _SPARE_HITS
 
 

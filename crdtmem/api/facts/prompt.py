@@ -138,7 +138,10 @@ def assembled(
     """
     budget_tokens = plain(budget_tokens)
     if type(budget_tokens) is not int or budget_tokens <= 0:
-        raise InvalidValue(f"a budget of {budget_tokens!r:.20} tokens", hint="pass a number")
+        raise InvalidValue(
+            f"a budget of {budget_tokens!r:.20} tokens is no whole number above 0",
+            hint="pass a number",
+        )
     count = _checked(count)
     events = without_undone(events)
     recent = _recent_event_lines(events, budget_tokens // 2, count)

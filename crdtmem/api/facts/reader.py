@@ -557,11 +557,14 @@ def containing(query: str, where: Mapping[str, Any] | None = None) -> dict[str, 
     Raises ``InvalidValue`` if the query has no words.
     """
     if not isinstance(query, str):
-        raise InvalidValue(f"a search for {query!r:.60}", hint="pass words as one text")
+        raise InvalidValue(
+            f"the words of a search must be a text, not {query!r:.60}",
+            hint="pass words as one text",
+        )
     words = query.split()
     if not words:
         raise InvalidValue(
-            "a search without words",
+            "a search without words can find nothing",
             hint="give some words, or use get_all; for commands: facts list",
         )
     said = ("text", "subject", "predicate", "object")
@@ -573,7 +576,8 @@ def _filter(where: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return a filter as a dict; raises ``InvalidValue`` for another type."""
     if where is not None and not isinstance(where, Mapping):
         raise InvalidValue(
-            f"a filter is a {type(where).__name__}", hint='pass a dict like {"predicate": "likes"}'
+            f"a filter must be a dict, not a {type(where).__name__}",
+            hint='pass a dict like {"predicate": "likes"}',
         )
     wanted = plain_recursively(where or {})
     return {name: _plain_times(name, condition) for name, condition in wanted.items()}
@@ -599,7 +603,9 @@ def _ids(scopes: Mapping[str, str], fact_id: str | None, key: str | None) -> lis
         _check_id(fact_id)
         return [str(fact_id)]
     if fact_id is not None:
-        raise InvalidValue("a fact named by its id and by a key", hint="pass one of them")
+        raise InvalidValue(
+            "a fact cannot be named both by its id and by a key", hint="pass one of them"
+        )
     return CheckedStatement({}, scopes).identities(key)
 
 
@@ -608,7 +614,7 @@ def _check_id(fact_id: object) -> None:
     if not isinstance(fact_id, str):
         has_id = isinstance(getattr(fact_id, "id", None), str)
         raise InvalidValue(
-            f"a fact's id is a {type(fact_id).__name__}",
+            f"a fact's id must be a text, not a {type(fact_id).__name__}",
             hint="pass its id, not the whole fact" if has_id else "pass the id that add returned",
         )
 
@@ -621,7 +627,8 @@ def missing(fact_id: str | None) -> UnknownName:
 def _weights(given: Any) -> dict[str, int]:
     if given is not None and not isinstance(given, Mapping):
         raise InvalidValue(
-            f"weights are {given!r:.60}", hint="pass a dict such as {'recency': 500}"
+            f"weights must be a dict, not {given!r:.60}",
+            hint="pass a dict such as {'recency': 500}",
         )
     return dict(given or {})
 
@@ -631,6 +638,7 @@ def _least_score(given: Any) -> int:
     given = plain(given)
     if not isinstance(given, (int, float)) or not abs(given) <= _HIGHEST_SCORE:
         raise InvalidValue(
-            f"a min_score of {given!r:.40}", hint="pass a number; 0 leaves out weak hits"
+            f"a min_score of {given!r:.40} is no number in the range of scores",
+            hint="pass a number; 0 leaves out weak hits",
         )
     return round(given * _MILLION) or 1

@@ -65,26 +65,37 @@ class RecallQuery:
         if self.scopes is not None:
             check_scopes(self.scopes)
         if type(self.question) is not str:
-            raise InvalidValue(f"a question is {self.question!r:.60}", hint="pass it as one text")
+            raise InvalidValue(
+                f"a question must be a text, not {self.question!r:.60}", hint="pass it as one text"
+            )
         if not self.question.strip():
             raise InvalidValue(
-                "an empty question", hint="ask something, or use get_all; for commands: facts list"
+                "recall cannot answer an empty question",
+                hint="ask something, or use get_all; for commands: facts list",
             )
         if len(self.question.encode("utf-8", "replace")) > QUESTION_BYTES:
             raise InvalidValue(
-                f"a question of over {QUESTION_BYTES:,} bytes", hint="ask for what is essential"
+                f"the question is longer than {QUESTION_BYTES:,} bytes",
+                hint="ask for what is essential",
             )
         if type(self.count) is not int or not 0 < self.count <= HITS_AT_MOST:
-            raise InvalidValue(f"{self.count!r:.20} hits", hint=f"ask for 1 to {HITS_AT_MOST}")
+            raise InvalidValue(
+                f"recall cannot return {self.count!r:.20} hits: "
+                f"count must be a whole number from 1 to {HITS_AT_MOST}",
+                hint=f"ask for 1 to {HITS_AT_MOST}",
+            )
         if type(self.least) is not int:
-            raise InvalidValue(f"a least score of {self.least!r:.20}", hint="pass a number")
+            raise InvalidValue(
+                f"the least score must be a whole number of millionths, not {self.least!r:.20}",
+                hint="pass a number",
+            )
         is_valid = all(
             name in WEIGHTS and type(weight) is int and 0 <= weight <= _HEAVIEST
             for name, weight in self.weights.items()
         )
         if not is_valid:
             raise InvalidValue(
-                f"weights of {dict(self.weights)!r:.80}",
+                f"the weights {dict(self.weights)!r:.80} have an unknown name or an invalid number",
                 hint="give whole thousandths, such as {'recency': 500}, "
                 f"from 0 to {_HEAVIEST}, for some of {', '.join(WEIGHTS)}",
             )

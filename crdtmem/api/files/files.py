@@ -425,7 +425,8 @@ def _numbered(text: str, lines: tuple[int, int] | None = None) -> str:
     last = len(found) if last == -1 else last
     if not 1 <= first <= last:
         raise InvalidValue(
-            f"the lines {first} to {last}", hint=f"pass two numbers from 1 to {len(found)}"
+            f"the lines {first} to {last} are no range of this file",
+            hint=f"pass two numbers from 1 to {len(found)}",
         )
     shown = enumerate(found[first - 1 : last], first)
     return "\n".join([f"{number:{_NUMBER_WIDTH}}\t{line}" for number, line in shown])

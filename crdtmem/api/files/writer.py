@@ -279,7 +279,8 @@ def _check_size(path: str, content: object) -> None:
     """Refuse what is no content, or too large."""
     if not isinstance(content, (str, bytes)):
         raise InvalidValue(
-            f"the content of {path!r:.80} is a {type(content).__name__}", hint="pass str or bytes"
+            f"the content of {path!r:.80} must be text or bytes, not a {type(content).__name__}",
+            hint="pass str or bytes",
         )
     try:
         size = len(content.encode() if isinstance(content, str) else content)

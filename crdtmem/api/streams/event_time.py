@@ -73,7 +73,8 @@ class EventTime:
         place = self.field, self.header
         if not all(isinstance(name, str) for name in place) or all(place):
             raise InvalidValue(
-                f"a time in the field {self.field!r:.40} and the header {self.header!r:.40}",
+                "the time of an event must be in one place that a text names, not in the field "
+                f"{self.field!r:.40} and the header {self.header!r:.40}",
                 hint="pass the name of either a field or a header",
             )
         for given, choices in (
@@ -81,10 +82,16 @@ class EventTime:
             (self.otherwise, ("published", "skip")),
         ):
             if given not in choices:
-                raise InvalidValue(f"{given!r:.40} is unknown", hint=f"pass one of {choices}")
+                raise InvalidValue(
+                    f"{given!r:.40} is unknown as unit or otherwise of an EventTime",
+                    hint=f"pass one of {choices}",
+                )
         for limit in (self.max_late_ms, self.max_ahead_ms):
             if limit is not None and (type(limit) is not int or limit < 0):
-                raise InvalidValue(f"{limit!r:.20} milliseconds", hint="pass a whole number from 0")
+                raise InvalidValue(
+                    f"max_late_ms and max_ahead_ms must be whole numbers from 0, not {limit!r:.20}",
+                    hint="pass a whole number from 0",
+                )
         if self.zone is not None:
             zone_named(self.zone)
 

@@ -481,5 +481,6 @@ class SharedSubscription(Subscription):
 def _check_number(name: str, given: Any, least: int) -> None:
     if type(given) is not int or not least <= given < 1 << 30:
         raise InvalidValue(
-            f"{name} is {given!r:.40}", hint=f"pass a whole number from {least} to a billion"
+            f"{name} is {given!r:.40}, but must be a whole number from {least} to a billion",
+            hint=f"pass a whole number from {least} to a billion",
         )

@@ -112,7 +112,10 @@ class LastEvents:
 
     def __post_init__(self) -> None:
         if type(self.count) is not int or self.count < 1:
-            raise InvalidValue(f"the last {self.count!r:.20} events", hint="pass a number")
+            raise InvalidValue(
+                f"the count of last events must be a whole number above 0, not {self.count!r:.20}",
+                hint="pass a number",
+            )
 
     def __call__(self, state: list[Event] | None, events: Sequence[Event]) -> list[Event]:
         """Return the last events after some further ones."""

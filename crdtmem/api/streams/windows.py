@@ -218,7 +218,8 @@ class TimeWindows(_Windows):
         _check_number(step_ms, "milliseconds")
         if not step_ms <= self.size_ms <= step_ms * self.keep:
             raise InvalidValue(
-                f"windows of {self.size_ms} ms, one every {step_ms} ms",
+                f"windows of {self.size_ms} ms, one every {step_ms} ms, "
+                "leave gaps or overlap too often",
                 hint=f"an event may be in 1 to {self.keep} windows",
             )
 
@@ -396,4 +397,7 @@ def _revised_where_changed(
 
 def _check_number(given: object, unit: str) -> None:
     if type(given) is not int or given < 1:
-        raise InvalidValue(f"{given!r:.20} {unit}", hint="pass a whole number above 0")
+        raise InvalidValue(
+            f"the number of {unit} must be whole and above 0, not {given!r:.20}",
+            hint="pass a whole number above 0",
+        )

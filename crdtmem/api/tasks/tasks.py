@@ -490,10 +490,13 @@ class Tasks(Generic[R]):
         page_size(limit, "tasks")
         if state and state not in STATES:
             raise InvalidValue(
-                f"no task is {state!r:.40}", hint=f"the states are {', '.join(STATES)}"
+                f"no state of a task is called {state!r:.40}",
+                hint=f"the states are {', '.join(STATES)}",
             )
         if not isinstance(after, str):
-            raise InvalidValue(f"tasks after {after!r:.40}", hint="pass the id of a task")
+            raise InvalidValue(
+                f"after must be the id of a task, not {after!r:.40}", hint="pass the id of a task"
+            )
         found: list[Task] = []
         key: str | None = TASK_PREFIX + after
         while key is not None and len(found) < limit:
@@ -655,7 +658,10 @@ def _error_text(error: object) -> str:
     if isinstance(error, BaseException):
         error = ": ".join(filter(None, (type(error).__name__, str(error))))
     if not isinstance(error, str):
-        raise InvalidValue(f"an error is {error!r:.40}", hint="pass a text or an exception")
+        raise InvalidValue(
+            f"an error is {error!r:.40}, but must be a text or an exception",
+            hint="pass a text or an exception",
+        )
     # The message of an exception may hold a file name that is no valid text.
     text = error[:_TEXT_LENGTH].encode(errors="backslashreplace").decode()
     return text[:_TEXT_LENGTH]
@@ -671,7 +677,7 @@ def _checked_schedule(
     _check_number(longest_ms, LONGEST_MS, "longest_retry_ms", least=0)
     if longest_ms and not 0 < retry_ms <= longest_ms:
         raise InvalidValue(
-            f"longest_retry_ms is {longest_ms}, and retry_ms is {retry_ms}",
+            f"longest_retry_ms is {longest_ms}, so retry_ms cannot be {retry_ms}",
             hint="pass a retry_ms from 1 to longest_retry_ms",
         )
     due_us = now_us + delay_ms * 1_000 if delay_ms else 0
@@ -693,7 +699,10 @@ def _checked_kinds(kinds: Iterable[str]) -> Sequence[str]:
 
 def _check_name(name: Any, what: str, most: int = _TEXT_LENGTH) -> None:
     if not isinstance(name, str) or len(name) > most:
-        raise InvalidValue(f"a {what} is {name!r:.40}", hint=f"pass text of at most {most} letters")
+        raise InvalidValue(
+            f"a {what} is {name!r:.40}, but must be text of at most {most} letters",
+            hint=f"pass text of at most {most} letters",
+        )
 
 
 def _check_number(number: Any, most: int, what: str, least: int = 1) -> None:
@@ -701,5 +710,6 @@ def _check_number(number: Any, most: int, what: str, least: int = 1) -> None:
         # Python refuses to write thousands of digits.
         shown = "huge" if isinstance(number, int) and abs(number) >> 128 else repr(number)
         raise InvalidValue(
-            f"{what} is {shown:.40}", hint=f"pass a whole number from {least:,} to {most:,}"
+            f"{what} is {shown:.40}, but must be a whole number from {least:,} to {most:,}",
+            hint=f"pass a whole number from {least:,} to {most:,}",
         )

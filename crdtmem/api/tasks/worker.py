@@ -147,7 +147,8 @@ def stop_flag(given: StopFlag | None) -> Iterator[StopFlag]:
     if given is not None:
         if not callable(getattr(given, "is_set", None)):
             raise InvalidValue(
-                f"stop is {given!r:.40}", hint="pass an asyncio.Event or a threading.Event"
+                f"stop must be an event, not {given!r:.40}",
+                hint="pass an asyncio.Event or a threading.Event",
             )
         yield given
         return
@@ -253,7 +254,8 @@ class TaskWorker:
     ) -> None:
         if not callable(handler):
             raise InvalidValue(
-                f"the handler is {handler!r:.40}", hint="pass a function that takes a task"
+                f"the handler must be callable, and {handler!r:.40} is not",
+                hint="pass a function that takes a task",
             )
         _check_range(concurrency, 1, MAX_CONCURRENCY, "concurrency")
         _check_range(grace_ms, 0, _LONGEST_GRACE_MS, "grace_ms")

@@ -115,7 +115,7 @@ class KeyPlanner:
             return
         space, key, _, datatype = self._whole
         try:
-            live = (await backend.read(space, datatype, key)).observed.dots
+            live = {entry[0] for entry in (await backend.read(space, datatype, key)).entries}
         except LimitExceeded as error:
             raise HistoryGap("the key is too large to compare with its versions") from error
         for held, version in doubtful:

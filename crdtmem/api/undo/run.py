@@ -116,7 +116,9 @@ async def undo(
     expired within the period, ``()`` for all spaces; by default a warning is logged.
     """
     if type(author) is not str or not author:
-        raise InvalidValue(f"the author is {author!r:.60}", hint='pass author="agent"')
+        raise InvalidValue(
+            f"the author must be non-empty text, not {author!r:.60}", hint='pass author="agent"'
+        )
     since_us = moment_us(since)
     if since_us is None:
         raise InvalidValue("an undo has no moment", hint="pass since=, such as a datetime")

@@ -12,6 +12,7 @@ from crdtmem.api.wire.framing import encode_body
 from crdtmem.crdt.codec import SCALARS, is_long
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.slices import joined_in_slices, sliced
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.read_results import Reading
 
 _ARRAY: Final = (0x90, 0xDC, 0xDD)
@@ -49,7 +50,7 @@ def pack_reading(reading: Reading) -> Generator[None, None, bytearray]:
     parts = [_head(_ARRAY, len(fields) + 4), *value, *map(encode_body, fields)]
     yield from pack_in_slices(table, parts)
     parts += entries
-    parts.append(encode_body(reading.context.vector.flat()))
+    parts.append(encode_body(VersionVector(reading.vector or ()).flat()))
     return (yield from joined_in_slices(parts))
 
 

@@ -384,7 +384,7 @@ def encode_reading(reading: Reading) -> list[Any]:
         reading.unknown_resolver,
         table,
         entries,
-        reading.context.vector.flat(),
+        VersionVector(reading.vector or ()).flat(),
     ]
 
 

@@ -23,6 +23,7 @@ from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, requir
 from crdtmem.api.span_summary import READS
 from crdtmem.api.wire.values import decode_context
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, LOG
 from crdtmem.crdt.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -311,11 +312,11 @@ class VerbReads(Backend):
         return identity
 
     async def erasures(self) -> list[dict[str, Any]]:
-        listed: list[dict[str, Any]] = await self._answer("erasures")
+        listed: list[dict[str, Any]] = thaw(await self._answer("erasures"))
         return listed
 
     async def receipt(self, identity: str, *, subject: str = "") -> dict[str, Any]:
-        receipt: dict[str, Any] = await self._answer("receipt", identity, subject)
+        receipt: dict[str, Any] = thaw(await self._answer("receipt", identity, subject))
         return receipt
 
     @traces_reads(*READS["find_facts"])

@@ -243,7 +243,7 @@ class DataType(ABC):
         """
         if type(until_us) is not int or not 0 <= until_us < 1 << 62:
             raise InvalidValue(
-                f"an expiry of {until_us!r:.40}",
+                f"an expiry must be a time in microseconds, not {until_us!r:.40}",
                 hint="give a whole number of microseconds since 1970",
             )
         return view.prolong(until_us)

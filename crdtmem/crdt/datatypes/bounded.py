@@ -190,7 +190,7 @@ class BoundedCounterType(RunningTotals):
         target = parse_replica(to_replica)
         if target == view.replica:
             raise InvalidValue(
-                "a transfer of rights from this replica to itself", hint="name another replica"
+                "a replica cannot transfer rights to itself", hint="name another replica"
             )
         if target in view.evicted:
             raise InvalidValue(

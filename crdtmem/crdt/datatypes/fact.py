@@ -604,7 +604,7 @@ def _labels(prefix: str, labels: Any, make: Callable[[Any], Any]) -> Iterator[tu
     """Yield the fields and frozen values of one kind of labels; raises ``InvalidValue``."""
     if type(labels) is not dict:
         raise InvalidValue(
-            f"{prefix.rstrip(':')}s of a fact are a {type(labels).__name__}",
+            f"{prefix.rstrip(':')}s of a fact must be a dict, not a {type(labels).__name__}",
             hint="pass names and values",
         )
     for name, value in labels.items():
@@ -636,9 +636,14 @@ def checked_claim(claim: Any) -> dict[str, Any]:
             )
         if not is_valid:
             what = value if type(value) in SCALARS else type(value).__name__
-            raise InvalidValue(f"a fact's {name} is {what!r:.60}", hint=_HINTS[name])
+            raise InvalidValue(
+                f"a fact's {name} is {what!r:.60}, which is no valid value of that field",
+                hint=_HINTS[name],
+            )
     if "text" not in frozen and "object" not in frozen:
-        raise InvalidValue("a fact without text and object", hint="give it a text, or an object")
+        raise InvalidValue(
+            "a fact without text and object says nothing", hint="give it a text, or an object"
+        )
     return frozen
 
 

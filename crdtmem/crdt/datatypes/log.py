@@ -70,7 +70,8 @@ class LogType(NestedType):
         """Append several values in the given order; returns their dots."""
         if not isinstance(values, (list, tuple)):
             raise InvalidValue(
-                f"the values are a {type(values).__name__}", hint="pass a list of values"
+                f"the values must be a list, not a {type(values).__name__}",
+                hint="pass a list of values",
             )
         frozen = [freeze(value) for value in values]
         return [view.put(value, (), OWN_DOT) for value in frozen]
@@ -82,7 +83,9 @@ class LogType(NestedType):
         entries were held. Raises ``InvalidValue`` for anything that is not a dot.
         """
         if not isinstance(dots, (list, tuple)):
-            raise InvalidValue(f"the dots are a {type(dots).__name__}", hint="pass a list of dots")
+            raise InvalidValue(
+                f"the dots must be a list, not a {type(dots).__name__}", hint="pass a list of dots"
+            )
         fields = dict.fromkeys(_as_dot(dot) for dot in dots)
         named = [entry for field in fields for entry in view.slot(field)]
         copies = _copies_of(named, view)

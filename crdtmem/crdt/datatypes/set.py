@@ -97,7 +97,8 @@ class _ElementSet(NestedType):
         """Add several elements; returns their number. Raises before any is added."""
         if not isinstance(elements, (list, tuple)):
             raise InvalidValue(
-                f"the elements are a {type(elements).__name__}", hint="pass a list of elements"
+                f"the elements must be a list, not a {type(elements).__name__}",
+                hint="pass a list of elements",
             )
         frozen = [freeze(element) for element in elements]
         self.add_each(view, frozen)

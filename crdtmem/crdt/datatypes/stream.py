@@ -291,4 +291,6 @@ def _write_leases(view: WriteView, state: GroupState) -> None:
 
 def _require_text(item: Any, what: str) -> None:
     if type(item) is not str:
-        raise InvalidValue(f"the {what} is a {type(item).__name__}", hint="pass text")
+        raise InvalidValue(
+            f"the {what} must be a text, not a {type(item).__name__}", hint="pass text"
+        )

@@ -37,7 +37,9 @@ def event_parts(
     """
     if type(kind) is not str or type(key) is not str:
         what, item = ("key", key) if type(kind) is str else ("kind", kind)
-        raise InvalidValue(f"the {what} is a {type(item).__name__}", hint="pass text")
+        raise InvalidValue(
+            f"the {what} must be a text, not a {type(item).__name__}", hint="pass text"
+        )
     if headers is not None and type(headers) is not dict:
         raise InvalidValue("the headers of an event are no dict", hint="pass names and values")
     if answers := answers or (headers and headers.get("undoes")):

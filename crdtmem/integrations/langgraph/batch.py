@@ -154,7 +154,7 @@ def _check(op: Any) -> None:
         )
     if isinstance(op, PutOp) and not isinstance(op.value, Mapping | None):
         raise InvalidValue(
-            f"the value of item {op.key!r:.80} is a {type(op.value).__name__}",
+            f"the value of item {op.key!r:.80} must be a dict, not a {type(op.value).__name__}",
             hint='pass a dict, such as {"text": "likes tea"}',
         )
 

@@ -528,6 +528,8 @@ def _is_resumption(begun: object) -> bool:
 
 async def _prune(thread_ids: Sequence[str], strategy: str, threads: Threads) -> None:
     if strategy not in ("keep_latest", "delete"):
-        raise InvalidValue(f"a strategy of {strategy!r:.40}", hint='use "keep_latest" or "delete"')
+        raise InvalidValue(
+            f"no strategy is called {strategy!r:.40}", hint='use "keep_latest" or "delete"'
+        )
     for thread in map(str, thread_ids):
         await (threads.delete(thread) if strategy == "delete" else threads.prune(thread))

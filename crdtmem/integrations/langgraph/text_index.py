@@ -35,7 +35,7 @@ class TextIndex:
         distance = config.get("distance_type") or "cosine"
         if distance not in _METRICS:
             raise InvalidValue(
-                f"a distance_type of {distance!r:.40}", hint=f"use {', '.join(_METRICS)}"
+                f"no distance_type is called {distance!r:.40}", hint=f"use {', '.join(_METRICS)}"
             )
         self.metric: str = _METRICS[distance]
 
@@ -82,7 +82,7 @@ def _paths(fields: Iterable[str]) -> list[list[str] | str]:
 def _packed(names: Sequence[str], vectors: Sequence[Any]) -> Vectors:
     if len(names) != len(vectors):
         raise InvalidValue(
-            f"{len(vectors)} vectors for {len(names)} texts",
+            f"embed returned {len(vectors)} vectors for {len(names)} texts",
             hint="the function `embed` of the index returns one vector for each text",
         )
     return {name: vector_bytes(vector) for name, vector in zip(names, vectors, strict=True)}

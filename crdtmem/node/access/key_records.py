@@ -317,14 +317,18 @@ def _validated(wanted: dict[str, Any], memory: Memory, now_us: int) -> dict[str,
         raise InvalidValue(f"{role!r:.40} is no role", hint=f"use {', '.join(roles)}")
     trust = wanted.get("trust", 0)
     if type(trust) is not int or not -_TRUST_BOUND <= trust < _TRUST_BOUND:
-        raise InvalidValue(f"a trust of {trust!r:.40}", hint="use a whole number of 32 bits")
+        raise InvalidValue(
+            f"trust must be a whole number of 32 bits, not {trust!r:.40}",
+            hint="use a whole number of 32 bits",
+        )
     expires_us = wanted.get("expires_us")
     if expires_us is not None and (type(expires_us) is not int or expires_us <= now_us):
         raise InvalidValue("the API key would have expired already", hint="name a later time")
     rates = [wanted.get(name, 0) for name in ("rate", "rate_bytes")]
     if not all(type(rate) is int and 0 <= rate <= _MOST_RATE for rate in rates):
         raise InvalidValue(
-            f"a rate of {rates!r:.60}", hint=f"use 1 to {_MOST_RATE} per second, or 0 for no limit"
+            f"a rate must be a whole number from 0 to {_MOST_RATE}, not {rates!r:.60}",
+            hint=f"use 1 to {_MOST_RATE} per second, or 0 for no limit",
         )
     spaces = wanted.get("spaces", ())
     if type(spaces) not in (list, tuple) or len(spaces) > _MOST_SPACES:

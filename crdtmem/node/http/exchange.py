@@ -697,7 +697,10 @@ def _number(text: str, name: str, lowest: int, highest: int) -> int:
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 12):
         raise InvalidValue(f"{name} is not a number: {text!r:.40}", hint="pass a whole number")
     if not lowest <= (number := int(text)) <= highest:
-        raise InvalidValue(f"{name} is {number}", hint=f"pass {lowest} to {highest}")
+        raise InvalidValue(
+            f"{name} is {number}, but must be from {lowest} to {highest}",
+            hint=f"pass {lowest} to {highest}",
+        )
     return number
 
 

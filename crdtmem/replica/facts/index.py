@@ -162,7 +162,9 @@ class FactQuery:
             check_scopes(self.scopes)
         if type(self.limit) is not int or not 0 < self.limit <= FOUND_AT_MOST:
             raise InvalidValue(
-                f"a page of {self.limit!r:.20} facts", hint=f"ask for 1 to {FOUND_AT_MOST}"
+                f"a page of {self.limit!r:.20} facts is not possible: "
+                f"the limit must be from 1 to {FOUND_AT_MOST}",
+                hint=f"ask for 1 to {FOUND_AT_MOST}",
             )
 
     def compiled(self) -> Filter:
@@ -190,15 +192,23 @@ def look_up(fact: Mapping[str, Any]) -> Lookup:
 
 def check_scopes(scopes: Mapping[str, str]) -> None:
     """Raise ``InvalidValue`` for malformed or empty scopes, which must not select all facts."""
-    fine = scopes and all(
-        name in SCOPES and type(value) is str and value for name, value in scopes.items()
-    )
-    if not fine:
+    if not scopes:
         raise InvalidValue(
-            f"no scope is named, but {dict(scopes)!r:.80}" if scopes else "no scope is named",
+            "no scope is named",
             hint=f"name a {', '.join(SCOPES[:-1])} or {SCOPES[-1]} by a text, or ask for everybody"
             "; for commands: --user ID, or --everybody",
         )
+    for name, value in scopes.items():
+        if name not in SCOPES:
+            raise InvalidValue(
+                f"no scope is called {name!r:.40}", hint=f"the scopes are {', '.join(SCOPES)}"
+            )
+        if type(value) is not str or not value:
+            raise InvalidValue(
+                f"the scope {name} must be non-empty text, not {value!r:.60}",
+                hint=f"name a {', '.join(SCOPES[:-1])} or {SCOPES[-1]} by a text: "
+                "pass a number or a UUID as str(id)",
+            )
 
 
 @hashable_dataclass(slots=True)

@@ -104,10 +104,14 @@ class Query:
             )
         if type(self.limit) is not int or not 0 < self.limit <= ITEMS_AT_MOST:
             raise InvalidValue(
-                f"a page of {self.limit!r:.20} items", hint=f"ask for 1 to {ITEMS_AT_MOST}"
+                f"a page of {self.limit!r:.20} items is not possible: "
+                f"the limit must be from 1 to {ITEMS_AT_MOST}",
+                hint=f"ask for 1 to {ITEMS_AT_MOST}",
             )
         if type(self.newest) is not bool:
-            raise InvalidValue(f"newest: {self.newest!r:.40}", hint="pass True or False")
+            raise InvalidValue(
+                f"newest must be True or False, not {self.newest!r:.40}", hint="pass True or False"
+            )
         if (self.newest or self.near is not None) and DATATYPES_BY_CODE[self.datatype].nested:
             raise InvalidValue(
                 f"a {DATATYPES_BY_CODE[self.datatype].name} is not ordered by time or nearness",
@@ -121,10 +125,13 @@ class Query:
     def _check_near(self, near: bytes) -> None:
         if self.newest:
             raise InvalidValue(
-                "the nearest items come first, not the newest", hint="pass near or newest, not both"
+                "items cannot be ordered both by nearness and by time",
+                hint="pass near or newest, not both",
             )
         if self.metric not in METRICS:
-            raise InvalidValue(f"metric: {self.metric!r:.40}", hint=f"use {', '.join(METRICS)}")
+            raise InvalidValue(
+                f"no metric is called {self.metric!r:.40}", hint=f"use {', '.join(METRICS)}"
+            )
         if vector_bytes(near) != near:
             raise InvalidValue("near is no packed vector", hint="pass a list of floats")
 
@@ -141,7 +148,7 @@ def vector_bytes(near: Any) -> bytes:
         raise InvalidValue(f"near is no vector: {error}", hint="pass a list of floats") from error
     if not 0 < len(numbers) <= _DIMENSIONS_AT_MOST or not all(map(math.isfinite, numbers)):
         raise InvalidValue(
-            f"a vector of {len(numbers)} numbers, which may be infinite",
+            f"the vector of {len(numbers)} numbers is empty, too long or not finite",
             hint=f"pass 1 to {_DIMENSIONS_AT_MOST} finite numbers",
         )
     return packed

@@ -119,7 +119,8 @@ class MentionQuery:
             raise InvalidValue("a search takes texts and a time", hint='pass words="Alice Miller"')
         if not any((*texts, self.sources)):
             raise InvalidValue(
-                "a search for nothing", hint="give about=, author= or words=, or several"
+                "a search for nothing is not possible: it needs a person, an author or words",
+                hint="give about=, author= or words=, or several",
             )
         object.__setattr__(self, "folded", folded(self.words).strip() or self.words)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtmem import attach, connect, connect_sync
+from tests.product_model.answers import check_plain_data
 from tests.product_model.calls import Call, NotOffered, links_of, perform, perform_sync, plain
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.doors.base import Answer, Door
@@ -37,7 +38,10 @@ class AsyncDoor(Door):
         return self.cluster.run(lambda: perform(call, target or self.memory, _note))
 
     def answer(self, call: Call) -> Answer:
-        return Answer(plain(self.perform(call)))
+        answer = self.perform(call)
+        if self.name in ("embedded", "socket"):
+            check_plain_data(answer)
+        return Answer(plain(answer))
 
     def close(self) -> None:
         if self.memory is not None:

@@ -240,7 +240,9 @@ def scoped(filters: Mapping[str, Any]) -> Scoped:
             scope = SCOPE_NAMES.get(name)
             if scope is not None and type(wanted) is str and wanted != _ANY:
                 if scopes.setdefault(scope, wanted) != wanted:
-                    raise InvalidValue(f"two values of {name}", hint="use OR for either of them")
+                    raise InvalidValue(
+                        f"{name} cannot have two values at once", hint="use OR for either of them"
+                    )
             else:
                 rest.append(_translated({name: wanted}))
     return Scoped(scopes, {"AND": rest} if rest else {})

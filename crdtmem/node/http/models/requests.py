@@ -23,7 +23,7 @@ from crdtmem.api.moments import parse_duration
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.timestamps import as_text
-from crdtmem.crdt.version_vector import Observed
+from crdtmem.crdt.version_vector import dots_of_token
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Operation, Options
 from crdtmem.wall_clock import now_us
@@ -94,7 +94,7 @@ def observed_dots(observed: str | None, expect: str | None) -> Any:
     if observed is not None and expect is not None:
         raise InvalidValue("both observed and expect are given", hint="give one of them")
     token = observed if expect is None else expect
-    return None if token is None else Observed.parse(token).dots
+    return None if token is None else dots_of_token(token)
 
 
 class _Qualified(Body):

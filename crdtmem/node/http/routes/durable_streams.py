@@ -645,9 +645,13 @@ async def _append(exchange: HttpExchange) -> web.StreamResponse:
     producer, closes = _parse_producer_headers(given), _asks_to_close(given)
     data, options = await exchange.raw_body(), exchange.write_options()
     if not data and not closes:
-        raise InvalidValue("an append without content", hint="send the content as the body")
+        raise InvalidValue(
+            "an append without content is not possible", hint="send the content as the body"
+        )
     if data and not given.get("Content-Type"):
-        raise InvalidValue("an append without Content-Type", hint="send the type of the stream")
+        raise InvalidValue(
+            "an append without Content-Type is not possible", hint="send the type of the stream"
+        )
     async with _write_lock(stream):
         held = await stream.existing(producer)
         kind = held["content"][0]
@@ -664,7 +668,9 @@ async def _append(exchange: HttpExchange) -> web.StreamResponse:
             return await _append_response(stream, held, 204, None)
         steps = await _publish_steps(exchange, kind, data) if data else []
         if data and not steps:
-            raise InvalidValue("an append without messages", hint="send at least one")
+            raise InvalidValue(
+                "an append without messages is not possible", hint="send at least one"
+            )
         if (sequence := given.get("Stream-Seq")) is not None:
             if sequence <= held.get("sequence", ""):
                 raise _conflict(f"Stream-Seq {sequence!r:.60} does not follow the last one")
@@ -774,7 +780,7 @@ def _check_type(content_type: str) -> None:
         _Attributes(content=(content_type, None, ""))
     except ValidationError:
         raise InvalidValue(
-            f"a Content-Type of {content_type!r:.60}", hint="send printable text"
+            f"a Content-Type of {content_type!r:.60} cannot be stored", hint="send printable text"
         ) from None
 
 
@@ -802,7 +808,7 @@ def _parse_expiry_headers(given: Mapping[str, str], *usual: Any) -> list[Any]:
         return [*usual]
     if lifetime is not None and (expiry or not _LIFETIME.fullmatch(lifetime)):
         raise InvalidValue(
-            f"a Stream-TTL of {lifetime!r:.40}",
+            f"a Stream-TTL of {lifetime!r:.40} is malformed, or comes with Stream-Expires-At",
             hint="send whole seconds, without Stream-Expires-At",
         )
     if expiry:
@@ -812,7 +818,8 @@ def _parse_expiry_headers(given: Mapping[str, str], *usual: Any) -> list[Any]:
             is_exact = False
         if not is_exact:
             raise InvalidValue(
-                f"a Stream-Expires-At of {expiry!r:.40}", hint="write 2030-01-31T12:00:00Z"
+                f"Stream-Expires-At must be a date and time with its zone, not {expiry!r:.40}",
+                hint="write 2030-01-31T12:00:00Z",
             )
     return [None if lifetime is None else int(lifetime), expiry]
 

@@ -362,7 +362,9 @@ async def _delete_entity(exchange: HttpExchange) -> web.StreamResponse:
     kind, name = map(text_of, exchange.target.variables[-2:])
     scope = _TYPES.get(kind)
     if scope is None:
-        raise InvalidValue(f"no entity is a {kind!r:.40}", hint=f"name a {', '.join(_TYPES)}")
+        raise InvalidValue(
+            f"no kind of entity is called {kind!r:.40}", hint=f"name a {', '.join(_TYPES)}"
+        )
     # An entity without memories is no error: the client deletes entities one by one, and an earlier
     # one may have had the same memories.
     done = await facts_of(exchange).of(**{scope: name}).delete_all()
