@@ -177,8 +177,8 @@ def test_no_modules_import_each_other() -> None:
 
 LAYERS = {
     "crdtmem": (
-        "__main__ cli integrations synchronous hosting node memory client recall history runtime "
-        "engine store api coordination membership sync replica ownership telemetry errors "
+        "__main__ cli integrations synchronous hosting node memory client local recall history "
+        "runtime engine store api coordination membership sync replica ownership telemetry errors "
         "wall_clock version backoff bounded_dict"
     ),
     "gossip": (

@@ -136,18 +136,13 @@ class _Token(str):
     __slots__ = ()
 
     @classmethod
-    def parse(cls, token: str) -> _Token:
-        """Return the token with this text. Raises ``InvalidToken``."""
-        raise NotImplementedError
-
-    @classmethod
-    def __get_pydantic_core_schema__(cls, _source: Any, _handler: Any) -> Any:
+    def __get_pydantic_core_schema__(cls, kind: type[Context | Observed], _handler: Any) -> Any:
         """Let pydantic, and so FastAPI, describe and read a token as a text."""
         from pydantic_core import core_schema
 
         def parsed(text: str) -> _Token:
             try:
-                return cls.parse(text)
+                return kind.parse(text)
             except InvalidToken as error:
                 raise ValueError(error.message) from error
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.replica.select.newest import SelectOrders
 from crdtmem.replica.select.selection import (
     Page,
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallQuery
     from crdtmem.api.moved_facts import MovedFacts
     from crdtmem.api.wire.queries import PlainPage
-    from crdtmem.memory import Memory
     from crdtmem.replica.subjects.mentions import Mention, MentionQuery
     from crdtmem.runtime.move_facts import Report
 
@@ -44,7 +44,7 @@ T = TypeVar("T")
 class LocalReads:
     """The searches, listings and exports of a memory, and its move of facts."""
 
-    def __init__(self, memory: Memory) -> None:
+    def __init__(self, memory: MemoryParts) -> None:
         self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
         self._key_orders = SelectOrders()
 

@@ -13,7 +13,7 @@ from collections.abc import (
 )
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -33,6 +33,7 @@ from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
+from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.members import Epoch, require_features
 from crdtmem.membership.rescue import RESCUE_PREFIX
@@ -54,9 +55,6 @@ from crdtmem.replica.wait_queue import needs_in_slices
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.long_deletes import delete_in_parts
 
-if TYPE_CHECKING:
-    from crdtmem.memory import Memory
-
 T = TypeVar("T")
 
 RESERVED_IDS = (RETRY_PREFIX, RESCUE_PREFIX)
@@ -66,7 +64,7 @@ RESERVED_IDS = (RETRY_PREFIX, RESCUE_PREFIX)
 class LocalWrites:
     """The way of a transaction from a memory into its engine."""
 
-    def __init__(self, memory: Memory) -> None:
+    def __init__(self, memory: MemoryParts) -> None:
         self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
         self._puts: PutGroup | None = None
 
