@@ -409,7 +409,8 @@ class Unreachable(CrdtmemError):
 def _every(root: type[CrdtmemError]) -> dict[str, type[CrdtmemError]]:
     table = {root.code: root}
     for child in root.__subclasses__():
-        table.update(_every(child))
+        # A subclass without a code of its own must not take that of its base.
+        table = _every(child) | table
     return table
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from crdtmem import errors
-from crdtmem.errors import CrdtmemError, error_from_code
+from crdtmem.errors import CrdtmemError, Unreachable, error_from_code
 
 
 def every_error(root: type[CrdtmemError] = CrdtmemError) -> Iterator[type[CrdtmemError]]:
@@ -98,3 +98,10 @@ def test_error_shows_no_password_of_a_url() -> None:
     error = errors.Unreachable("https://ann:s3cret@models/v1 is away", hint="see http://b:x@y")
     assert str(error) == "https://ann:***@models/v1 is away (see http://b:***@y)"
     assert error.args == ("https://ann:***@models/v1 is away",)
+
+
+def test_code_names_its_own_class_and_no_subclass_that_inherits_it() -> None:
+    class SocketGone(Unreachable):
+        """An error of an integration."""
+
+    assert type(error_from_code(SocketGone.code, "gone", "", {})) is Unreachable
