@@ -131,11 +131,11 @@ crdtmem.node.http crdtmem.node.http.routes routes_values=values
 crdtmem.node.peers crdtmem.node.peers key_streams=key_connections node_key=keyring
 crdtmem.node.peers crdtmem.node.peers streams=connections tcp_stream=connections
 crdtmem.recall crdtmem.recall folders=index_state fusion=scoring index_paths=index_state
-crdtmem.recall crdtmem.recall keeper=index_worker owners=documents scope_filter=documents
-crdtmem.recall crdtmem.recall words=query_terms
+crdtmem.recall crdtmem.recall keeper=index_keeper owners=documents scope_filter=documents
+crdtmem.recall crdtmem.recall index_worker=index_keeper words=query_terms
 crdtmem.recall.embedders crdtmem.recall.embedders hashed=static
 crdtmem.replica crdtmem.replica contested_keys=key_order select_last=key_order space_order=key_order
-crdtmem.replica crdtmem.replica task_records=tasks
+crdtmem.replica crdtmem.replica home_walks=fact_walks task_records=tasks
 crdtmem.replica crdtmem.replica.facts fact_index=index fact_rows=rows
 crdtmem.replica crdtmem.replica.select select_cache=cache select_cursor=cursor select_filter=filter
 crdtmem.replica crdtmem.replica.select select_newest=newest select_orders=newest

@@ -54,7 +54,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
 from crdtmem.crdt.timestamps import Moment
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine
 from crdtmem.history.time_travel import HistoryReader
@@ -549,7 +549,7 @@ class Memory(MemoryBase, FormerNames):
         prefix = space_name(prefix)
         if not prefix:
             return list(replica.facts.users.shown(hidden=hidden))
-        below = [home_of(name) for name in spaces_below(replica, prefix) if name is not None]
+        below = [main_space_of(name) for name in spaces_below(replica, prefix) if name is not None]
         return sorted({name for name in below if len(name) >= len(prefix)} - hidden)
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:
@@ -701,7 +701,7 @@ class Memory(MemoryBase, FormerNames):
     def _locate_facts(self) -> None:
         """Learn the ids in users' spaces in the background, before a read by id has to wait."""
         users = self.engine.replica.facts.users
-        if users.homes():
+        if users.main_spaces():
             self.runtime.spawn(self.turns.run_when_free(users.warm_up()))
 
     def _finish_earlier_erasures(self, _ordinal: int = 0) -> None:

@@ -1,19 +1,19 @@
 """Delivers the key ring to members that share no key of it, sealed to the key pair of each.
 
 After a ring has leaked, the new one must reach every member, even one that was away, but no holder
-of only the old ring. So members send each other unencrypted questions with the hash of their ring.
-If the hashes differ, the answer has the ring, sealed to the questioner's key pair (``node_keys``),
+of only the old ring. So members send each other unencrypted requests with the hash of their ring.
+If the hashes differ, the answer has the ring, sealed to the requester's key pair (``node_keys``),
 and the answerer soon asks in return. Members that can be reached with the ring are asked only after
 a change; others are asked repeatedly, with growing pauses.
 
-    question = [1, public key of the questioner, nonce 16, ring hash]
+    request = [1, public key of the requester, nonce 16, ring hash]
     answer   = [1, public key of the answerer, ring hash, envelope or ""]
     envelope = [ring, [excluded public key, …]], bound to the cluster's name and the nonce
     notice   = [2, public key of the answerer, 0, envelope of "excluded" or "evicted"]
 
 Only members get a ring. A removed node gets a notice, so that its operator learns the reason. A
-ring or a notice is accepted only from a member, in answer to an own question. The list of excluded
-nodes comes with the ring, so no member forwards the ring to them. Questions to one address are at
+ring or a notice is accepted only from a member, in answer to an own request. The list of excluded
+nodes comes with the ring, so no member forwards the ring to them. Requests to one address are at
 least ``FIRST_US`` apart, whatever arrives from outside.
 """
 
@@ -30,14 +30,14 @@ from gossip.wire.node_keys import NODE_KEY_BYTES, NodeKey
 from gossip.wire.packet_codec import pack, unpack
 
 DELIVERY_BYTES: Final = 65_535
-"""The longest question or answer."""
+"""The longest request or answer."""
 
 FIRST_US: Final = 500_000
-"""The pause after the first question to an address; it doubles up to ``_LONGEST_US``."""
+"""The pause after the first request to an address; it doubles up to ``_LONGEST_US``."""
 
 _LONGEST_US: Final = 30_000_000
 _PATIENCE_US: Final = 2_000_000
-"""The time for the mesh to reach a new address with the ring, before the first question."""
+"""The time for the mesh to reach a new address with the ring, before the first request."""
 
 _VERSION: Final = 1
 _NOTICE: Final = 2
@@ -53,7 +53,7 @@ _EXCLUDED: Final = 200
 """Limit of the excluded nodes in an envelope; the membership records have all of them."""
 
 
-class Question(NamedTuple):
+class Request(NamedTuple):
     """A frame to send to an address; pass it with its answer to ``Delivery.answered``."""
 
     address: str
@@ -124,10 +124,10 @@ class Delivery:
         for schedule in self._schedules.values():
             schedule.due_us, schedule.pause_us, schedule.is_news = 0, FIRST_US, True
 
-    def questions(
+    def requests(
         self, now_us: int, addresses: Iterable[str], reached: Collection[str], most: int = 128
-    ) -> list[Question]:
-        """Return the due questions, at most ``most``, to members and to ``addresses``.
+    ) -> list[Request]:
+        """Return the due requests, at most ``most``, to members and to ``addresses``.
 
         ``reached`` are the addresses of nodes that share a key of the ring.
         """
@@ -144,17 +144,17 @@ class Delivery:
             if schedule.due_us <= now_us and (schedule.is_news or address not in reached)
         ]
         # The longest due first, so that addresses without an answer cannot keep out the others.
-        return [self._question(address, now_us) for _, address in sorted(due)[:most]]
+        return [self._request(address, now_us) for _, address in sorted(due)[:most]]
 
-    def _question(self, address: str, now_us: int) -> Question:
+    def _request(self, address: str, now_us: int) -> Request:
         schedule = self._schedules[address]
         schedule.asked_us, schedule.due_us = now_us, now_us + schedule.pause_us
         schedule.pause_us = min(2 * schedule.pause_us, _LONGEST_US)
         nonce = self._chance(_NONCE_BYTES)
         frame = pack((_VERSION, self._key.public, nonce, self._ring.state_hash))
-        return Question(address, frame, nonce)
+        return Request(address, frame, nonce)
 
-    def answered(self, question: Question, frame: bytes) -> bytes | None:
+    def answered(self, request: Request, frame: bytes) -> bytes | None:
         """Handle an answer; return the ring in it, for ``Keyring.adopt``, or ``None``.
 
         Raises ``Rejected`` for an answer that is malformed or not from a member.
@@ -162,11 +162,11 @@ class Delivery:
         version, public, ring_hash, closed = items(unpack(frame), 4, 4)
         sealer, envelope = octets(public, NODE_KEY_BYTES), octets(closed, DELIVERY_BYTES)
         if version == _NOTICE:
-            self._note_removal(sealer, envelope, question.nonce)
+            self._note_removal(sealer, envelope, request.nonce)
             return None
         if version != _VERSION:
             raise Malformed("an answer of another version")
-        schedule = self._schedules.get(question.address)
+        schedule = self._schedules.get(request.address)
         if integer(ring_hash, UINT64) == self._ring.state_hash:
             if schedule is not None:
                 schedule.is_news = False
@@ -175,7 +175,7 @@ class Delivery:
             return None
         if sealer not in self._trusted:
             raise AuthenticationFailed("a ring of a node that is no member, as far as known here")
-        context = self._label + question.nonce
+        context = self._label + request.nonce
         ring, excluded = items(unpack(self._key.open(sealer, envelope, context)), 2, 2)
         self._excluded |= {octets(key, NODE_KEY_BYTES) for key in items(excluded, _EXCLUDED)}
         self.know(self._trusted, ())
@@ -194,12 +194,12 @@ class Delivery:
     # -------------------------------------------------------------- answering
 
     def answer(self, frame: bytes, now_us: int) -> bytes:
-        """Return the answer to a question. Raises ``Rejected`` for a malformed or foreign one."""
+        """Return the answer to a request. Raises ``Rejected`` for a malformed or foreign one."""
         version, public, salt, other_hash = items(unpack(frame), 4, 4)
         asker, nonce = octets(public, NODE_KEY_BYTES), octets(salt, _NONCE_BYTES)
         ring_hash = integer(other_hash, UINT64)
         if version != _VERSION or len(nonce) != _NONCE_BYTES:
-            raise Malformed("a question of another version")
+            raise Malformed("a request of another version")
         if asker == self._key.public:
             # The settings of a node may list its own address.
             return pack((_VERSION, asker, self._ring.state_hash, b""))
@@ -208,13 +208,13 @@ class Delivery:
         if asker not in self._trusted:
             if asker in self._evicted:
                 return self._notice(asker, _EVICTION, nonce)
-            raise AuthenticationFailed("a question of a node that is no member")
+            raise AuthenticationFailed("a request of a node that is no member")
         own_hash = self._ring.state_hash
         if ring_hash == own_hash:
             return pack((_VERSION, self._key.public, own_hash, b""))
         schedule = self._schedules.get(self._trusted[asker])
         if schedule is not None and schedule.heard_hash != ring_hash:
-            # The other ring may be newer, so ask in return. Questions can be forged, so the pause
+            # The other ring may be newer, so ask in return. Requests can be forged, so the pause
             # still holds.
             schedule.heard_hash, schedule.is_news, schedule.pause_us = ring_hash, True, FIRST_US
             schedule.due_us = min(schedule.due_us, max(now_us, schedule.asked_us + FIRST_US))

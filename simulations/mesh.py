@@ -47,7 +47,7 @@ from gossip.effects import (
 )
 from gossip.effects import Exchange as Asked
 from gossip.errors import Rejected
-from gossip.key_delivery import Delivery, Question
+from gossip.key_delivery import Delivery, Request
 from gossip.mesh import Mesh
 from gossip.messages import Profile, Record, State
 from gossip.pool.incarnation import IncarnationSchedule
@@ -68,7 +68,7 @@ _LATE_US: Final = 10_000
 _LOOK_US: Final = 200_000
 _ANNOTATION_BYTES: Final = 8
 _ASK_US: Final = 1_000_000
-_QUESTION: Final = stream_prefix(KEYS) + b"?"
+_REQUEST: Final = stream_prefix(KEYS) + b"?"
 _ANSWER: Final = stream_prefix(KEYS) + b"!"
 _UNREAD: Final = 256
 """How many datagrams wait for a paused process, as in a socket's buffer."""
@@ -278,13 +278,13 @@ class VirtualMesh:
 
     def _datagram(self, source: str, data: bytes) -> None:
         self._unread = 0
-        if self.keys is not None and data.startswith((_QUESTION, _ANSWER)):
+        if self.keys is not None and data.startswith((_REQUEST, _ANSWER)):
             self.keys.take(name_of(source), data)
             return
         self.command(lambda now, wall: self.mesh.receive_datagram(data, source, now, wall))
 
     def asked(self, exchange: Exchange, frame: bytes) -> None:
-        """Receive the question of an exchange."""
+        """Receive the request of an exchange."""
         self.fire(partial(self._asked, exchange, frame))
 
     def _asked(self, exchange: Exchange, frame: bytes) -> None:
@@ -468,7 +468,7 @@ class KeyDelivery:
     def __init__(self, node: VirtualMesh, ring: Keyring) -> None:
         self._node = node
         self._ring = ring
-        self._asked: dict[str, Question] = {}
+        self._asked: dict[str, Request] = {}
         self.brought = 0
         """How often an answer changed this node's ring."""
         machine = node.machine
@@ -480,7 +480,7 @@ class KeyDelivery:
         return NodeKey(kernel.random(f"node key/{name}").randbytes(NODE_KEY_BYTES))
 
     def start(self) -> None:
-        """Register the public keys of all machines, and send due questions every second."""
+        """Register the public keys of all machines, and send due requests every second."""
         names = [name for name in self._node.machine.world.network.endpoints if name != self._name]
         self.delivery.know({self._key_of(name).public: name for name in names}, ())
         self._look_later()
@@ -505,29 +505,29 @@ class KeyDelivery:
             self._look_later()
 
     def look(self) -> None:
-        """Send the questions that are due."""
+        """Send the requests that are due."""
         node = self._node
         reached = {
             view.record.profile.stream_address.partition(":")[0]
             for view in node.mesh.members()
             if view.state is State.ALIVE
         }
-        for question in self.delivery.questions(node.now_us(), (), reached):
-            self._asked[question.address] = question
-            self._send(question.address, _QUESTION + question.frame)
+        for request in self.delivery.requests(node.now_us(), (), reached):
+            self._asked[request.address] = request
+            self._send(request.address, _REQUEST + request.frame)
 
     def _send(self, there: str, data: bytes) -> None:
         self._node.machine.world.network.send_datagram(self._name, there, data)
 
     def take(self, source: str, data: bytes) -> None:
-        """Handle a question or an answer. Malformed ones are counted and change nothing."""
-        frame, node = data[len(_QUESTION) :], self._node
+        """Handle a request or an answer. Malformed ones are counted and change nothing."""
+        frame, node = data[len(_REQUEST) :], self._node
         try:
-            if data.startswith(_QUESTION):
+            if data.startswith(_REQUEST):
                 self._send(source, _ANSWER + self.delivery.answer(frame, node.now_us()))
                 return
-            question = self._asked.get(source)
-            ring = None if question is None else self.delivery.answered(question, frame)
+            request = self._asked.get(source)
+            ring = None if request is None else self.delivery.answered(request, frame)
         except Rejected:
             node.mesh.counters["key frames refused"] += 1
             return

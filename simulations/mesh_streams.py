@@ -1,12 +1,12 @@
-"""Simulates the short streams of the mesh: one question and one answer over a world's links.
+"""Simulates the short streams of the mesh: one request and one answer over a world's links.
 
 Over such streams, a pool compares tables, probes members and sends keys, so their faults decide
 which members are considered dead. An exchange crosses the two links between two machines three
-times: the connection, which a running host without the process refuses; the question; the answer.
+times: the connection, which a running host without the process refuses; the request; the answer.
 Both ends use the production ``StreamSeal``, so a wrong key or damaged bytes fail as in production.
 Blocked bytes are sent again, as by TCP, until the exchange times out.
 
-The initiator gets exactly one result, within its timeout. A question reaches only the process that
+The initiator gets exactly one result, within its timeout. A request reaches only the process that
 accepted the connection. All random numbers are those of the links.
 """
 
@@ -46,7 +46,7 @@ class Host(Protocol):
         """Return a new seal for an incoming stream."""
 
     def asked(self, exchange: Exchange, frame: bytes) -> None:
-        """Receive a question. Call ``answer`` or ``refuse`` on the exchange at any time."""
+        """Receive a request. Call ``answer`` or ``refuse`` on the exchange at any time."""
 
 
 class Exchange:
@@ -64,7 +64,7 @@ class Exchange:
         self._process: object = None
 
     def begin(self, frame: bytes, timeout_us: int) -> None:
-        """Connect and send the question."""
+        """Connect and send the request."""
         self._network.kernel.after(timeout_us, self._end, None)
         network = self._network
         if self.there in network.endpoints and network.link(self.here, self.there).inward:
@@ -95,7 +95,7 @@ class Exchange:
 
     def _arrived(self, data: bytes) -> None:
         host, far = self._host(), self._remote_seal
-        assert far is not None, "the question follows an accepted connection"
+        assert far is not None, "the request follows an accepted connection"
         if not host.accepts or host.process is not self._process:
             self.refuse()
             return

@@ -503,13 +503,13 @@ class Machine(Computer):
             self.mesh.datagram(source, data)
 
     def asked(self, exchange: Exchange, frame: bytes) -> None:
-        """Pass the question of an exchange to the mesh."""
-        assert self.mesh is not None, "only machines with a mesh exchange questions"
+        """Pass the request of an exchange to the mesh."""
+        assert self.mesh is not None, "only machines with a mesh exchange requests"
         self.mesh.asked(exchange, frame)
 
     def stream_seal(self) -> StreamSeal:
         """Return a new seal for an incoming stream of the mesh."""
-        assert self.mesh is not None, "only machines with a mesh exchange questions"
+        assert self.mesh is not None, "only machines with a mesh exchange requests"
         return self.mesh.stream_seal(initiator=False)
 
     def _send(self, effect: Send) -> None:

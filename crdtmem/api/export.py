@@ -47,10 +47,10 @@ from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
-from crdtmem.replica.home_walks import listed_slot, tables_of
+from crdtmem.replica.fact_walks import listed_slot, tables_of
 from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.transaction import (
     OVERWRITTEN,
@@ -113,7 +113,7 @@ def export_records(
 ) -> Iterator[Record | None]:
     """Yield a record per live entry, of one space or of all, sorted by space, type and key.
 
-    The facts of a space with users' spaces come user by user: see ``replica.home_walks``.
+    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
 
     ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
     happen between two records: each key is exported whole, in its state at that time.
@@ -124,7 +124,7 @@ def export_records(
     else:
         held = set(_spaces_with_policy(replica))
         for some in sliced(list(in_space)):
-            held.update([home_of(name) for name in some if name not in HIDDEN_SPACES])
+            held.update([main_space_of(name) for name in some if name not in HIDDEN_SPACES])
             yield None
         names = yield from sorted_in_slices(list(held))
     cluster, views = _cluster_of(replica), TableViews(replica.state, 0)
@@ -154,7 +154,7 @@ def _table_records(
     replica: Replica, views: TableViews, table: Table, cluster: str, now_us: int
 ) -> Iterator[Record | None]:
     """Yield the records of one datatype in a space."""
-    name, kind = home_of(table.space), DATATYPES_BY_CODE[table.datatype]
+    name, kind = main_space_of(table.space), DATATYPES_BY_CODE[table.datatype]
     notes = replica.state.find(IMPORTS_SPACE, REGISTER)
     yield from views.load(table)
     for key in (yield from sorted_in_slices(list(views.of(table).slots))):
@@ -202,7 +202,7 @@ def records_of_search_hit(replica: Replica, found: Found, now_us: int) -> Iterat
     """
     space, code, key, chosen = found
     name, kind, place = (
-        home_of(space),
+        main_space_of(space),
         DATATYPES_BY_CODE[code],
         replica.views.slot(space, code, key),
     )
@@ -231,7 +231,7 @@ def overwritten_records(
     place = {field: entry} if kind.nested else entry
     for operation, arguments, _, _ in _operations(kind, place, SpaceReader(0)):
         made = OVERWRITTEN, (operation, *arguments), entry, False
-        yield _with_write_time(_record(home_of(name), kind.name, key, made))
+        yield _with_write_time(_record(main_space_of(name), kind.name, key, made))
 
 
 def event_record(space: SpaceName, stream: str, event: Event) -> Record:

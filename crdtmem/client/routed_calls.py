@@ -71,8 +71,8 @@ def named_space(verb: str, body: Any) -> SpaceName | None:
 class RoutedCalls(Router):
     """The calls of a client whose memory has shards."""
 
-    def _at_home(self, work: Work[Any]) -> Awaitable[Any]:
-        return self.on(self.home_number, work)
+    def _at_first_shard(self, work: Work[Any]) -> Awaitable[Any]:
+        return self.on(self.first_shard, work)
 
     def _every(self) -> Choice:
         """Choose all shards, and refuse if one is closed to this region: nothing may be missed."""
@@ -93,17 +93,17 @@ class RoutedCalls(Router):
         return [self.client(at) for at in await self.each(self._every(), ShardClient.connected)]
 
     async def client_for(self, verb: str, body: Any) -> ShardClient:
-        """Return the client of the shard whose space a request names, else the one at home."""
+        """Return the client of the shard whose space a request names, else the first shard's."""
         space = named_space(verb, body)
         is_own = space is None or space in HIDDEN_SPACES
-        return self.client(self.home_number) if is_own else await self.owner(space or ())
+        return self.client(self.first_shard) if is_own else await self.owner(space or ())
 
     # ------------------------------------------------------------------ writes
 
     async def send(self, transaction: Transaction, options: WriteOptions, parent: str) -> Committed:
         """Commit at the shard of a transaction's tenant; a policy goes to all that it concerns."""
         placement = (self.map or await self.current_map()).placement
-        transaction.seal(self._home.limits)
+        transaction.seal(self._first_nodes.limits)
         require_one_tenant(placement, transaction)
         written = list(written_spaces(transaction.steps))
 
@@ -111,7 +111,7 @@ class RoutedCalls(Router):
             return client.send(transaction, options, parent)
 
         if not written:
-            committed: Committed = await self._at_home(send)
+            committed: Committed = await self._at_first_shard(send)
             return committed
         space, is_policy = written[0]
         committed = await self.at(space, send, closed=is_policy)
@@ -156,7 +156,7 @@ class RoutedCalls(Router):
         if space is not None:
             return await self.at(space, ask)
         merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_answer_{verb}", None)
-        return await (self._at_home(ask) if merged is None else merged(*values))
+        return await (self._at_first_shard(ask) if merged is None else merged(*values))
 
     async def items(self, verb: str, values: tuple[Any, ...]) -> tuple[list[Any], Any]:
         """Return the items of an answer in parts, and the result at its end."""
@@ -189,7 +189,7 @@ class RoutedCalls(Router):
         if space is not None and space not in HIDDEN_SPACES:
             return await self.at(space, ask)
         merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_call_{verb}", None)
-        return await (self._at_home(ask) if merged is None else merged(ask, *body))
+        return await (self._at_first_shard(ask) if merged is None else merged(ask, *body))
 
     # ------------------------------------------------------------------ crdtmem's own spaces
 
@@ -198,9 +198,11 @@ class RoutedCalls(Router):
         key = values[2] if VERBS[verb].access is Access.PLACE else None
         if values[0] == SYSTEM_SPACE and type(key) is str:
             governed = policy_space(key)
-            return await (self.at(governed, ask, closed=True) if governed else self._at_home(ask))
+            return await (
+                self.at(governed, ask, closed=True) if governed else self._at_first_shard(ask)
+            )
         if verb != "read":
-            return await self._at_home(ask)
+            return await self._at_first_shard(ask)
         readings: dict[int, Reading] = await self.each(self.below(()), ask)
         return max(
             readings.values(),
@@ -327,7 +329,7 @@ class RoutedCalls(Router):
         if number not in (await self.current_map()).sites:
             await self._answer_context()
         known = number in (await self.current_map()).sites
-        return await self.on(number if known else self.home_number, moment)
+        return await self.on(number if known else self.first_shard, moment)
 
     # ------------------------------------------------------------------ erasures
 

@@ -33,13 +33,13 @@ Choice = Callable[[ShardMap], Iterable[int]]
 
 
 class Router:
-    """The shards of one client. ``home`` are the nodes that the user has named, of one shard."""
+    """The shards of one client. ``first_nodes`` are the named nodes, of its *first shard*."""
 
-    def __init__(self, home: Nodes, *, retry: bool, tls_files: Mapping[str, Any]) -> None:
-        assert home.shard is not None
-        self._home, self._retry, self._tls_files = home, retry, tls_files
-        self.home_number = home.shard
-        self.clients = {self.home_number: ShardClient(home, retry=retry)}
+    def __init__(self, first_nodes: Nodes, *, retry: bool, tls_files: Mapping[str, Any]) -> None:
+        assert first_nodes.shard is not None
+        self._first_nodes, self._retry, self._tls_files = first_nodes, retry, tls_files
+        self.first_shard = first_nodes.shard
+        self.clients = {self.first_shard: ShardClient(first_nodes, retry=retry)}
         self.map: ShardMap | None = None
         # The shards that did not answer: the file may have other addresses for them by now.
         self._silent: set[int] = set()
@@ -66,7 +66,7 @@ class Router:
     async def current_map(self) -> ShardMap:
         """Return the newest map that is known. Raises the errors of a call."""
         if self.map is None:
-            await self.refresh(self.home_number)
+            await self.refresh(self.first_shard)
         assert self.map is not None
         return self.map
 
@@ -88,7 +88,7 @@ class Router:
     def is_open(self, number: int) -> bool:
         """Return whether the clients of this region may use a shard."""
         assert self.map is not None
-        return self.map.sites[number].is_open_to(self._home.region)
+        return self.map.sites[number].is_open_to(self._first_nodes.region)
 
     def require_open(self, number: int) -> None:
         """Raise ``Forbidden`` for a shard that does not answer the clients of this region."""
@@ -96,7 +96,8 @@ class Router:
             assert self.map is not None
             regions = ", ".join(self.map.sites[number].nodes)
             raise Forbidden(
-                f"shard {number} is stored in {regions}, and is not open to {self._home.region}",
+                f"shard {number} is stored in {regions}, and is not open to "
+                f"{self._first_nodes.region}",
                 hint="connect to a node in its regions, or add this one to its open_to",
                 shard=number,
             )
@@ -109,7 +110,9 @@ class Router:
 
         def choose(known: ShardMap) -> list[int]:
             owners = known.placement.owners_below
-            covered = {number for space in self._home.covered or [()] for number in owners(space)}
+            covered = {
+                number for space in self._first_nodes.covered or [()] for number in owners(space)
+            }
             wanted = [number for number in owners(prefix) if closed or self.is_open(number)]
             if not wanted:
                 self.require_open(known.placement.owner(prefix))
@@ -124,12 +127,16 @@ class Router:
         """Return the client of a shard; it may not be connected yet."""
         client = self.clients.get(number)
         if client is None:
-            if self._home.closed:
+            if self._first_nodes.closed:
                 raise Closed("this client was closed", hint="connect again")
-            home = self._home
+            first_nodes = self._first_nodes
             addresses, tls = self._addresses(number)
             nodes = Nodes(
-                addresses, timeout_ms=home.bound_ms, seen=self.seen, key=home.key, tls=tls
+                addresses,
+                timeout_ms=first_nodes.bound_ms,
+                seen=self.seen,
+                key=first_nodes.key,
+                tls=tls,
             )
             nodes.shard = number
             client = self.clients[number] = ShardClient(nodes, retry=self._retry)
@@ -139,23 +146,23 @@ class Router:
 
     def _addresses(self, number: int) -> tuple[Any, ClientTls | None]:
         assert self.map is not None
-        addresses = parse_addresses(self.map.sites[number].addresses(self._home.region))
-        if self._home.key is not None:
-            check_key(self._home.key, addresses)
-        return addresses, self._home.tls or client_tls(addresses, **self._tls_files)
+        addresses = parse_addresses(self.map.sites[number].addresses(self._first_nodes.region))
+        if self._first_nodes.key is not None:
+            check_key(self._first_nodes.key, addresses)
+        return addresses, self._first_nodes.tls or client_tls(addresses, **self._tls_files)
 
     async def on(self, number: int, work: Work[T]) -> T:
         """Make a call at one shard. ``Unreachable`` names the shard."""
         if number in self._silent:
             self._silent.discard(number)
-            if self._home.current is not None:
+            if self._first_nodes.current is not None:
                 with suppress(Unreachable):  # The addresses that are known may still be right.
-                    await self.refresh(self.home_number, addresses=True)
+                    await self.refresh(self.first_shard, addresses=True)
                 self.client(number).nodes.change_addresses(*self._addresses(number))
         try:
             return await work(self.client(number))
         except Unreachable as error:
-            if number != self.home_number:
+            if number != self.first_shard:
                 self._silent.add(number)
             details = {**error.details, "shards": [number]}
             words = f"shard {number}: {error.message}"
@@ -181,7 +188,7 @@ class Router:
         await pauses.after(Unreachable(refusal.message, hint="retry", **refusal.details))
 
     def _backoff(self) -> CallBackoff:
-        return CallBackoff(asyncio.get_running_loop().time() + self._home.timeout_ms / 1_000)
+        return CallBackoff(asyncio.get_running_loop().time() + self._first_nodes.timeout_ms / 1_000)
 
     async def owner(self, space: SpaceName) -> ShardClient:
         """Return the connected client of the shard that owns a space."""

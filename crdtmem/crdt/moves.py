@@ -1,4 +1,4 @@
-"""Defines how the entries of a fact move from their home to a user's space without being noticed.
+"""Defines how the entries of a fact move unnoticed from their main space to a user's space.
 
 An entry cannot change its space, so the move writes a *copy*, and removes the *original*. Doing
 both at once would revive a fact that another region deletes meanwhile: that delete names the

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
-from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, main_space_of
 from crdtmem.errors import InvalidValue
 
 SYSTEM_SPACE: Final[SpaceName] = ("crdtmem",)
@@ -297,7 +297,7 @@ def policy_key(space: SpaceName) -> str:
 
 def policy_keys(space: SpaceName) -> list[str]:
     """Return the keys of the policies that may count for a space, its own first."""
-    return [policy_key(space[:size]) for size in range(len(home_of(space)), 0, -1)]
+    return [policy_key(space[:size]) for size in range(len(main_space_of(space)), 0, -1)]
 
 
 def policy_space(key: str) -> SpaceName | None:

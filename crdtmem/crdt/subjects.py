@@ -26,7 +26,7 @@ from crdtmem.crdt.codec import pack, plain
 from crdtmem.crdt.entries import Entry, Field, Metadata, Stamp, ascending
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.spelling import composed
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 
@@ -145,10 +145,10 @@ def place_hash(
 ) -> bytes:
     """Return the keyed hash of a place; without a field, that of the whole key.
 
-    A fact has the same hash in its home and in a user's space, since it may move meanwhile.
+    A fact has the same hash in its main space and in a user's space, since it may move meanwhile.
     """
     named = field if field is None or type(field) is not int else field.to_bytes(16)
-    data = pack((home_of(space), datatype, key, named))
+    data = pack((main_space_of(space), datatype, key, named))
     return hashlib.blake2b(data, key=secret, digest_size=_HASH_BYTES).digest()
 
 

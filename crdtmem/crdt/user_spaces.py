@@ -1,10 +1,10 @@
 """Names the spaces in which the policy ``facts_per_user`` stores the facts of each user.
 
-A *user's space* lies below its *home*, the space that callers name. It is a unit of storage, which
-can be packed on its own, and no address: reads, feeds and exports show its facts as those of the
-home. Its name is that of the home, an empty label, and a hash of the user's name in form NFC. Every
-version refuses an empty label from a caller, yet stores and replicates it. So the name alone tells
-a user's space from any space of a program, and no function here needs the state.
+A *user's space* lies below its *main space*, the space that callers name. It is a unit of storage,
+which can be packed on its own, and no address: reads, feeds and exports show its facts as those of
+the main space. Its name is that of the main space, an empty label, and a hash of the user's name in
+form NFC. Every version refuses an empty label from a caller, yet stores and replicates it. So the
+name alone tells a user's space from any space of a program, and no function here needs the state.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.spelling import composed
 
 FACTS_PER_USER: Final = "facts-per-user"
-"""The feature of members that read the facts in users' spaces as those of their home."""
+"""The feature of members that read the facts in users' spaces as those of their main space."""
 
 USER_LABEL: Final = ""
-"""The label between the name of a home and the hash of a user."""
+"""The label between the name of a main space and the hash of a user."""
 
 _HASH_BYTES: Final = 8
 
 
-def user_space(home: SpaceName, user: str) -> SpaceName:
-    """Return the space below ``home`` for the facts of a user, in any Unicode form of the name."""
+def user_space(main_space: SpaceName, user: str) -> SpaceName:
+    """Return the space below ``main_space`` for a user's facts, in any Unicode form of the name."""
     name = composed(user).encode("utf-8", "surrogatepass")
-    return (*home, USER_LABEL, blake2b(name, digest_size=_HASH_BYTES).hexdigest())
+    return (*main_space, USER_LABEL, blake2b(name, digest_size=_HASH_BYTES).hexdigest())
 
 
 def is_user_space(space: SpaceName) -> bool:
@@ -35,6 +35,6 @@ def is_user_space(space: SpaceName) -> bool:
     return len(space) > 2 and space[-2] == USER_LABEL and len(space[-1]) == 2 * _HASH_BYTES
 
 
-def home_of(space: SpaceName) -> SpaceName:
-    """Return the home of a user's space, and any other space unchanged."""
+def main_space_of(space: SpaceName) -> SpaceName:
+    """Return the main space of a user's space, and any other space unchanged."""
     return space[:-2] if is_user_space(space) else space

@@ -8,9 +8,9 @@ off the same columns.
 
 Invariants: an excerpt equals the segments of ``decode_batch`` without the deltas of other keys:
 same dots, values, superseded dots and stamps, in the same order. The hash of a place does not
-depend on the column in which it was written. A delta in a user's space counts as one of its home,
-in hashes and in excerpts, so the history of a fact is found by its id, also after a delete or a
-move.
+depend on the column in which it was written. A delta in a user's space counts as one of its main
+space, in hashes and in excerpts, so the history of a fact is found by its id, also after a delete
+or a move.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import COLUMN_FROM, distances_of, unpack_keys
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import MalformedFrame
 
 AUTHOR: Final = "a"
@@ -57,7 +57,7 @@ class StampAt(NamedTuple):
 
 
 def _seed(space: SpaceName) -> int:
-    return crc32(pack(home_of(space)))
+    return crc32(pack(main_space_of(space)))
 
 
 def place_hash(space: SpaceName, key: str) -> int:
@@ -172,7 +172,7 @@ def places_hashed(data: bytes, wanted: Set[int]) -> dict[int, list[SpaceKey]]:
     body = unpack(data)
     for _, _, _, parts in body[11]:
         for number, _, keys, *_ in parts:
-            space = home_of(body[8][number])
+            space = main_space_of(body[8][number])
             hashes = list(_column_hashes(keys, _seed(space)))
             for hashed in wanted & set(hashes):
                 names = (keys,) if type(keys) is str else unpack_keys(keys)
@@ -203,7 +203,7 @@ def _matching_segments(body: Any, places: Collection[SpaceKey]) -> Iterator[Segm
     keys_of: dict[SpaceName, dict[str, None]] = {}
     for space, key in places:
         keys_of.setdefault(space, {})[key] = None
-    names = list(map(home_of, names))
+    names = list(map(main_space_of, names))
     wanted = {number: keys_of[space] for number, space in enumerate(names) if space in keys_of}
     if not wanted:
         return

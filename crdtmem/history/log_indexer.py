@@ -373,8 +373,8 @@ class LogIndexer:
         # Everything up to ``end`` was published before the store answered.
         replica = runtime.engine.replica
         # An anchor holds one table; the first long read of a user's fact stores a united one.
-        at_home = [place for place in places if not replica.facts.users.may_hold(*place)]
-        await self.add_anchors(end, replica.state, at_home)
+        in_main = [place for place in places if not replica.facts.users.may_hold(*place)]
+        await self.add_anchors(end, replica.state, in_main)
 
     async def add_anchors(self, ordinal: int, state: State, places: Iterable[SpaceKey]) -> None:
         """Store the contents of some keys in ``state``, which covers the log up to ``ordinal``."""

@@ -31,7 +31,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidValue
 from crdtmem.history.batch_excerpt import stamp_at
@@ -145,7 +145,7 @@ class HistoryReader:
         The vector must have been published here. Raises ``HistoryGap`` if a needed delta is no
         longer held, and ``StoreError``.
         """
-        space = home_of(space)
+        space = main_space_of(space)
         try:
             past = await self._log.attempt(partial(self._past, (space, key), vector))
         except HistoryGap as error:
@@ -288,7 +288,7 @@ class HistoryReader:
             )
         # Raises ``InvalidToken`` before anything is read.
         VersionPager(after, limit)
-        space = home_of(space)
+        space = main_space_of(space)
         page = None
         if after is None:
             page = await self._first.page(PageRequest(space, datatype, key, limit))

@@ -42,8 +42,8 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.history.batch_excerpt import cut_out
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.replica.fact_walks import fact_parts
 from crdtmem.replica.facts.users import UserSpaces, united
-from crdtmem.replica.home_walks import fact_parts
 from crdtmem.replica.install_snapshot import Installation, Kind, dots_from_flat
 from crdtmem.replica.reader import ReadSide
 
@@ -177,7 +177,7 @@ def narrowed_in_slices(
 ) -> Generator[None, None, State]:
     """Return the same a slice at a time: what the places hold is taken at one moment.
 
-    The facts of users' spaces are copied to their home. Pass the ``users`` of a replica's own
+    The facts of users' spaces are copied to their main space. Pass the ``users`` of a replica's own
     state.
     """
     found = State(state.shapes)
@@ -423,7 +423,7 @@ def _merge_chunk(state: State, chunk: State) -> None:
         table = state.table(*place)
         for key, held in slots.items():
             if table.datatype == FACT:
-                # Its home and a user's space may each have entries of one field.
+                # Its main space and a user's space may each have entries of one field.
                 table.slots[key] = united((table.slots.get(key), held))
             elif table.nested and key in table.slots:
                 table.slots[key].update(held)

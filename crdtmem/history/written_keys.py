@@ -16,7 +16,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.entries import Metadata
 from crdtmem.crdt.subjects import PSEUDONYM
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.history.batch_excerpt import AUTHOR, author_place
@@ -63,7 +63,7 @@ class AuthorWrites:
                 if segment.stamp.physical_us >= self.since_us:
                     for dot, key, *_ in segment.deltas():
                         if not covers(dot):
-                            found[home_of(segment.space), key, segment.datatype] = None
+                            found[main_space_of(segment.space), key, segment.datatype] = None
         return list(found)
 
     def _is_by_author(self, _: SpaceName, shared: Metadata | None, part: Any) -> bool:

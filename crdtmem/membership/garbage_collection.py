@@ -34,7 +34,7 @@ from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.derived_state import WHOLE_TABLE, Collectible, note_collectible_table
@@ -64,7 +64,7 @@ class Collector:
         self._queue: dict[_Candidate, dict[Field, None] | None] = {}
         # The tables whose keys are still to be queued.
         self._tables: dict[tuple[SpaceName, int], None] = {}
-        # By home and id of a queued fact: a vector that covers the removal of its claims.
+        # By main space and id of a queued fact: a vector that covers the removal of its claims.
         self._unclaimed_at: dict[tuple[SpaceName, str], VersionVector] = {}
         self.has_more = False
         """Whether the last round has left keys or tables that it did not look at."""
@@ -78,7 +78,7 @@ class Collector:
             if keys.pop(WHOLE_TABLE, False) is None:
                 self._tables[space, datatype] = None
             for key in keys if datatype == FACT and self._unclaimed_at else ():
-                self._unclaimed_at.pop((home_of(space), key), None)
+                self._unclaimed_at.pop((main_space_of(space), key), None)
             table = state.find(space, datatype)
             if table is None or _is_settled(table):
                 continue
@@ -196,11 +196,13 @@ class Collector:
         space, _, key = candidate
         if users is not None and users.is_claimed_elsewhere(space, key):
             return True
-        return not stable.dominates(self._unclaimed_at.setdefault((home_of(space), key), joined))
+        return not stable.dominates(
+            self._unclaimed_at.setdefault((main_space_of(space), key), joined)
+        )
 
     def _forget_removal(self, candidate: _Candidate) -> None:
         if candidate[1] == FACT:
-            self._unclaimed_at.pop((home_of(candidate[0]), candidate[2]), None)
+            self._unclaimed_at.pop((main_space_of(candidate[0]), candidate[2]), None)
 
 
 class _Views:

@@ -55,7 +55,7 @@ from crdtmem.crdt.policy import AUDIT_SPACE, ERASURES_SPACE, SYSTEM_SPACE, polic
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.facts.users import UserSpaces
@@ -81,7 +81,7 @@ def place_of(delta: PastDelta) -> tuple[Place, Field | None]:
         member = parse_field(delta.field)
         if member is not None and member.datatype in DATATYPES_BY_CODE:
             return Place(segment.space, delta.key, member.path, member.datatype), member.field
-    return Place(home_of(segment.space), delta.key, None, segment.datatype), delta.field
+    return Place(main_space_of(segment.space), delta.key, None, segment.datatype), delta.field
 
 
 def held_at(place: Place, state: State, name: Field | None = None) -> tuple[Entry, ...]:

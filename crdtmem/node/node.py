@@ -101,7 +101,7 @@ LATE_MODULES: Final = (
     "crdtmem.api.facts.facts",
     "crdtmem.crdt.datatypes.yjs_updates",
     "crdtmem.history.sorted_runs",
-    "crdtmem.recall.index_worker",
+    "crdtmem.recall.index_keeper",
     "statistics",
 )
 """Modules that a node needs soon after it is ready, in the order of their likely use.

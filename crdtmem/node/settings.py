@@ -168,8 +168,8 @@ def _check_route(text: str) -> str:
 
 
 def _check_stand_in(text: str) -> str:
-    home, _, port = text.partition("=")
-    if re.fullmatch(r"[a-z0-9-]{1,32}", home) is None or not port.isdecimal():
+    region, _, port = text.partition("=")
+    if re.fullmatch(r"[a-z0-9-]{1,32}", region) is None or not port.isdecimal():
         raise ValueError(f"{text!r} is not REGION=PORT")
     parse_address(f"localhost:{port}", lowest_port=0)
     return text
@@ -499,7 +499,7 @@ class KafkaSettings(ListenerSettings):
 
     def stand_in_ports(self) -> dict[str, int]:
         """Return the ports of ``stand_ins`` by region."""
-        return {home: int(port) for home, port in (one.split("=") for one in self.stand_ins)}
+        return {region: int(port) for region, port in (one.split("=") for one in self.stand_ins)}
 
     def addresses_of(self, shard: int) -> list[str]:
         """Return the listeners of another shard."""

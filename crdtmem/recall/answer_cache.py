@@ -8,9 +8,9 @@ queue, or that a change dropped, are remembered for a while (*ghosts*): an answe
 such a name enters the main queue at once.
 
 Every change of a space's facts raises the *edition* of the space and drops all its answers. A
-user's space shares edition and usage with its home: a change of the user's facts drops the answers
-of that space and of the home, and a change in the home drops all. Spaces without answers are
-forgotten when there are many.
+user's space shares edition and usage with its main space: a change of the user's facts drops the
+answers of that space and of the main space, and a change in the main space drops all. Spaces
+without answers are forgotten when there are many.
 
 Invariants: ``get`` returns only answers of the current edition that hold at ``now_us``; all answers
 together, with their overhead, take at most ``limit_bytes``.
@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final, Generic, TypeVar
 
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 
 Question = TypeVar("Question")
@@ -93,7 +93,7 @@ class _CachedAnswer(Generic[Question]):
 
 
 class _SpaceState:
-    """The edition of a home, the names of its and its users' answers, and their usage."""
+    """The edition of a main space, the names of its and its users' answers, and their usage."""
 
     __slots__ = ("edition", "names", "usage")
 
@@ -145,12 +145,12 @@ class AnswerCache(Generic[Question]):
         return self._state_of(space).edition
 
     def _state_of(self, space: Space) -> _SpaceState:
-        home = home_of(space)
-        found = self._spaces.get(home)
+        main_space = main_space_of(space)
+        found = self._spaces.get(main_space)
         if found is None:
             if len(self._spaces) >= self._most_spaces:
                 self._forget_idle_spaces()
-            found = self._spaces[home] = _SpaceState(self._edition)
+            found = self._spaces[main_space] = _SpaceState(self._edition)
         return found
 
     def _forget_idle_spaces(self) -> None:
@@ -211,12 +211,12 @@ class AnswerCache(Generic[Question]):
         Returns the questions of the answers with at least ``_REFRESH_USES`` uses, the most used
         first.
         """
-        home = home_of(space)
-        state = self._spaces.get(home)
+        main_space = main_space_of(space)
+        state = self._spaces.get(main_space)
         if state is None:
             return []
         state.edition = self._edition = self._edition + 1
-        spaces = [*state.names] if space == home else [space, home]
+        spaces = [*state.names] if space == main_space else [space, main_space]
         names = [name for each in spaces for name in state.names.get(each, ())]
         dropped = [(name, self._drop(name, keep_name=True)) for name in names]
         popular = [held for _, held in dropped if held.uses >= _REFRESH_USES]

@@ -7,16 +7,16 @@ two possible subfolders. A rebuild writes into the unused one, so the old index 
 meanwhile. The next start uses whichever exists: every index is compared with memory before it
 answers. All files may be deleted while no process has them open; they are rebuilt.
 
-Closing an index leaves a *seal* in its subfolder, and opening removes it. The seal says that the
-files hold nothing but the facts of one state, and lists their speakers. So a start or an erasure
-need not open an index whose space has not changed. The file ``latest`` has the hashes of the spaces
-that were asked last.
+Closing an index leaves a *close marker* in its subfolder, and opening removes it. The close marker
+says that the files hold nothing but the facts of one state, and lists their speakers. So a start or
+an erasure need not open an index whose space has not changed. The file ``latest`` has the hashes of
+the spaces that were asked last.
 
 All functions block.
 
 ::
 
-    seal = [stamp, [speaker, …], [name of another file in the subfolder, …]]
+    marker = [digest, [speaker, …], [name of another file in the subfolder, …]]
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ SMALL_FACTS: Final = 1_000
 TEXTS: Final = "texts"
 VECTORS: Final = "vectors"
 
-_SEAL: Final = "seal"
+_MARKER: Final = "seal"
 _LATEST: Final = "latest"
 _FOLDER_SUFFIX: Final = "-recall"
 _SECOND_SUFFIX: Final = ".2"
 
 
-class Seal(NamedTuple):
-    """What a closed index holds: the stamp of a state, and the speakers in its texts' file."""
+class CloseMarker(NamedTuple):
+    """What a closed index holds: the digest of a state, and the speakers in its texts' file."""
 
-    stamp: bytes
+    digest: bytes
     speakers: tuple[str, ...]
     has_texts: bool
 
@@ -55,7 +55,7 @@ class Seal(NamedTuple):
 class Survey(NamedTuple):
     """The spaces with a folder, the folders without a space, and the spaces asked last."""
 
-    seals: dict[SpaceName, Seal | None]
+    markers: dict[SpaceName, CloseMarker | None]
     unused: list[Path]
     latest: list[SpaceName]
 
@@ -74,34 +74,34 @@ def remove_texts(folder: Path) -> None:
                 file.unlink()
 
 
-def write_seal(folder: Path, stamp: bytes, speakers: Iterable[str]) -> Seal:
-    """Seal the files of a closed index. Raises ``StoreError``."""
-    with translated("sealing an index", str(folder)):
-        names = _sealed_files(folder)
-        seal = Seal(stamp, tuple(speakers) if TEXTS in names else (), TEXTS in names)
-        _write(folder / _SEAL, pack((seal.stamp, seal.speakers, names)))
-    return seal
+def write_marker(folder: Path, digest: bytes, speakers: Iterable[str]) -> CloseMarker:
+    """Mark the files of an index as cleanly closed. Raises ``StoreError``."""
+    with translated("closing an index", str(folder)):
+        names = _marked_files(folder)
+        marker = CloseMarker(digest, tuple(speakers) if TEXTS in names else (), TEXTS in names)
+        _write(folder / _MARKER, pack((marker.digest, marker.speakers, names)))
+    return marker
 
 
-def read_seal(folder: Path) -> Seal | None:
-    """Return the seal of a folder; ``None`` if it has none, or one that cannot be trusted."""
+def read_marker(folder: Path) -> CloseMarker | None:
+    """Return a folder's close marker; ``None`` if it has none, or one that cannot be trusted."""
     try:
-        stamp, speakers, names = unpack((folder / _SEAL).read_bytes())
-        # Versions up to 0.3.0 add files without removing the seal.
-        is_whole = tuple(names) == _sealed_files(folder)
-        return Seal(stamp, tuple(speakers), TEXTS in names) if is_whole else None
+        digest, speakers, names = unpack((folder / _MARKER).read_bytes())
+        # Versions up to 0.3.0 add files without removing the close marker.
+        is_whole = tuple(names) == _marked_files(folder)
+        return CloseMarker(digest, tuple(speakers), TEXTS in names) if is_whole else None
     except (OSError, MalformedFrame, TypeError, ValueError):
         return None
 
 
-def remove_seal(folder: Path) -> None:
-    """Remove the seal before the files change. Raises ``StoreError``."""
+def remove_marker(folder: Path) -> None:
+    """Remove the close marker before the files change. Raises ``StoreError``."""
     with translated("opening an index", str(folder)):
-        (folder / _SEAL).unlink(missing_ok=True)
+        (folder / _MARKER).unlink(missing_ok=True)
 
 
-def _sealed_files(folder: Path) -> tuple[str, ...]:
-    return tuple(sorted(file.name for file in folder.iterdir() if file.name != _SEAL))
+def _marked_files(folder: Path) -> tuple[str, ...]:
+    return tuple(sorted(file.name for file in folder.iterdir() if file.name != _MARKER))
 
 
 def _write(path: Path, data: bytes) -> None:
@@ -119,18 +119,18 @@ class Folders:
 
     def __init__(self, store_url: str) -> None:
         kind, _, path = store_url.partition(":///")
-        self._home = Path(path + _FOLDER_SUFFIX) if kind == "sqlite" and path else None
+        self._root = Path(path + _FOLDER_SUFFIX) if kind == "sqlite" and path else None
 
     @property
     def exist(self) -> bool:
         """Whether any process has opened an index of this store."""
-        return self._home is not None and self._home.is_dir()
+        return self._root is not None and self._root.is_dir()
 
     def of(self, space: SpaceName) -> Path | None:
         """Return the folder of a space's index, which need not exist; ``None`` in memory."""
-        if self._home is None:
+        if self._root is None:
             return None
-        first = self._home / _hashed(space)
+        first = self._root / _hashed(space)
         second = first.with_suffix(_SECOND_SUFFIX)
         return second if second.exists() and not first.exists() else first
 
@@ -140,19 +140,19 @@ class Folders:
 
     def held(self) -> set[str]:
         """Return the names of all folders that exist. Raises ``StoreError``."""
-        if self._home is None or not self.exist:
+        if self._root is None or not self.exist:
             return set()
-        with translated("listing the indexes", str(self._home)):
-            return {folder.name for folder in self._home.iterdir()} - {_LATEST}
+        with translated("listing the indexes", str(self._root)):
+            return {folder.name for folder in self._root.iterdir()} - {_LATEST}
 
     def remove_all(self) -> None:
         """Delete the files of all indexes."""
-        remove_folder(self._home)
+        remove_folder(self._root)
 
     def survey(self, held: Collection[str], spaces: Iterable[SpaceName]) -> Survey:
-        """Find the spaces of the folders that ``held`` returned, and read their seals."""
-        assert self._home is not None, "a store in memory has no folders"
-        unused, seals = set(held), dict[SpaceName, Seal | None]()
+        """Find the spaces of the folders that ``held`` returned, and read their close markers."""
+        assert self._root is not None, "a store in memory has no folders"
+        unused, markers = set(held), dict[SpaceName, CloseMarker | None]()
         latest = dict[str, SpaceName | None].fromkeys(self._latest())
         for space in spaces if unused or latest else ():
             name = _hashed(space)
@@ -162,20 +162,20 @@ class Folders:
                 name += _SECOND_SUFFIX
             if name in unused:
                 unused.remove(name)
-                seals[space] = read_seal(self._home / name)
+                markers[space] = read_marker(self._root / name)
         asked = [space for space in latest.values() if space is not None]
-        return Survey(seals, [self._home / name for name in unused], asked)
+        return Survey(markers, [self._root / name for name in unused], asked)
 
     def _latest(self) -> list[str]:
-        assert self._home is not None, "a store in memory has no folders"
+        assert self._root is not None, "a store in memory has no folders"
         try:
-            return (self._home / _LATEST).read_text("ascii", "replace").split()
+            return (self._root / _LATEST).read_text("ascii", "replace").split()
         except OSError:
             return []
 
     def write_latest(self, spaces: Iterable[SpaceName]) -> None:
         """Record the spaces whose indexes the next start opens. Raises ``StoreError``."""
-        if self._home is not None:
-            with translated("noting the latest indexes", str(self._home)):
-                self._home.mkdir(mode=0o700, exist_ok=True)
-                _write(self._home / _LATEST, "\n".join(map(_hashed, spaces)).encode())
+        if self._root is not None:
+            with translated("noting the latest indexes", str(self._root)):
+                self._root.mkdir(mode=0o700, exist_ok=True)
+                _write(self._root / _LATEST, "\n".join(map(_hashed, spaces)).encode())

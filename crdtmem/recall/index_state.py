@@ -20,7 +20,7 @@ from crdtmem.wall_clock import elapsed_us
 if TYPE_CHECKING:
     from crdtmem.errors import CrdtmemError
     from crdtmem.recall.documents import SearchDocument
-    from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.recall.index_keeper import IndexKeeper
     from crdtmem.runtime.asyncio_runtime import Runtime
 
 T = TypeVar("T")

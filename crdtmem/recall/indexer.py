@@ -42,7 +42,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM, FactType, is_pinned
 from crdtmem.crdt.entries import VECTOR, as_siblings
 from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
-from crdtmem.crdt.user_spaces import home_of, user_space
+from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,
@@ -61,12 +61,12 @@ from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_folders import (
     SMALL_FACTS,
     VECTORS,
+    CloseMarker,
     Folders,
-    Seal,
-    read_seal,
+    read_marker,
     remove_folder,
     remove_texts,
-    write_seal,
+    write_marker,
 )
 from crdtmem.recall.index_scrubber import IndexScrubber, delay_scrub
 from crdtmem.recall.index_state import CallbackSubscription, FollowedIndex
@@ -83,7 +83,7 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import IndexReport
     from crdtmem.recall.documents import SearchDocument
     from crdtmem.recall.embedders.base import Embedder
-    from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.recall.index_keeper import IndexKeeper
 
 T = TypeVar("T")
 Progress = Callable[[int, int], Awaitable[None]]
@@ -194,29 +194,29 @@ class RecallIndexer:
             index.closed = True
             if index.keeper.is_small and not index.keeper.has_files:
                 return
-            seal = None
+            marker = None
             try:
                 self._note_lacking(index)
                 if keep and len(index.stale) <= _SLICE:
                     # The next process computes the vectors.
                     removed, new = self._changes(index, [*index.stale])
-                    stamp = self._digest(index.space)
+                    digest = self._digest(index.space)
                     await self.on_thread(
-                        partial(index.keeper.apply, removed, new, stamp, embed=False)
+                        partial(index.keeper.apply, removed, new, digest, embed=False)
                     )
-                seal = await self.on_thread(partial(index.keeper.close, keep=keep))
+                marker = await self.on_thread(partial(index.keeper.close, keep=keep))
             except StoreError as error:
                 # Nothing is lost: the next process builds the index again from the state.
                 self.warn(error)
             finally:
                 if keep and index.keeper.has_files:
-                    self._note_stored(index.space, seal)
+                    self._note_stored(index.space, marker)
 
-    def _note_stored(self, space: SpaceName, seal: Seal | None) -> None:
+    def _note_stored(self, space: SpaceName, marker: CloseMarker | None) -> None:
         """Note that a closed index has files, and whether they are outdated."""
-        is_current = seal is not None and seal.stamp == self._digest(space)
+        is_current = marker is not None and marker.digest == self._digest(space)
         state = IndexState.STORED if is_current else IndexState.OUTDATED
-        self._spaces.note_files(space, state, () if seal is None else seal.speakers)
+        self._spaces.note_files(space, state, () if marker is None else marker.speakers)
 
     def warn(self, error: CrdtmemError) -> None:
         """Raise the alarm ``recall`` for a failure that must not stop the memory."""
@@ -331,7 +331,9 @@ class RecallIndexer:
     def _note_joined_state(self) -> None:
         """Mark all facts as stale in the spaces that a new state may have changed."""
         for index in (*self._indexes.all(), *self._spaces.replacements()):
-            is_equal = index.context is not None and index.keeper.stamp == self._digest(index.space)
+            is_equal = index.context is not None and index.keeper.digest == self._digest(
+                index.space
+            )
             if not is_equal or self._names_erased_author(index.speakers):
                 # The keys in memory follow later: reading a thousand tables would stall the loop.
                 index.note(index.held)
@@ -460,8 +462,8 @@ class RecallIndexer:
                 # Only an index without a backlog holds a state that memory was in.
                 context = None if index.stale else self.runtime.engine.replica.context
                 index.context = None
-                stamp = b"" if context is None else self._digest(index.space)
-                await self.work_on(index, index.keeper.apply, removed, new, stamp)
+                digest = b"" if context is None else self._digest(index.space)
+                await self.work_on(index, index.keeper.apply, removed, new, digest)
                 index.context = context
                 if not index.stale:
                     index.stale.clear()  # An emptied dict keeps its memory until then.
@@ -615,22 +617,24 @@ class RecallIndexer:
                 self.require_room(_MODEL_BYTES)
                 self._embedder = await self.on_thread(make_embedder, self._embedder)
             if not self._has_model:
-                await self.on_thread(import_module, "crdtmem.recall.index_worker")
+                await self.on_thread(import_module, "crdtmem.recall.index_keeper")
                 self._has_model = True
         return self._embedder
 
     async def model_name(self) -> str:
         """Return the embedder's name and version."""
         embedder = await self.model()
-        from crdtmem.recall.index_worker import model_name
+        from crdtmem.recall.index_keeper import model_name
 
         return model_name(embedder)
 
-    def written_vector(self, home: SpaceName, user: str | None, fact_id: str, dot: int) -> Any:
+    def written_vector(
+        self, main_space: SpaceName, user: str | None, fact_id: str, dot: int
+    ) -> Any:
         """Return the vector written with a claim; ``None`` if the claim is gone or has none."""
         if not self.replicates_vectors:
             return None
-        for space in (home, user_space(home, user)) if user else (home,):
+        for space in (main_space, user_space(main_space, user)) if user else (main_space,):
             table = self.runtime.engine.replica.state.find(space, _FACT.code)
             place: Any = None if table is None else table.slots.get(fact_id)
             for said in as_siblings(None if place is None else place.get(CLAIM)):
@@ -661,7 +665,7 @@ class RecallIndexer:
             self.runtime.subscriptions.append(self._listener)
 
     async def _load_index(self, space: SpaceName, folder: Path | None) -> FollowedIndex:
-        """Load the index in a folder, and mark all facts as stale unless its stamp is current."""
+        """Load the index in a folder, and mark all facts as stale unless its digest is current."""
         is_large = self.is_large(space)
         make = partial(_new_keeper, await self.model(), self.health, folder, is_large=is_large)
         try:
@@ -674,7 +678,7 @@ class RecallIndexer:
         index = FollowedIndex(space, keeper)
         self.runtime.note_long_lived(len(index.held))
         # No ``await`` from here until the caller stores the index: changes would go unnoticed.
-        if keeper.stamp != self._digest(space) or self._names_erased_author(index.speakers):
+        if keeper.digest != self._digest(space) or self._names_erased_author(index.speakers):
             self._note_all(index)
         return index
 
@@ -728,10 +732,10 @@ class RecallIndexer:
             self._subscribe()
             spaces = [*self.runtime.engine.replica.state.index.spaces(_FACT.code)]
             survey = await self.on_thread(self._folders.survey, held, spaces)
-            for part in in_parts([*survey.seals], _SLICE):
+            for part in in_parts([*survey.markers], _SLICE):
                 for space in part:
                     if space not in self._indexes:
-                        self._note_stored(space, survey.seals[space])
+                        self._note_stored(space, survey.markers[space])
                 await asyncio.sleep(0)
             async with self._opening:
                 indexes = (*self._indexes.all(), *self._spaces.replacements())
@@ -754,22 +758,22 @@ class RecallIndexer:
             folder = self._folders.of(space)
             if folder is None:
                 return False
-            seal = await self.on_thread(read_seal, folder)
-            self._note_stored(space, seal)
+            marker = await self.on_thread(read_marker, folder)
+            self._note_stored(space, marker)
             if not (
                 record.state is IndexState.OUTDATED or self._names_erased_author(record.speakers)
             ):
                 return False
-            has_texts = self.is_large(space) or (seal is not None and seal.has_texts)
+            has_texts = self.is_large(space) or (marker is not None and marker.has_texts)
             if has_texts and self.has_facts(space):
                 return True
             places = () if is_quick(self._embedder) else self.facts_in(space).values()
             dots = {first_dot(entry) for place in places for entry in as_siblings(place.get(CLAIM))}
-            seal = await self.on_thread(_keep_only_vectors, folder, dots, self._digest(space))
-            if seal is None:
+            marker = await self.on_thread(_keep_only_vectors, folder, dots, self._digest(space))
+            if marker is None:
                 self._spaces.note_files(space, IndexState.ABSENT, ())
             else:
-                self._note_stored(space, seal)
+                self._note_stored(space, marker)
             return False
 
     async def _tidy(self, space: SpaceName) -> None:
@@ -861,12 +865,12 @@ class RecallIndexer:
                 reports.append(await self._verify(index, repair, progress))
         return await self._united(space, reports)
 
-    async def _indexed_spaces(self, home: SpaceName) -> list[SpaceName]:
+    async def _indexed_spaces(self, main_space: SpaceName) -> list[SpaceName]:
         """Return a space if it has facts or an index, and its users' spaces that have an index."""
         await self.model()
         await self._survey()
-        found = {space for space in self._spaces if home in (space, home_of(space))}
-        return sorted(found | {home} if self.has_facts(home) else found)
+        found = {space for space in self._spaces if main_space in (space, main_space_of(space))}
+        return sorted(found | {main_space} if self.has_facts(main_space) else found)
 
     async def _verify(
         self, index: FollowedIndex, repair: bool, progress: Progress | None
@@ -942,12 +946,12 @@ class RecallIndexer:
             await self.on_thread(remove_folder, where)
 
     async def status(self) -> list[IndexReport]:
-        """Return a report on each open index; those of users' spaces count for their home."""
+        """Return a report on each open index; those of users' spaces count for their main space."""
         reports: dict[SpaceName, list[IndexReport]] = {}
         for index in self._indexes.all():
             report = self._report(index, len(index.stale), 0, 0)
-            reports.setdefault(home_of(index.space), []).append(report)
-        return [await self._united(home, each) for home, each in reports.items()]
+            reports.setdefault(main_space_of(index.space), []).append(report)
+        return [await self._united(main_space, each) for main_space, each in reports.items()]
 
     async def _united(self, space: SpaceName, reports: list[IndexReport]) -> IndexReport:
         """Return one report for the indexes of a space and of its users, which may be none."""
@@ -985,8 +989,8 @@ class RecallIndexer:
         )
 
 
-def _keep_only_vectors(folder: Path, dots: set[int], stamp: bytes) -> Seal | None:
-    """Reduce a folder to the vectors of these dots and seal it; delete it if none remains."""
+def _keep_only_vectors(folder: Path, dots: set[int], digest: bytes) -> CloseMarker | None:
+    """Reduce a folder to the vectors of these dots and mark it; delete it if none remains."""
     if not folder.exists():
         return None
     remove_texts(folder)
@@ -994,7 +998,7 @@ def _keep_only_vectors(folder: Path, dots: set[int], stamp: bytes) -> Seal | Non
         from crdtmem.recall.vector_files import keep_vectors
 
         if keep_vectors(folder / VECTORS, dots):
-            return write_seal(folder, stamp, ())
+            return write_marker(folder, digest, ())
     remove_folder(folder)
     return None
 
@@ -1011,6 +1015,6 @@ def _abandon(keeper: IndexKeeper, is_damaged: bool) -> None:
 def _new_keeper(
     embedder: Embedder, health: ModelHealth, folder: Path | None = None, *, is_large: bool = False
 ) -> IndexKeeper:
-    from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.recall.index_keeper import IndexKeeper
 
     return IndexKeeper(embedder, folder, is_large=is_large, health=health)

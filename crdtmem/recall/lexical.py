@@ -17,7 +17,7 @@ Filters apply before scoring. A removed text is in no answer from then on, and a
 words are not in the file either. FTS5's own secure deletion is not used: versions before 3.42
 cannot read such a file, and the write-ahead log would keep the words all the same.
 
-The index can be rebuilt from the state, so commits are not fsynced. A ``stamp`` is written in the
+The index can be rebuilt from the state, so commits are not fsynced. A ``digest`` is written in the
 same transaction as the change that it describes.
 
 Sources: Robertson & Zaragoza, "The Probabilistic Relevance Framework: BM25 and Beyond"; Lv & Zhai,
@@ -133,15 +133,15 @@ class Texts(ABC):
         self._lengths: NDArray[np.int64] = np.zeros(1, np.int64)
         self._count = 0
         self._words = 0
-        self._stamp = b""
+        self._digest = b""
 
     def __len__(self) -> int:
         return self._count
 
     @property
-    def stamp(self) -> bytes:
-        """The stamp that the caller gave with the last change; empty at first."""
-        return self._stamp
+    def digest(self) -> bytes:
+        """The digest that the caller gave with the last change; empty at first."""
+        return self._digest
 
     @property
     @abstractmethod
@@ -161,11 +161,11 @@ class Texts(ABC):
         """Return the text in a slot, or an empty string if the slot is free."""
 
     @abstractmethod
-    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
+    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, digest: bytes = b"") -> None:
         """Add documents to free slots, all or none."""
 
     @abstractmethod
-    def remove(self, slots: Iterable[int], *, stamp: bytes = b"") -> None:
+    def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """Remove the documents in slots, all or none; free slots are skipped."""
 
     @abstractmethod
@@ -289,17 +289,17 @@ class LexicalIndex(Texts):
             found = self._database.execute(asked, (slot,)).fetchone()
         return str(found[0]) if found else ""
 
-    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
+    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         rows = [_row(slot, document) for slot, document in documents]
         texts = [(row[0], searchable(row[4])) for row in rows]
-        with self._transaction(stamp) as database:
+        with self._transaction(digest) as database:
             database.executemany(f"INSERT INTO documents VALUES({'?, ' * 13}?)", rows)
             database.executemany("INSERT INTO texts(rowid, text) VALUES(?, ?)", texts)
         self._postings.add(texts)
         self._add_lengths([(row[0], row[1]) for row in rows])
 
-    def remove(self, slots: Iterable[int], *, stamp: bytes = b"") -> None:
+    def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         removed = [(slot,) for slot in slots if slot < len(self._lengths) and self._lengths[slot]]
         texts = (
@@ -307,7 +307,7 @@ class LexicalIndex(Texts):
             if Postings.takes(len(removed))
             else None
         )
-        with self._transaction(stamp) as database:
+        with self._transaction(digest) as database:
             # An index with external content needs the original text to delete it.
             database.executemany(
                 "INSERT INTO texts(texts, rowid, text) "
@@ -410,7 +410,7 @@ class LexicalIndex(Texts):
         # Only a query shows whether a newer SQLite wrote an index that this one cannot read.
         database.execute("SELECT rowid FROM texts WHERE texts MATCH 'a' LIMIT 1").fetchone()
         found = database.execute("SELECT value FROM stamp").fetchone()
-        self._stamp = bytes(found[0]) if found else b""
+        self._digest = bytes(found[0]) if found else b""
         self._add_lengths(database.execute("SELECT slot, words FROM documents").fetchall())
         # An earlier process may have ended before its scrub.
         self._has_removed = bool(version)
@@ -422,23 +422,23 @@ class LexicalIndex(Texts):
             return marks_of_document(SearchDocument("", 0, text, speaker, thread))
 
         self._database.create_function("marks_of", 3, marks, deterministic=True)
-        with self._transaction(self._stamp) as database:
+        with self._transaction(self._digest) as database:
             database.execute(_MARK_AGAIN, (PINNED,))
             database.execute(f"PRAGMA user_version={_FORMAT}")
 
     @contextmanager
-    def _transaction(self, stamp: bytes) -> Iterator[sqlite3.Connection]:
-        """Run a transaction that also writes the stamp; roll back on any error."""
+    def _transaction(self, digest: bytes) -> Iterator[sqlite3.Connection]:
+        """Run a transaction that also writes the digest; roll back on any error."""
         database = self._database
         with self._translating("writing"):
             database.execute("BEGIN IMMEDIATE")
             try:
                 yield database
-                if stamp != self._stamp:
+                if digest != self._digest:
                     database.execute("DELETE FROM stamp")
-                    database.execute("INSERT INTO stamp VALUES(?)", (stamp,))
+                    database.execute("INSERT INTO stamp VALUES(?)", (digest,))
                 database.execute("COMMIT")
-                self._stamp = stamp
+                self._digest = digest
             except BaseException:
                 if database.in_transaction:
                     database.execute("ROLLBACK")

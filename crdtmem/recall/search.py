@@ -6,9 +6,10 @@ all cached answers of the space, because each text affects the scores of all. Wh
 computed, the reader notes the next expiry among the entries that it shows: until then the answer
 holds.
 
-The facts of a home may lie in its users' spaces. A question for one user is answered by the index
-of that user's space, so its scores depend on no other user. A question that needs several spaces
-goes to ``search_spaces``. Answers are cached under the user's space, or else under the home.
+The facts of a main space may lie in its users' spaces. A question for one user is answered by the
+index of that user's space, so its scores depend on no other user. A question that needs several
+spaces goes to ``search_spaces``. Answers are cached under the user's space, or else under the main
+space.
 
 Equal questions that arrive during a computation share its result. Answers with at least two uses
 that a change dropped are computed again once the index is up to date, before the next question.
@@ -33,7 +34,7 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
 from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
@@ -200,7 +201,7 @@ class SearchService:
 
     async def _compute_and_cache(self, name: Name, edition: int, query: RecallQuery) -> bytes:
         """Compute an answer, and cache it if the next one would be equal."""
-        data, validity, is_settled = await self._compute(home_of(name[0]), query)
+        data, validity, is_settled = await self._compute(main_space_of(name[0]), query)
         if is_settled:
             answer = EncodedAnswer(query, data, validity.since_us, validity.until_us)
             self._cache.put(name, edition, answer)
@@ -221,7 +222,7 @@ class SearchService:
             return
         again = self._to_refresh.setdefault(space, {})
         for query in popular:
-            name = self._answer_name(home_of(space), query)
+            name = self._answer_name(main_space_of(space), query)
             if name is not None and name[0] == space and len(again) < _MAX_REFRESHED:
                 again[name] = query
         if len(self._to_refresh) > _REFRESHED_SPACES:
@@ -238,11 +239,11 @@ class SearchService:
         except InvalidValue:
             return None
 
-    def _own_space(self, home: SpaceName, query: RecallQuery) -> SpaceName | None:
-        """Return the space of the user that a question names, if the home has users' spaces."""
+    def _own_space(self, main_space: SpaceName, query: RecallQuery) -> SpaceName | None:
+        """Return the space of the user that a question names, if there are users' spaces."""
         user = (query.scopes or {}).get("user")
-        has_users = self._runtime.engine.replica.facts.users.of(home)
-        return user_space(home, user) if user and has_users else None
+        has_users = self._runtime.engine.replica.facts.users.of(main_space)
+        return user_space(main_space, user) if user and has_users else None
 
     async def _refresh(self, space: SpaceName) -> None:
         """Compute the popular answers of a space again, before the next question."""
@@ -277,23 +278,23 @@ class SearchService:
         async with self._indexer.holding(searched):
             return await self._find_in(space, searched, query, validity)
 
-    async def _searched_space(self, home: SpaceName, query: RecallQuery) -> SpaceName | None:
+    async def _searched_space(self, main_space: SpaceName, query: RecallQuery) -> SpaceName | None:
         """Return the one space with all facts that a question asks for; ``None`` if several."""
         indexer = self._indexer
-        if not self._runtime.engine.replica.facts.users.of(home):
-            return home
-        own = self._own_space(home, query)
+        if not self._runtime.engine.replica.facts.users.of(main_space):
+            return main_space
+        own = self._own_space(main_space, query)
         if own is None:
             return None
-        if not indexer.has_facts(home):
+        if not indexer.has_facts(main_space):
             return own
-        async with indexer.holding(home):
-            await indexer.ready(home, whole=query.at_least is not None)
-            async with indexer.locked_index(home) as index:
+        async with indexer.holding(main_space):
+            await indexer.ready(main_space, whole=query.at_least is not None)
+            async with indexer.locked_index(main_space) as index:
                 scopes = {"user": (query.scopes or {})["user"]}
                 if not (await indexer.read(index, index.keeper.holds_any, scopes) or index.stale):
                     return own
-        return None if indexer.has_facts(own) else home
+        return None if indexer.has_facts(own) else main_space
 
     def _weights(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> Weights:
         """Return the weights of a question; if facts fade, the answer holds until midnight."""
@@ -334,23 +335,27 @@ class SearchService:
         return _Computed(data, validity, is_settled and context is not None)
 
     async def _find_in_several(
-        self, home: SpaceName, query: RecallQuery, validity: _Validity
+        self, main_space: SpaceName, query: RecallQuery, validity: _Validity
     ) -> _Computed:
-        """Answer a question from a home and its users' spaces."""
+        """Answer a question from a main space and its users' spaces."""
         indexer = self._indexer
         FactQuery(query.scopes, query.where).compiled()
         model = await indexer.model_name()
-        weights = self._weights(home, query, validity)
+        weights = self._weights(main_space, query, validity)
         matching = partial(self._matching, query=query, validity=validity)
         for requested in _requested_counts(query.count):
             spaces = PresentSpaces(indexer, query, matching)
-            best, degraded = await shortlisted(indexer, home, spaces, query, requested, weights)
+            best, degraded = await shortlisted(
+                indexer, main_space, spaces, query, requested, weights
+            )
             found = await indexer.on_thread(
                 partial(best.hits, least=query.least, now_us=self._now_us())
             )
-            if self._own_space(home, query) is None:
-                await indexer.in_turns(self._runtime.engine.replica.facts.users.catch_up(home))
-            judged = self._current_hits(home, query, found, validity)
+            if self._own_space(main_space, query) is None:
+                await indexer.in_turns(
+                    self._runtime.engine.replica.facts.users.catch_up(main_space)
+                )
+            judged = self._current_hits(main_space, query, found, validity)
             if len(judged.hits) >= query.count or len(found) < requested:
                 break
         is_settled = not (degraded or spaces.behind or weights.recency)

@@ -4,8 +4,8 @@ The index of a space follows the present. For a past moment, the facts are read 
 and put into a temporary index in memory, with the same documents, model and scores as for the
 present. If a claim still exists, the vector that was written with it is used.
 
-A question to all users' spaces of a home reads one space at a time (see ``search_spaces``). Facts
-that have changed since the moment are read from the history, and the others from memory.
+A question to all users' spaces of a main space reads one space at a time (see ``search_spaces``).
+Facts that have changed since the moment are read from the history, and the others from memory.
 
 Invariant: equal moments, questions and vectors give equal answers, whenever they are asked.
 """
@@ -25,7 +25,7 @@ from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Siblings, is_moved, parse_dot
-from crdtmem.crdt.user_spaces import home_of, user_space
+from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import LimitExceeded
@@ -40,7 +40,7 @@ from crdtmem.replica.read_results import SpaceReader
 
 if TYPE_CHECKING:
     from crdtmem.recall.documents import SearchDocument
-    from crdtmem.recall.index_worker import IndexKeeper
+    from crdtmem.recall.index_keeper import IndexKeeper
     from crdtmem.recall.judged_hits import JudgedHits
     from crdtmem.recall.shortlist import Shortlist
     from crdtmem.recall.space_index import Hit
@@ -103,21 +103,25 @@ def _search_once(keeper: IndexKeeper, new: list[SearchDocument], query: RecallQu
 
 
 async def _recall_past_of_users(
-    memory: Backend, recalling: RecallIndexer, home: SpaceName, query: RecallQuery, moment: Context
+    memory: Backend,
+    recalling: RecallIndexer,
+    main_space: SpaceName,
+    query: RecallQuery,
+    moment: Context,
 ) -> RecallPage:
-    """Answer from a home and all its users' spaces; begins again if the state is replaced."""
+    """Answer from a main space and all its users' spaces; begins again if the state is replaced."""
     model = await recalling.model_name()
     from crdtmem.recall.scoring import chosen
     from crdtmem.recall.space_index import MOST_HITS
 
     count, weights = min(2 * query.count, MOST_HITS), chosen(query.weights)
     while True:
-        past = _PastSpaces(memory, recalling, home, query, moment)
+        past = _PastSpaces(memory, recalling, main_space, query, moment)
         listener, subscriptions = CallbackSubscription(past.note), recalling.runtime.subscriptions
         subscriptions.append(listener)
         try:
             await past.read_changed()
-            best, degraded = await shortlisted(recalling, home, past, query, count, weights)
+            best, degraded = await shortlisted(recalling, main_space, past, query, count, weights)
         finally:
             if listener in subscriptions:
                 subscriptions.remove(listener)
@@ -129,7 +133,7 @@ async def _recall_past_of_users(
 
 
 class _PastReader(FactsRead):
-    """Reads the facts of a home, and also tells which have changed."""
+    """Reads the facts of a main space, and also tells which have changed."""
 
     async def changed_ids(self, moment: Context) -> dict[str, None]:
         """Return the ids of the facts that were written after a moment."""
@@ -156,12 +160,12 @@ class _PastSpaces:
         self,
         memory: Backend,
         recalling: RecallIndexer,
-        home: SpaceName,
+        main_space: SpaceName,
         query: RecallQuery,
         moment: Context,
     ) -> None:
-        self.facts = _PastReader(memory, home, Instructions(None), query.scopes or {})
-        self._home = home
+        self.facts = _PastReader(memory, main_space, Instructions(None), query.scopes or {})
+        self._main_space = main_space
         self._recalling = recalling
         self._engine = recalling.runtime.engine
         self._query = FactQuery(query.scopes, query.where)
@@ -187,7 +191,7 @@ class _PastSpaces:
         segments = [segment for batch in batches for segment in batch.segments]
         self._has_joined_state |= not batches
         for segment in segments:
-            is_ours = segment.datatype == FACT and home_of(segment.space) == self._home
+            is_ours = segment.datatype == FACT and main_space_of(segment.space) == self._main_space
             if is_ours and not is_moved(segment.stamp.metadata) and self._late_count <= _MOST_LATE:
                 late = self._late.setdefault(segment.space, {})
                 before = len(late)
@@ -197,14 +201,14 @@ class _PastSpaces:
 
     async def read_changed(self) -> None:
         """Read the facts that have changed since the moment. Raises as ``Facts.as_of`` does."""
-        home = self._home
+        main_space = self._main_space
         self._changed = await self.facts.changed_ids(self._moment)
         for key in self._changed:
             for found in await self._from_history(key):
                 # Beside the user's other facts, which may be its neighbours in a thread.
                 user = dict(found.owners).get("user")
-                own = user_space(home, user) if user else home
-                space = own if self._recalling.has_facts(own) else home
+                own = user_space(main_space, user) if user else main_space
+                space = own if self._recalling.has_facts(own) else main_space
                 self._of_changed.setdefault(space, []).append(found)
 
     async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
@@ -260,7 +264,7 @@ class _PastSpaces:
         fact = await self.facts.get(key, as_of=self._moment)
         if fact is None or not self._wanted(look_up(fact.as_value())):
             return []
-        return _documents_of(self._recalling, self._home, fact)
+        return _documents_of(self._recalling, self._main_space, fact)
 
 
 def _reads_alike_at_all_times(place: Any) -> bool:

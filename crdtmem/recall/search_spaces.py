@@ -1,12 +1,12 @@
-"""Searches a home together with its users' spaces, one space at a time.
+"""Searches a main space together with its users' spaces, one space at a time.
 
 Scores depend on statistics of all texts that are searched, so there are two passes: the first adds
 up the statistics, the second collects the best documents in a ``Shortlist``. The answer is that of
 one space with all the facts. A question costs time for every fact, but memory only for one space:
 an index that is opened for it is only *visited*, and displaces no other (see ``open_indexes``).
 
-The passes are no snapshot. A fact that is written meanwhile may or may not count. The home is read
-first, and the users' spaces are listed after it, so a fact that moves meanwhile is not missed.
+The passes are no snapshot. A fact that is written meanwhile may or may not count. The main space is
+read first, and the users' spaces are listed after it, so a fact that moves meanwhile is not missed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Spaces(Protocol):
-    """The documents of a home and of its users' spaces."""
+    """The documents of a main space and of its users' spaces."""
 
     async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
         """Add the documents of a space to the statistics."""
@@ -40,7 +40,7 @@ class Spaces(Protocol):
 
 async def shortlisted(
     indexer: RecallIndexer,
-    home: SpaceName,
+    main_space: SpaceName,
     spaces: Spaces,
     query: RecallQuery,
     count: int,
@@ -48,11 +48,11 @@ async def shortlisted(
 ) -> tuple[Shortlist, str]:
     """Return the documents that may be among ``count`` hits, and ``Recalled.degraded``."""
     embedder = await indexer.model()
-    from crdtmem.recall.index_worker import degradation, question_vector
+    from crdtmem.recall.index_keeper import degradation, question_vector
     from crdtmem.recall.shortlist import Shortlist
 
     shortlist = Shortlist(query.question, count, weights, embedder.dimensions)
-    for space in _in_order(indexer, home, query.scopes):
+    for space in _in_order(indexer, main_space, query.scopes):
         await spaces.count(space, shortlist)
     if not shortlist.statistics.texts:
         return shortlist, ""
@@ -60,16 +60,16 @@ async def shortlisted(
     shortlist.vector, has_failed = await indexer.on_thread(
         question_vector, embedder, asked, indexer.health
     )
-    for space in _in_order(indexer, home, query.scopes):
+    for space in _in_order(indexer, main_space, query.scopes):
         await spaces.offer(space, shortlist)
     return shortlist, degradation(has_failed, shortlist.lacks_vectors)
 
 
 def _in_order(
-    indexer: RecallIndexer, home: SpaceName, scopes: Mapping[str, str] | None
+    indexer: RecallIndexer, main_space: SpaceName, scopes: Mapping[str, str] | None
 ) -> Iterator[SpaceName]:
-    yield home
-    yield from indexer.runtime.engine.replica.facts.users.spaces_for(home, scopes)[1:]
+    yield main_space
+    yield from indexer.runtime.engine.replica.facts.users.spaces_for(main_space, scopes)[1:]
 
 
 class PresentSpaces:
@@ -109,7 +109,7 @@ class PresentSpaces:
 
     async def offer(self, space: SpaceName, shortlist: Shortlist) -> None:
         """See ``Spaces``."""
-        from crdtmem.recall.index_worker import filter_of
+        from crdtmem.recall.index_keeper import filter_of
 
         indexer, query = self._indexer, self._query
         if not indexer.has_facts(space):

@@ -177,7 +177,7 @@ class SharedVectors:
     async def _attempt(self, texts: list[str]) -> tuple[str, Attempt]:
         """Return the model's name and its attempt at some texts, which holds any failure."""
         from crdtmem.recall.embedders.base import Attempt
-        from crdtmem.recall.index_worker import model_name
+        from crdtmem.recall.index_keeper import model_name
 
         loop = asyncio.get_running_loop()
         made: asyncio.Future[Attempt] = loop.create_future()

@@ -68,7 +68,7 @@ class SmallTexts(Texts):
         """See ``Texts``."""
         return self._documents[slot].text if slot in self._documents else ""
 
-    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, stamp: bytes = b"") -> None:
+    def add(self, documents: Iterable[tuple[int, SearchDocument]], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         new = dict(documents)
         terms = spaced_terms([searchable(document.text) for document in new.values()])
@@ -76,16 +76,16 @@ class SmallTexts(Texts):
         self._documents.update(new)
         self._characters += sum([len(document.text) for document in new.values()])
         self._add_lengths([(slot, length_of(document.text)) for slot, document in new.items()])
-        self._stamp = stamp
+        self._digest = digest
 
-    def remove(self, slots: Iterable[int], *, stamp: bytes = b"") -> None:
+    def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         removed = [slot for slot in dict.fromkeys(slots) if slot in self._documents]
         for slot in removed:
             self._characters -= len(self._documents.pop(slot).text)
         self._set_terms(dict.fromkeys(removed, b""))
         self._remove_lengths(removed)
-        self._stamp = stamp
+        self._digest = digest
 
     def _set_terms(self, terms: Mapping[int, bytes]) -> None:
         if terms:

@@ -122,7 +122,7 @@ class SpaceIndex:
         parts_bytes = self.texts.size_bytes + self.vectors.size_bytes
         return _BYTES + _BYTES_PER_DOCUMENT * len(self) + parts_bytes
 
-    def add(self, documents: Iterable[SearchDocument], *, stamp: bytes = b"") -> None:
+    def add(self, documents: Iterable[SearchDocument], *, digest: bytes = b"") -> None:
         """Add documents; those already present are skipped."""
         owners: dict[Any, Any] = {}
         new = {
@@ -137,7 +137,7 @@ class SpaceIndex:
         self.catalogue.add_all(new.values())
         placed = [(self.catalogue.slot(dot), each) for dot, each in new.items()]
         try:
-            self.texts.add(placed, stamp=stamp)
+            self.texts.add(placed, digest=digest)
         except BaseException:
             self.catalogue.free([self.catalogue.remove(each.dot) for _, each in placed])
             raise
@@ -172,13 +172,13 @@ class SpaceIndex:
             if slot >= 0:
                 yield dot, self.texts.text(slot)
 
-    def remove(self, dots: Iterable[int], *, stamp: bytes = b"") -> None:
+    def remove(self, dots: Iterable[int], *, digest: bytes = b"") -> None:
         """Remove documents and their vectors; unknown dots are skipped."""
         removed = [dot for dot in dict.fromkeys(dots) if dot in self.catalogue]
         slots = [self.catalogue.remove(dot) for dot in removed]
         self.vectors.remove(slots)
         # The slots are reused only after the file has removed their texts.
-        self.texts.remove(slots, stamp=stamp)
+        self.texts.remove(slots, digest=digest)
         self.catalogue.free(slots)
 
     def search(

@@ -2,8 +2,8 @@
 
 Mapping lets a restarted node search at once. The arrays lie in the file as they do in memory, at
 aligned offsets, and are mapped copy-on-write: changes stay in memory, and the system can take back
-unchanged pages. A new file replaces its predecessor atomically. It carries a stamp, which the
-caller compares.
+unchanged pages. A new file replaces its predecessor atomically. It carries the name of a model,
+which the caller compares.
 
 Invariants: a checksum covers the whole file, and a damaged file is refused. Loading never changes
 the file.
@@ -12,7 +12,7 @@ the file.
 
     file   = "crdtvec" · format (one byte) · CRC-32 of all that follows (u32, little-endian) ·
              length of header (u32, little-endian) · header · arrays, each at a multiple of 64
-    header = [stamp, dimensions, [[type, [length, …]], …]]
+    header = [model, dimensions, [[type, [length, …]], …]]
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ _ALIGNMENT: Final = 64
 _HINT: Final = "remove the file: an index is built again from what the store holds"
 
 
-def save_vectors(index: VectorIndex, path: Path, stamp: bytes = b"") -> None:
+def save_vectors(index: VectorIndex, path: Path, model: bytes = b"") -> None:
     """Write the index to ``path`` durably, replacing the former file.
 
     Raises ``StoreError`` if that fails; the former file is then intact.
     """
     arrays = index.arrays()
     shapes = [[array.dtype.str, list(array.shape)] for array in arrays]
-    header = pack([stamp, index.dimensions, shapes])
+    header = pack([model, index.dimensions, shapes])
     body = bytearray(len(header).to_bytes(4, "little") + header)
     for array in arrays:
         body += bytes(-(_CHECKSUM_END + len(body)) % _ALIGNMENT)
@@ -61,7 +61,7 @@ def save_vectors(index: VectorIndex, path: Path, stamp: bytes = b"") -> None:
 
 
 def load_vectors(path: Path) -> tuple[VectorIndex, bytes]:
-    """Return the index in a file, and its stamp.
+    """Return the index in a file, and the name of its model.
 
     Raises ``StoreCorrupt`` or ``StoreVersion`` for a file that is damaged or of another format, and
     another ``StoreError`` for one that cannot be read.
@@ -80,8 +80,8 @@ def load_vectors(path: Path) -> tuple[VectorIndex, bytes]:
     with memoryview(mapped) as whole:
         if zlib.crc32(whole[_CHECKSUM_END:]) != checksum:
             raise StoreCorrupt(f"{path} is damaged", hint=_HINT)
-    stamp, dimensions, shapes = unpack(mapped[_HEADER_START : _HEADER_START + length])
-    return VectorIndex.of_arrays(dimensions, _arrays(mapped, shapes, _HEADER_START + length)), stamp
+    model, dimensions, shapes = unpack(mapped[_HEADER_START : _HEADER_START + length])
+    return VectorIndex.of_arrays(dimensions, _arrays(mapped, shapes, _HEADER_START + length)), model
 
 
 def keep_vectors(path: Path, dots: Container[int]) -> bool:
@@ -90,13 +90,13 @@ def keep_vectors(path: Path, dots: Container[int]) -> bool:
     Nothing is left of a file that is missing or damaged. Raises ``StoreError`` if writing fails.
     """
     try:
-        index, stamp = load_vectors(path)
+        index, model = load_vectors(path)
     except StoreError:
         return False
     gone = [slot for dot, slot in index.slots_by_dot().items() if dot not in dots]
     index.remove(gone)
     if gone and len(index):
-        save_vectors(index, path, stamp)
+        save_vectors(index, path, model)
     return len(index) > 0
 
 

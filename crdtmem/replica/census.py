@@ -5,8 +5,8 @@ entries of a space change only with its dots, and the digests record in which sp
 So the census counts only these spaces again when it is read, and writes do nothing for it. It never
 reads the content of a table.
 
-A home stands for its users' spaces (``crdt.user_spaces``): its figures include theirs, and only
-``contested`` names them. A write that a quota of such a home binds reads the census too.
+A main space stands for its users' spaces (``crdt.user_spaces``): its figures include theirs, and
+only ``contested`` names them. A write that a quota of such a main space binds reads the census too.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from crdtmem.crdt.digest import Lanes, SpaceDigests
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.replica.derived_state import Policies
 
 _SLICE: Final = 200
@@ -74,7 +74,7 @@ class Census:
         # The spaces, as callers name them, whose keys and shares are out of date.
         self._unranked: dict[SpaceName, None] = {}
         self._of_user: dict[SpaceName, _Figures] = {}
-        # By home, the sums over its users' spaces.
+        # By main space, the sums over its users' spaces.
         self._of_users: dict[SpaceName, _Figures] = {}
         self._keys: dict[SpaceName, int] = {}
         self._total = 0
@@ -100,7 +100,7 @@ class Census:
         yield from _drain(self._unranked, self._rank)
 
     def _count_changed(self) -> Generator[None, None, None]:
-        """Update the sums of the homes, and the list of contested spaces."""
+        """Update the sums of the main spaces, and the list of contested spaces."""
         state = self._state
         self._stale.update(state.digests.take_changed())
         if self._digests is not state.digests:
@@ -112,12 +112,14 @@ class Census:
     def _count(self, space: SpaceName) -> None:
         if any(table.contested for table in self._state.in_space.get(space, {}).values()):
             self._contested[space] = None
-        home = home_of(space)
-        self._unranked[home] = None
-        if home != space:
+        main_space = main_space_of(space)
+        self._unranked[main_space] = None
+        if main_space != space:
             now, before = self._own_figures(space), self._of_user.get(space, _NOTHING)
-            sums: Any = tuple(map(add, self._of_users.get(home, _NOTHING), map(sub, now, before)))
-            self._of_user[space], self._of_users[home] = now, sums
+            sums: Any = tuple(
+                map(add, self._of_users.get(main_space, _NOTHING), map(sub, now, before))
+            )
+            self._of_user[space], self._of_users[main_space] = now, sums
 
     def _own_figures(self, space: SpaceName) -> _Figures:
         keys, digest = keys_of(self._state, space), self._state.digests.get(space)
@@ -157,10 +159,10 @@ class Census:
         finish(self.catch_up())
         return self._total if spaces is None else sum([self._keys.get(one, 0) for one in spaces])
 
-    def held_by_users(self, home: SpaceName) -> tuple[int, int]:
-        """Return the numbers of keys and of entries in the users' spaces of a home."""
+    def held_by_users(self, main_space: SpaceName) -> tuple[int, int]:
+        """Return the numbers of keys and of entries in the users' spaces of a main space."""
         finish(self._count_changed())
-        return self._of_users.get(home, _NOTHING)[:2]
+        return self._of_users.get(main_space, _NOTHING)[:2]
 
     def digests(self, spaces: Iterable[SpaceName]) -> dict[SpaceName, Lanes]:
         """Return the digests of those of some spaces that ever held an entry."""

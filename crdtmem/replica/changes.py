@@ -23,7 +23,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.entries import SEQUENCE_MASK, is_moved, unpack_dot
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context
 
 if TYPE_CHECKING:
@@ -198,7 +198,7 @@ def filter_visible_segments(
             continue
         if is_moved(segment.stamp.metadata):
             continue
-        if home_of(segment.space) in names if names else segment.space not in HIDDEN_SPACES:
+        if main_space_of(segment.space) in names if names else segment.space not in HIDDEN_SPACES:
             yield segment
 
 
@@ -215,13 +215,13 @@ def changes_of(
     Either of one space, or of all spaces that are not ``HIDDEN_SPACES``.
     """
     for segment in visible_segments(batch, space, prolonged=prolonged):
-        stamp, home = segment.stamp, home_of(segment.space)
+        stamp, main_space = segment.stamp, main_space_of(segment.space)
         name = DATATYPES_BY_CODE[segment.datatype].name
         removed = segment.values is None
         keys = segment.keys
         for index in range(_skipped(segment, after), segment.count):
             yield Change(
-                home,
+                main_space,
                 name,
                 keys if type(keys) is str else keys[index],
                 str(unpack_dot(segment.first + index)),

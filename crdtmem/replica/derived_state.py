@@ -31,7 +31,7 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import hashed_operation_id
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import SpaceReader
 
@@ -71,7 +71,7 @@ class Policies:
         if policy is not None:
             return policy
         if self._own and is_user_space(space):
-            return self.of(home_of(space))
+            return self.of(main_space_of(space))
         return self._inherited_policy(space) if self._below else DEFAULT_POLICY
 
     def _inherited_policy(self, space: SpaceName) -> Policy:

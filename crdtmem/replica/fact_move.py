@@ -1,11 +1,12 @@
-"""Plans the move of a home's facts to the spaces of their users, as a sequence of bounded steps.
+"""Plans the move of a main space's facts to the spaces of their users, in bounded steps.
 
 ``crdt.moves`` describes how one fact moves. Here the facts are taken user by user, so that each
 user's table is unpacked once, and in *windows*, which share one wait for causal stability.
 
 The move keeps no record of its progress. Whatever it has left to do is in the state: facts in the
-home, and markers in the users' spaces. So it may stop after any step, and run on several members
-at once. It ends with a survey of the home, after everything written so far has become stable.
+main space, and markers in the users' spaces. So it may stop after any step, and run on several
+members at once. It ends with a survey of the main space, after everything written so far has become
+stable.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _ENTRY_BYTES: Final = 200
 """About the bytes of a copy and a marker besides key, field, value and metadata."""
 
 _ROUNDS: Final = 10
-"""A round leaves only the facts that were written to the home during it."""
+"""A round leaves only the facts that were written to the main space during it."""
 
 Step = list[Transaction] | VersionVector | None
 """Transactions to commit, a vector that has to become causally stable, or a pause."""
@@ -50,7 +51,7 @@ _Fact = tuple[SpaceName, str]
 
 @dataclass(slots=True)
 class Survey:
-    """The facts in a home: their ids by the space of their user, and how many have no one user."""
+    """The facts in a main space: their ids by their user's space, and how many have no one user."""
 
     ids: dict[SpaceName, list[str]] = field(default_factory=dict)
     without_user: int = 0
@@ -62,27 +63,27 @@ class Survey:
 
 
 class FactMove:
-    """One run of the move of a home, on one replica.
+    """One run of the move of a main space, on one replica.
 
     ``replica`` returns the replica, which changes when the node gives up its id. ``now_us`` returns
     the time, by which entries have expired.
     """
 
     def __init__(
-        self, replica: Callable[[], Replica], home: SpaceName, now_us: Callable[[], int]
+        self, replica: Callable[[], Replica], main_space: SpaceName, now_us: Callable[[], int]
     ) -> None:
         self._replica = replica
-        self._home = home
+        self._main_space = main_space
         self._now_us = now_us
         self.moved = 0
-        """The facts that this run has taken out of the home."""
+        """The facts that this run has taken out of the main space."""
         self.users: set[SpaceName] = set()
         """The spaces to which it has moved them."""
         self.total: int | None = None
         """``moved`` and the facts that the last survey found; ``None`` before the first one."""
 
     def steps(self) -> Generator[Step, Any, Survey]:
-        """Yield the steps of the move; return the final survey of the home.
+        """Yield the steps of the move; return the final survey of the main space.
 
         The caller commits the transactions of a step in their order, and sends back a list with the
         ``Committed`` of each, or ``None`` for one that ``ConditionFailed``. After a vector it
@@ -101,8 +102,8 @@ class FactMove:
         return survey
 
     def survey(self) -> Generator[None, None, Survey]:
-        """Return the facts of which the home holds a live entry, a slice at a time."""
-        found, slots = Survey(), self._slots(self._home)
+        """Return the facts of which the main space holds a live entry, a slice at a time."""
+        found, slots = Survey(), self._slots(self._main_space)
         for keys in sliced(list(slots), _SURVEYED_AT_ONCE):
             reader = self._reader()
             for key in keys:
@@ -111,11 +112,11 @@ class FactMove:
                     continue
                 if not reader.of_key(place).live(place.get(CLAIM)):
                     # Labels whose claim is in a user's space already, or is deleted.
-                    place = self._replica().facts.users.place(self._home, key) or {}
+                    place = self._replica().facts.users.place(self._main_space, key) or {}
                 users = [
                     claim[1].get("user") for claim in reader.of_key(place).live(place.get(CLAIM))
                 ]
-                spaces = {user and user_space(self._home, user) for user in users}
+                spaces = {user and user_space(self._main_space, user) for user in users}
                 if len(spaces) == 1 and (space := min(spaces)):
                     found.ids.setdefault(space, []).append(key)
                 elif spaces:
@@ -126,7 +127,7 @@ class FactMove:
     def _unsettled(self) -> Generator[None, None, list[_Fact]]:
         """Return the facts with markers, which an interrupted move has left."""
         found: list[_Fact] = []
-        for space in list(self._replica().facts.users.of(self._home)):
+        for space in list(self._replica().facts.users.of(self._main_space)):
             slots = self._slots(space)
             for keys in sliced(list(slots), _SURVEYED_AT_ONCE):
                 found += [(space, key) for key in keys if MOVING in slots.get(key, ())]
@@ -152,7 +153,9 @@ class FactMove:
         most = min(limits.batch_deltas, limits.batch_bytes // (2 * limits.key_bytes))
         for space, key in facts:
             # Each original, spare copy and marker takes one removal.
-            places = [self._replica().state.table(one, FACT).slots for one in (space, self._home)]
+            places = [
+                self._replica().state.table(one, FACT).slots for one in (space, self._main_space)
+            ]
             count = sum(len(as_siblings(s)) for one in places for s in one.get(key, {}).values())
             if not made or count > room:
                 made.append(_of_move(Transaction()))
@@ -169,7 +172,7 @@ class FactMove:
     def _copies(self, facts: list[_Fact]) -> list[Transaction]:
         """Return the transactions that copy facts: a transaction has one author and one trust."""
         groups: dict[tuple[bool, str, int], list[tuple[_Fact, Field, Entry]]] = {}
-        slots = self._replica().state.table(self._home, FACT).slots
+        slots = self._replica().state.table(self._main_space, FACT).slots
         reader = self._reader()
         for space, key in facts:
             entries = _live_entries(slots.get(key, {}), reader)
@@ -203,7 +206,7 @@ class FactMove:
 
     def _transaction(self, part: list[tuple[_Fact, Entry]]) -> Transaction:
         """Return the transaction that copies some entries on behalf of their author."""
-        made = DerivedWrite([(self._home, key, entry) for (_, key), entry in part], FACT)
+        made = DerivedWrite([(self._main_space, key, entry) for (_, key), entry in part], FACT)
         made.author, made.trust = part[0][1][2].author, part[0][1][2].trust
         dots: dict[_Fact, set[int]] = {}
         for fact, entry in part:
@@ -214,7 +217,7 @@ class FactMove:
 
     def _is_erased(self, key: str, entry: Entry) -> bool:
         replica = self._replica()
-        return is_erased((self._home, key, entry), replica.erased, replica.state, FACT)
+        return is_erased((self._main_space, key, entry), replica.erased, replica.state, FACT)
 
     def _slots(self, space: SpaceName) -> dict[str, Any]:
         """Return the facts of one table for reading; a packed table stays packed."""
@@ -222,13 +225,13 @@ class FactMove:
         return {} if table is None else table.view().slots
 
     def _reader(self) -> SpaceReader:
-        return SpaceReader(self._now_us(), self._replica().policy(self._home))
+        return SpaceReader(self._now_us(), self._replica().policy(self._main_space))
 
 
 def _live_entries(place: dict[Field, Any], reader: SpaceReader) -> list[tuple[Field, Entry]]:
     """Return the unexpired entries of a fact as they are stored, claims first.
 
-    Expired ones stay in the home until their removal.
+    Expired ones stay in the main space until their removal.
     """
     reader, found = reader.of_key(place), []
     for name in sorted(place, key=lambda name: name != CLAIM):

@@ -23,7 +23,7 @@ from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.pack_tables import is_worth_packing, may_be_packed, pack_table
 from crdtmem.crdt.packing import ENTRY_BYTES, TABLE_BYTES
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 
 SLICE_BYTES: Final = 512 << 10
 """The weight of the tables that one slice packs, in some milliseconds."""
@@ -125,10 +125,10 @@ class Packer:
                 if len(packing.used) + len(packing.watched) <= passed_over + spared:
                     is_advanced = False
                     break
-                home = self._home_in_use() if spared else None
+                main_table = self._main_table_in_use() if spared else None
                 table = self._next_in_line()
                 weight_bytes = packing.bytes_of(table)
-                if table is not home and pack_table(table, announce=announce):
+                if table is not main_table and pack_table(table, announce=announce):
                     left_bytes, is_advanced = left_bytes - weight_bytes, True
                     if not announce:
                         self._unannounced[table] = None
@@ -142,14 +142,14 @@ class Packer:
         self.is_stuck = packing.excess_bytes > 0 and not is_advanced
         return is_advanced and packing.excess_bytes > 0
 
-    def _home_in_use(self) -> Table | None:
-        """Return the facts of the home if the table that was used last is one of its users'.
+    def _main_table_in_use(self) -> Table | None:
+        """Return the facts of the main space if the table that was used last is one of its users'.
 
-        Each use of a user's facts reads the home too. A home that alone exceeds the allowance, as
-        before a move, would otherwise be packed and unpacked for every fact.
+        Each use of a user's facts reads the main space too. A main space that alone exceeds the
+        allowance, as before a move, would otherwise be packed and unpacked for every fact.
         """
         space = next(reversed(self._packing.used or self._packing.watched)).space
-        return self._state.find(home_of(space), FACT) if is_user_space(space) else None
+        return self._state.find(main_space_of(space), FACT) if is_user_space(space) else None
 
     def _next_in_line(self) -> Table:
         """Return the table that was used longest ago, and watch those that follow it."""

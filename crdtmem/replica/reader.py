@@ -31,7 +31,7 @@ from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import selected_groups
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import VERDICTS, may_conflict
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.replica.census import Census, entries_of, keys_of
@@ -141,7 +141,7 @@ class ReadSide:
         return bool(users.of(space)) and any(users.may_hold(space, one) for one in later)
 
     def _has_users(self, space: SpaceName) -> bool:
-        """Return whether a space, in any form of its name, may be a home or a user's."""
+        """Return whether a space, in any form of its name, may be a main space or a user's."""
         return self.facts.users.include(space) or not "".join(space).isascii()
 
     def read_viewed(
@@ -232,11 +232,11 @@ class ReadSide:
         return work
 
     def _read_located(
-        self, home: SpaceName, key: str, now_us: int
+        self, main_space: SpaceName, key: str, now_us: int
     ) -> Generator[None, None, Reading]:
         """Read a fact once the ids of all users' spaces are known."""
-        yield from self.facts.users.catch_up(home)
-        return self.read(home, FactType.code, key, now_us)
+        yield from self.facts.users.catch_up(main_space)
+        return self.read(main_space, FactType.code, key, now_us)
 
     def _read_fields(
         self, space: SpaceName, datatype: int, key: str, reader: SpaceReader
@@ -454,17 +454,17 @@ class ReadSide:
 
     def _fact_ids(
         self,
-        home: SpaceName,
+        main_space: SpaceName,
         now_us: int,
         is_listed: Callable[[str], bool],
         limit: int | None,
         *,
         reverse: bool,
     ) -> Generator[None, None, list[str]]:
-        """Return the first ids of the facts in a home and in its users' spaces, in slices."""
-        kind, reader = DATATYPES_BY_CODE[FactType.code], self._reader(home, now_us)
-        # The home first, and the list that grows: a fact that moves meanwhile is not missed.
-        spaces = chain((home,), self.facts.users.of(home))
+        """Return the first ids of the facts in a main space and in its users' spaces, in slices."""
+        kind, reader = DATATYPES_BY_CODE[FactType.code], self._reader(main_space, now_us)
+        # The main space first, and the list that grows: a fact that moves meanwhile is not missed.
+        spaces = chain((main_space,), self.facts.users.of(main_space))
         return fact_ids(
             self.state, spaces, is_listed, lambda place: kind.exists(place, reader.of_key(place)),
             limit=limit, reverse=reverse,
@@ -507,21 +507,23 @@ class ReadSide:
     ) -> dict[tuple[SpaceName, int], list[Table]]:
         """Return the tables in which some place may be contested, by space and datatype.
 
-        Those of users' spaces are listed under their home.
+        Those of users' spaces are listed under their main space.
         """
         users = self.facts.users
         if space is None:
             tables = [one for one in self.census.contested() if one.space not in HIDDEN_SPACES]
         elif users.of(space):
-            tables = [one for one in self.census.contested() if home_of(one.space) == space]
+            tables = [one for one in self.census.contested() if main_space_of(one.space) == space]
         else:
             tables = list(self.state.in_space.get(space, {}).values())
         held: dict[tuple[SpaceName, int], list[Table]] = {
-            (home, FactType.code): [] for home in users.homes() if space in (None, home)
+            (main_space, FactType.code): []
+            for main_space in users.main_spaces()
+            if space in (None, main_space)
         }
         for table in tables:
             if table.contested and table.space != SYSTEM_SPACE:
-                held.setdefault((home_of(table.space), table.datatype), []).append(table)
+                held.setdefault((main_space_of(table.space), table.datatype), []).append(table)
         return held
 
     def _contested_places(

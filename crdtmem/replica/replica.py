@@ -38,7 +38,7 @@ from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, ForkDetected, LocalError
 from crdtmem.replica.causal_delivery import NO_TIP, Inbox, OfferResult, Tip, written_elsewhere
@@ -531,7 +531,9 @@ class Replica(ReadSide):
         stage.users = self.facts.users
         # Quotas do not bind the replica's own transactions.
         if pending.ticket is not None and self._policies.has_quotas:
-            quotas = self._policies.quotas({home_of(step.space) for step in transaction.steps})
+            quotas = self._policies.quotas(
+                {main_space_of(step.space) for step in transaction.steps}
+            )
             stage.quota_check = begin_quota_check(flight, stage, quotas, self.held)
         return stage
 

@@ -50,7 +50,7 @@ from crdtmem.crdt.subjects import (
     with_persons,
 )
 from crdtmem.crdt.table_index import TASKS_LABEL
-from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space, main_space_of
 from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
@@ -723,7 +723,7 @@ def _require_space(space: object, limits: Limits) -> None:
             f"the space {space!r:.80} is no tuple of labels", hint="use the name of a Space"
         )
     if _STR_ONLY.issuperset(map(type, space)):
-        _require_labels(home_of(space), limits.key_bytes)
+        _require_labels(main_space_of(space), limits.key_bytes)
     else:
         check_space(space, limits)
 

@@ -32,7 +32,7 @@ from crdtmem.crdt.packed import Packed, restored
 from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.snapshot import encode_table
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.replica.facts.locator import checksums_of
 from crdtmem.replica.replica import Replica
 from crdtmem.store.base import Checkpoint, CheckpointWriter
@@ -67,7 +67,7 @@ class Part(NamedTuple):
         for space, datatype, packed in self.packed:
             chunks = list(packed.chunks())
             is_located = datatype == FACT and is_user_space(space)
-            ids = [checksums_of(home_of(space), keys_of(chunks))] if is_located else []
+            ids = [checksums_of(main_space_of(space), keys_of(chunks))] if is_located else []
             rows.append((space, datatype, len(chunks), packed.summary(), *ids))
             copied += chunks
         writer.write(*copied, *self.chunks, summary=pack((_LAYOUT, rows)) if rows else b"")

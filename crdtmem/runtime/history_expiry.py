@@ -28,7 +28,7 @@ from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.redaction import LiveDots, redact_batch
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap
 from crdtmem.replica.effects import Alarm
@@ -348,7 +348,7 @@ class HistoryExpiry:
             yield from self.renew_checkpoints(end.ordinal)
             order = yield InStore(partial(_order_at, store, end.vector, beginning))
             point = Beginning(end.vector, order, survey.arrived_at_us)
-            ends = {home_of(space): at for space, at in survey.ends.items()}
+            ends = {main_space_of(space): at for space, at in survey.ends.items()}
             yield from self.redact(survey.ordinals, survey.redacted, ends, point)
             if reason := (yield from _scrub_until_blocked(self._begin_scrub(end.ordinal))):
                 words = f"history beyond a policy stays in the files for now: {reason}"

@@ -1,4 +1,4 @@
-"""Carries out the move of a home's facts to their users' spaces: see ``replica.fact_move``.
+"""Carries out the move of a main space's facts to their users' spaces: see ``replica.fact_move``.
 
 One step is in the queue at a time, so the writes of clients are served between two steps.
 """
@@ -38,15 +38,24 @@ class MoveRun:
     """One call of ``move_facts``. ``admission`` is that of a node, which watches its memory."""
 
     def __init__(
-        self, runtime: Runtime, turns: Turns, admission: AdmissionControl | None, home: SpaceName
+        self,
+        runtime: Runtime,
+        turns: Turns,
+        admission: AdmissionControl | None,
+        main_space: SpaceName,
     ) -> None:
-        if home in HIDDEN_SPACES:
+        if main_space in HIDDEN_SPACES:
             raise InvalidValue(
-                f"{space_text(home)} cannot have a space for each user below it",
+                f"{space_text(main_space)} cannot have a space for each user below it",
                 hint="name the space that programs write facts to",
             )
-        self._runtime, self._turns, self._admission, self._home = runtime, turns, admission, home
-        self._move = FactMove(lambda: runtime.engine.replica, home, runtime.now_us)
+        self._runtime, self._turns, self._admission, self._main_space = (
+            runtime,
+            turns,
+            admission,
+            main_space,
+        )
+        self._move = FactMove(lambda: runtime.engine.replica, main_space, runtime.now_us)
 
     async def count(self) -> MovedFacts:
         """Return what a move would do, by the facts that this replica holds."""
@@ -71,13 +80,13 @@ class MoveRun:
 
     async def _turn_policy_on(self, backend: Backend) -> None:
         while True:
-            policy, reading = await find_policy(backend, self._home)
+            policy, reading = await find_policy(backend, self._main_space)
             if policy.facts_per_user:
                 return
             value = replace(policy, facts_per_user=True).as_value()
             # Conditional, because the new policy contains the settings that were read.
             options = Options(observed=reading.observed.dots, conditional=True)
-            transaction, key = Transaction(), policy_key(self._home)
+            transaction, key = Transaction(), policy_key(self._main_space)
             transaction.add(Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,), options))
             try:
                 await backend.commit(transaction, WriteOptions())
@@ -112,9 +121,9 @@ class MoveRun:
         """Commit transactions in their order; ``None`` stands for one that met an erasure."""
         runtime, tickets = self._runtime, list[asyncio.Future[Committed]]()
         runtime.check_open()
-        if not runtime.engine.replica.policy(self._home).facts_per_user:
+        if not runtime.engine.replica.policy(self._main_space).facts_per_user:
             raise ConditionFailed(
-                f"facts_per_user was turned off in {space_text(self._home)} during the move",
+                f"facts_per_user was turned off in {space_text(self._main_space)} during the move",
                 hint="all facts can be read as before; to continue, start the move again",
             )
         if self._admission is not None:

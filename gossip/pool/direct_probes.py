@@ -25,7 +25,7 @@ from gossip.pool.update_rules import UpdateRules
 _PENDING_LIMIT: Final = 32
 
 Accusation = Suspect | Dead
-_Question = tuple[Record | None, Accusation | None, str]
+_Request = tuple[Record | None, Accusation | None, str]
 
 
 class UpdateVerifier:
@@ -35,8 +35,8 @@ class UpdateVerifier:
         self._pool = pool
         self._update_rules = update_rules
         self._prober = prober
-        self._pending: dict[int, _Question] = {}
-        self._waiting: OrderedDict[int, _Question] = OrderedDict()
+        self._pending: dict[int, _Request] = {}
+        self._waiting: OrderedDict[int, _Request] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._pending) + len(self._waiting)
@@ -49,26 +49,26 @@ class UpdateVerifier:
         """Ask the member at ``address`` for its record; so far only a packet from it is known."""
         self._enqueue(member, (None, None, address))
 
-    def _enqueue(self, member: int, question: _Question) -> None:
+    def _enqueue(self, member: int, request: _Request) -> None:
         """Start an inquiry, or let it wait for room; refuse it if too many wait."""
         if member == self._pool.me.member or member in self._pending:
             return
         if len(self._pending) < _PENDING_LIMIT:
-            self._begin(member, question)
+            self._begin(member, request)
         elif member in self._waiting or len(self._waiting) < self._pool.config.members:
-            self._waiting[member] = question
+            self._waiting[member] = request
         else:
             self._pool.refuse("inquiries")
 
-    def _begin(self, member: int, question: _Question) -> None:
-        record, _accusation, address = question
+    def _begin(self, member: int, request: _Request) -> None:
+        record, _accusation, address = request
         entry = self._pool.table.get(member)
         claimed = record.profile.gossip_address if record is not None else address
         addresses = [entry.address] if entry is not None and entry.live else []
         if claimed not in addresses:
             addresses.append(claimed)
         self._pool.counters.inquiries += 1
-        self._pending[member] = question
+        self._pending[member] = request
         self._probe_member(member, addresses, believed=bool(entry is not None and entry.live))
 
     def _probe_member(self, member: int, addresses: list[str], *, believed: bool) -> None:

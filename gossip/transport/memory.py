@@ -78,7 +78,7 @@ class Network:
         return not self.datagrams_blocked and self._chance.random() >= self.loss
 
 
-class _Question:
+class _Request:
     """An incoming stream."""
 
     __slots__ = ("asker", "outcome")
@@ -101,7 +101,7 @@ class MemoryTransport:
         self._network = network
         self._accepted = accepted
         self._receiver: Receiver | None = None
-        self._questions: set[_Question] = set()
+        self._requests: set[_Request] = set()
 
     async def start(self, listen: str, receiver: Receiver) -> str:
         """Listen at an address. Raises ``TransportError``."""
@@ -149,57 +149,57 @@ class MemoryTransport:
         taker = network.at(address)
         if taker is None:
             return Exchanged(None, refused=_is_address(address))
-        question = _Question(self.address)
-        if not taker.take(question):
+        request = _Request(self.address)
+        if not taker.take(request):
             return Exchanged(None)
-        self._later(taker.receive, question, frame)
+        self._later(taker.receive, request, frame)
         try:
-            answer = await question.outcome
+            answer = await request.outcome
         finally:
-            taker.ended(question)
+            taker.ended(request)
         if not network.passes(address, self.address, datagram=False):
             await asyncio.get_running_loop().create_future()
         return Exchanged(answer)
 
     def answer(self, stream: Any, frame: bytes) -> None:
         """Send the answer, and end the stream."""
-        question = cast("_Question", stream)
-        if question in self._questions:
-            self._later(question.end, bytes(frame))
+        request = cast("_Request", stream)
+        if request in self._requests:
+            self._later(request.end, bytes(frame))
 
     def refuse(self, stream: Any) -> None:
         """End the stream."""
         self.counters["streams refused"] += 1
-        cast("_Question", stream).end(None)
+        cast("_Request", stream).end(None)
 
     async def close(self) -> None:
         """Release the address, and end all open streams."""
         self._receiver = None
         self._network.leave(self.address)
-        for question in list(self._questions):
-            question.end(None)
+        for request in list(self._requests):
+            request.end(None)
 
     # ------------------------------------------------------------------ incoming streams
 
-    def take(self, question: _Question) -> bool:
+    def take(self, request: _Request) -> bool:
         """Accept an incoming stream; return ``False`` if too many are open."""
-        if len(self._questions) >= self._accepted:
+        if len(self._requests) >= self._accepted:
             self.counters["streams dropped: too many"] += 1
             return False
-        self._questions.add(question)
+        self._requests.add(request)
         self.counters["streams accepted"] += 1
         return True
 
-    def ended(self, question: _Question) -> None:
+    def ended(self, request: _Request) -> None:
         """Remove an ended stream."""
-        self._questions.discard(question)
+        self._requests.discard(request)
 
-    def receive(self, question: _Question, frame: bytes) -> None:
+    def receive(self, request: _Request, frame: bytes) -> None:
         """Pass a frame to the receiver."""
         if self._receiver is None:
-            question.end(None)
+            request.end(None)
         else:
-            self._receiver.on_frame(question, frame)
+            self._receiver.on_frame(request, frame)
 
     def _deliver(self, address: str, data: bytes) -> None:
         target = self._network.at(address)

@@ -3,7 +3,7 @@
 A new key ring must not travel under a leaked key of the old one, so it is sealed to each node's key
 pair. The secret half never leaves its node. An envelope's key follows from the secret half of one
 side and the public half of the other, so it also proves which node sealed it. ``context`` binds it
-to the nonce of the receiver's question, so that an old envelope cannot answer a new question.
+to the nonce of the receiver's request, so that an old envelope cannot answer a new request.
 
     key      = HKDF-SHA256(X25519(own secret, other's public), salt,
                "gossip envelope" ‖ sealer's public ‖ receiver's public ‖ context, 32 bytes)

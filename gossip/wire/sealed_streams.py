@@ -47,7 +47,7 @@ MESH: Final = 0
 EMBEDDER: Final = 1
 """The purpose of the streams of the program that embeds the mesh."""
 KEYS: Final = 2
-"""The purpose of questions for the key ring, which are not sealed with it: see ``key_delivery``."""
+"""The purpose of requests for the key ring, which are not sealed with it: see ``key_delivery``."""
 SALT_BYTES: Final = 16
 
 _MAGIC: Final = b"GSP1"

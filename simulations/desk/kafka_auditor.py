@@ -66,12 +66,14 @@ class KafkaAuditor:
         self._regions, self._staff, self._ledger = regions, staff, ledger
 
     @asynccontextmanager
-    async def _consumer(self, home: str, group: str | None) -> AsyncIterator[tuple[Any, Tracker]]:
-        track = Tracker(self._ledger, "kafka-auditor", None, {}, home)
+    async def _consumer(
+        self, client_region: str, group: str | None
+    ) -> AsyncIterator[tuple[Any, Tracker]]:
+        track = Tracker(self._ledger, "kafka-auditor", None, {}, client_region)
         consumer = AIOKafkaConsumer(
             _TOPIC,
             group_id=group,
-            bootstrap_servers=[self._regions.address(region, home) for region in REGIONS],
+            bootstrap_servers=[self._regions.address(region, client_region) for region in REGIONS],
             sasl_plain_password=self._staff.key_of("auditor"),
             **_OPTIONS,
         )
@@ -86,14 +88,14 @@ class KafkaAuditor:
             with suppress(CommitFailedError):
                 await track("commit offsets", consumer.commit())
 
-    async def _consume(self, homes: Iterable[str], shift_s: float) -> None:
-        for home in cycle(homes):
+    async def _consume(self, client_regions: Iterable[str], shift_s: float) -> None:
+        for client_region in cycle(client_regions):
             if not self._staff.works:
                 return
             ends_s = time.monotonic() + shift_s
             # The tracker has entered the error, and the checks will judge it.
             with suppress(KafkaError):
-                async with self._consumer(home, _GROUP) as member:
+                async with self._consumer(client_region, _GROUP) as member:
                     while self._staff.works and time.monotonic() < ends_s:
                         await self._audit(*member)
                         await asyncio.sleep(0.5)
@@ -103,9 +105,9 @@ class KafkaAuditor:
         """Audit until the staff stops; ``disturbed`` are the regions whose nodes are killed."""
         await asyncio.gather(self._consume(disturbed[:1], inf), self._consume(REGIONS, _SHIFT_S))
 
-    async def finish(self, home: str) -> None:
+    async def finish(self, client_region: str) -> None:
         """Let one consumer read what the group has not committed."""
-        async with self._consumer(home, _GROUP) as (consumer, track):
+        async with self._consumer(client_region, _GROUP) as (consumer, track):
 
             async def has_all() -> bool:
                 await self._audit(consumer, track)
@@ -113,10 +115,10 @@ class KafkaAuditor:
 
             await until(has_all, "end of the records", timeout_s=PATIENCE_S)
 
-    async def replay(self, home: str) -> list[Event]:
+    async def replay(self, client_region: str) -> list[Event]:
         """Return what a new consumer without a group reads in a region."""
         events: list[Event] = []
-        async with self._consumer(home, None) as (consumer, _):
+        async with self._consumer(client_region, None) as (consumer, _):
             while not await _has_all(consumer):
                 events += await _poll(consumer)
         return events

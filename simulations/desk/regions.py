@@ -62,7 +62,11 @@ class Regions(Cluster):
         self._shards: list[Regions] = [] if beside is None else beside._shards
         self._shards.append(self)
         # A socket that is bound, but does not listen, reserves a port while its node is down.
-        self._ports = {(one, home): socket.socket() for one in REGIONS for home in ("", *REGIONS)}
+        self._ports = {
+            (one, client_region): socket.socket()
+            for one in REGIONS
+            for client_region in ("", *REGIONS)
+        }
         for reserved in self._ports.values():
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             reserved.bind(("127.0.0.1", 0))
@@ -91,12 +95,12 @@ class Regions(Cluster):
         for name in ("nodes", "links", "shard", "_ports", "_ring"):
             vars(self)[name], vars(other)[name] = vars(other)[name], vars(self)[name]
 
-    def address(self, region: str, home: str = "") -> str:
-        """Return where a region's node serves HTTP, or else the Kafka clients of a ``home``."""
-        return f"127.0.0.1:{self._port(region, home)}"
+    def address(self, region: str, client_region: str = "") -> str:
+        """Return where a region's node serves HTTP, or else Kafka for a ``client_region``."""
+        return f"127.0.0.1:{self._port(region, client_region)}"
 
-    def _port(self, region: str, home: str) -> int:
-        return int(self._ports[region, home].getsockname()[1])
+    def _port(self, region: str, client_region: str) -> int:
+        return int(self._ports[region, client_region].getsockname()[1])
 
     def _kafka_settings(self, region: str) -> dict[str, Any]:
         others = [(one.shard[1], one) for one in self._shards if one.shard and one is not self]

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from gossip.errors import AuthenticationFailed, Malformed, Rejected
-from gossip.key_delivery import Delivery, Question
+from gossip.key_delivery import Delivery, Request
 from gossip.wire.keyring import Keyring
 from gossip.wire.node_keys import NodeKey
 
@@ -22,18 +22,18 @@ def member(number: int, ring: Keyring, knows: tuple[int, ...] = (0, 1)) -> Deliv
     return delivery
 
 
-def question(asker: Delivery) -> Question:
+def request(asker: Delivery) -> Request:
     asker.changed()
-    asker.questions(0, (), ())
+    asker.requests(0, (), ())
     asker.changed()
-    return asker.questions(10_000_000, (), ())[0]
+    return asker.requests(10_000_000, (), ())[0]
 
 
 def test_member_without_a_shared_key_gets_the_ring() -> None:
     ring, old = Keyring([OLD]), Keyring([OLD])
     ring.exchange(NEW, 5)
     here, away = member(0, ring), member(1, old)
-    asked = question(away)
+    asked = request(away)
     answer = here.answer(asked.frame, 0)
     assert NEW not in answer
     state = away.answered(asked, answer)
@@ -46,14 +46,14 @@ def test_member_without_a_shared_key_gets_the_ring() -> None:
 def test_unknown_node_gets_no_answer() -> None:
     here = member(0, Keyring([NEW]))
     with pytest.raises(AuthenticationFailed):
-        here.answer(question(member(2, Keyring([OLD]), knows=(0, 2))).frame, 0)
+        here.answer(request(member(2, Keyring([OLD]), knows=(0, 2))).frame, 0)
 
 
 def test_node_that_lists_its_own_address_answers_itself_without_a_ring() -> None:
     ring = Keyring([OLD])
     here = member(0, ring)
-    here.questions(0, ("m0:1",), ("m1:1",))
-    (asked,) = here.questions(10_000_000, ("m0:1",), ("m1:1",))
+    here.requests(0, ("m0:1",), ("m1:1",))
+    (asked,) = here.requests(10_000_000, ("m0:1",), ("m1:1",))
     assert asked.address == "m0:1"
     assert here.answered(asked, here.answer(asked.frame, 0)) is None
 
@@ -61,7 +61,7 @@ def test_node_that_lists_its_own_address_answers_itself_without_a_ring() -> None
 def test_excluded_node_gets_a_notice_without_the_ring() -> None:
     here, ring = member(0, Keyring([NEW]), knows=(0, 1, 2)), Keyring([OLD])
     shut_out = member(2, ring, knows=(0, 2))
-    asked = question(shut_out)
+    asked = request(shut_out)
     here.answer(asked.frame, 0)
     here.know({KEYS[1].public: "", KEYS[2].public: ""}, [KEYS[2].public])
     notice = here.answer(asked.frame, 0)
@@ -74,22 +74,22 @@ def test_excluded_node_gets_a_notice_without_the_ring() -> None:
 def test_evicted_node_gets_a_notice_until_it_reaches_a_member_again() -> None:
     here, away = member(0, Keyring([NEW]), knows=(0, 1)), member(2, Keyring([OLD]), knows=(0, 2))
     here.know({KEYS[1].public: ""}, (), [KEYS[2].public])
-    asked = question(away)
+    asked = request(away)
     assert away.answered(asked, here.answer(asked.frame, 0)) is None
     assert (away.is_evicted, away.is_excluded) == (True, False)
-    away.questions(1, (), ("m7:1",))
+    away.requests(1, (), ("m7:1",))
     assert away.is_evicted
-    away.questions(1, (), ("m0:1",))
+    away.requests(1, (), ("m0:1",))
     assert not away.is_evicted
     # Its node has rejoined under another replica id.
     here.know({KEYS[2].public: ""}, (), [KEYS[2].public])
-    asked = question(away)
+    asked = request(away)
     assert away.answered(asked, here.answer(asked.frame, 0)) is not None
 
 
-def test_notice_of_exclusion_is_accepted_only_from_member_and_for_its_question() -> None:
+def test_notice_of_exclusion_is_accepted_only_from_member_and_for_its_request() -> None:
     away = member(1, Keyring([OLD]))
-    first, second = question(away), question(away)
+    first, second = request(away), request(away)
     here, stranger = member(0, Keyring([NEW])), member(3, Keyring([NEW]), knows=(1, 3))
     ring = here.answer(first.frame, 0)
     for one in (here, stranger):
@@ -111,18 +111,18 @@ def test_exclusion_travels_with_the_ring() -> None:
     ring.exchange(NEW, 5)
     here, away = member(0, ring), member(1, old, knows=(0, 1, 2))
     here.know({KEYS[1].public: ""}, [KEYS[2].public])
-    asked = question(away)
+    asked = request(away)
     away.answered(asked, here.answer(asked.frame, 0))
     shut_out = member(2, Keyring([NEW]), knows=(1, 2))
-    asked = question(shut_out)
+    asked = request(shut_out)
     assert shut_out.answered(asked, away.answer(asked.frame, 0)) is None
     assert shut_out.is_excluded
 
 
-def test_answer_is_accepted_only_from_member_and_for_its_question() -> None:
+def test_answer_is_accepted_only_from_member_and_for_its_request() -> None:
     ring = Keyring([OLD, NEW])
     away = member(1, Keyring([OLD]))
-    first, second = question(away), question(away)
+    first, second = request(away), request(away)
     stranger = member(3, ring, knows=(1, 3))
     answer = member(0, ring).answer(first.frame, 0)
     assert away.answered(first, answer) == ring.state()
@@ -131,9 +131,9 @@ def test_answer_is_accepted_only_from_member_and_for_its_question() -> None:
             away.answered(asked, said)
 
 
-def test_malformed_questions_and_answers_are_refused() -> None:
+def test_malformed_requests_and_answers_are_refused() -> None:
     here = member(0, Keyring([OLD]))
-    asked = question(member(1, Keyring([NEW])))
+    asked = request(member(1, Keyring([NEW])))
     answer = here.answer(asked.frame, 0)
     for end in range(len(asked.frame)):
         with pytest.raises(Malformed):
@@ -149,14 +149,14 @@ def test_malformed_questions_and_answers_are_refused() -> None:
         assert taken in (None, Keyring([OLD]).state())
 
 
-def test_questions_keep_minimum_distance_despite_many_requests() -> None:
+def test_requests_keep_minimum_distance_despite_many_requests() -> None:
     here, other = member(0, Keyring([OLD])), member(1, Keyring([NEW]))
-    here.questions(0, (), ())
+    here.requests(0, (), ())
     asked = 0
     for now_us in range(0, 10_000_000, 50_000):
         other._ring.install(now_us.to_bytes(32, "big")) if now_us < 300_000 else None
-        here.answer(question(other).frame, now_us)
-        asked += len(here.questions(now_us, (), ("m1:1",)))
+        here.answer(request(other).frame, now_us)
+        asked += len(here.requests(now_us, (), ("m1:1",)))
     assert 0 < asked <= 20
 
 
@@ -183,7 +183,7 @@ def test_every_address_is_asked_in_turn_under_limit() -> None:
     silent = [f"silent-{number}:1" for number in range(10)]
     asked: set[str] = set()
     for now_us in range(0, 60_000_000, 1_000_000):
-        questions = here.questions(now_us, silent, (), 2)
-        assert len(questions) <= 2
-        asked |= {one.address for one in questions}
+        requests = here.requests(now_us, silent, (), 2)
+        assert len(requests) <= 2
+        asked |= {one.address for one in requests}
     assert asked == {*silent, "m1:1"}

@@ -133,7 +133,7 @@ def test_cache_forgets_spaces_without_answers_and_refuses_their_late_answers() -
     assert not cache.put(name(0, ("idle",)), begun, answer(0))
 
 
-def test_change_of_user_drops_answers_of_that_user_and_of_home_only() -> None:
+def test_change_of_user_drops_answers_of_that_user_and_of_main_space_only() -> None:
     cache: AnswerCache[int] = AnswerCache(100 * EACH)
     spaces = SPACE, user_space(SPACE, "ada"), user_space(SPACE, "bob")
     for space in spaces:

@@ -135,19 +135,19 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "texts.db"
 
 
-def test_reopened_file_has_same_documents_scores_and_stamp(path: Path) -> None:
+def test_reopened_file_has_same_documents_scores_and_digest(path: Path) -> None:
     given = SearchDocument("key", (7 << 64) + 9, "cold lake", "Ann", "thread", 3, 5, -2, 0.5)
     first = LexicalIndex(path)
-    first.add([(4, given)], stamp=b"one")
+    first.add([(4, given)], digest=b"one")
     before = scores(first, "lake", 6)
     assert path.stat().st_mode & 0o077 == 0, "texts are nobody else's business"
     first.close()
     second = LexicalIndex(path)
     assert list(second.documents()) == [(4, given)]
-    assert (second.stamp, len(second)) == (b"one", 1)
+    assert (second.digest, len(second)) == (b"one", 1)
     assert scores(second, "lake", 6) == before
-    second.remove([4], stamp=b"two")
-    assert (second.stamp, list(second.documents())) == (b"two", [])
+    second.remove([4], digest=b"two")
+    assert (second.digest, list(second.documents())) == (b"two", [])
     second.close()
 
 
@@ -227,16 +227,16 @@ def test_damaged_and_newer_files_raise_store_errors(path: Path) -> None:
         LexicalIndex(path)
 
 
-def test_file_of_the_previous_format_gets_new_marks_and_keeps_pins_and_stamp(path: Path) -> None:
+def test_file_of_the_previous_format_gets_new_marks_and_keeps_pins_and_digest(path: Path) -> None:
     index = LexicalIndex(path)
-    index.add([(0, SearchDocument("a", 1, "I prefer tea.", marks=WISH | PINNED))], stamp=b"s")
+    index.add([(0, SearchDocument("a", 1, "I prefer tea.", marks=WISH | PINNED))], digest=b"s")
     index.close()
     with sqlite3.connect(path) as database:
         database.execute("PRAGMA user_version=4")
     database.close()
     index = LexicalIndex(path)
     assert index.document(0).marks == OWN | PREFERENCE | STATEMENT | PINNED
-    assert index.stamp == b"s"
+    assert index.digest == b"s"
     index.close()
     with sqlite3.connect(path) as database:
         assert database.execute("PRAGMA user_version").fetchone() == (5,)

@@ -117,7 +117,7 @@ def test_question_of_user_gets_scores_of_space_with_only_that_user() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_question_of_user_finds_facts_in_home_and_in_own_space() -> None:
+def test_question_of_user_finds_facts_in_main_space_and_in_own_space() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())
         ada = memory.space("split").facts.of(user="ada")

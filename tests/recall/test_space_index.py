@@ -119,9 +119,9 @@ def test_old_vector_file_is_used_only_for_remaining_documents(tmp_path: Path) ->
     first.add(later)
     first.close()
     second = SpaceIndex(DIMENSIONS, tmp_path / "texts")
-    second.vectors, stamp = load_vectors(tmp_path / "vectors")
+    second.vectors, model = load_vectors(tmp_path / "vectors")
     second.vectors.keep(second.catalogue.live, second.catalogue.dots)
-    assert stamp == b"then"
+    assert model == b"then"
     assert second.without_vector() == [each.dot for each in later]
     second.add_vectors([each.dot for each in later], vectors(later))
     fresh = filled([*given[19:], *later])

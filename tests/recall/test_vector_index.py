@@ -144,8 +144,8 @@ def test_loaded_index_finds_same_vectors_and_never_changes_file(path: Path, many
     assert path.stat().st_mode & 0o077 == 0
     held = path.read_bytes()
     for _ in range(2):
-        loaded, stamp = load_vectors(path)
-        assert (stamp, len(loaded), loaded.dimensions) == (b"stamp", len(index), DIMENSIONS)
+        loaded, model = load_vectors(path)
+        assert (model, len(loaded), loaded.dimensions) == (b"stamp", len(index), DIMENSIONS)
         for question in many[::500]:
             assert nearest(loaded, question, 20, MANY) == nearest(index, question, 20, MANY)
         loaded.remove(range(MANY))
@@ -174,10 +174,10 @@ def test_damaged_file_is_refused(
         whole[at] ^= 1 << bit
     path.write_bytes(whole)
     try:
-        loaded, stamp = load_vectors(path)
+        loaded, model = load_vectors(path)
     except (StoreCorrupt, StoreVersion):
         return
-    raise AssertionError(f"{loaded} with {stamp!r} was read from a damaged file")
+    raise AssertionError(f"{loaded} with {model!r} was read from a damaged file")
 
 
 def test_missing_file_raises_store_failed(path: Path) -> None:

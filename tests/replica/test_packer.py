@@ -186,7 +186,7 @@ def test_transaction_over_many_packed_tables_stays_within_overshoot(is_remote: b
     assert node.replica.state.digest() == writer.replica.state.digest()
 
 
-def test_home_beyond_the_allowance_stays_unpacked_while_its_users_are_written() -> None:
+def test_main_space_beyond_the_allowance_stays_unpacked_while_its_users_are_written() -> None:
     writer, node, app = node_with(1 << 30), node_with(ROOM, replica=2), ("app",)
     node.replica.packer.overshoot_bytes = 0
 

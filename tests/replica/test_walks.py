@@ -472,8 +472,8 @@ def test_erasure_unpacks_only_changed_tables_and_leaves_no_byte_in_packed_ones(
     with_memory(f"sqlite:///{tmp_path}/m.db", scene)
 
 
-async def fill_home(memory: Memory) -> dict[str, str]:
-    """Write facts into a home and into users' spaces; return the id of each user's last one."""
+async def fill_main_space(memory: Memory) -> dict[str, str]:
+    """Write facts into a main space and users' spaces; return the id of each user's last one."""
     space, ids = memory.space("app"), {}
     await space.facts.add("nobody has parcel 1")
     await space.facts.of(user=ALICE).add(f"{ALICE} had parcel 2")
@@ -486,8 +486,8 @@ async def fill_home(memory: Memory) -> dict[str, str]:
     return ids
 
 
-async def write_at_home(memory: Memory, key: str, changes: dict[str, Any]) -> None:
-    """Write to a fact in its home, as a region does that has not heard of the policy."""
+async def write_in_main(memory: Memory, key: str, changes: dict[str, Any]) -> None:
+    """Write to a fact in its main space, as a region does that has not heard of the policy."""
     async with await opened("memory:", region="elsewhere") as other:
         for step in ({"claim": {"text": "dropped", "user": ALICE}}, changes):
             transaction = Transaction()
@@ -508,10 +508,10 @@ async def write_at_home(memory: Memory, key: str, changes: dict[str, Any]) -> No
         await send_batches(other, memory)
 
 
-def test_walks_show_facts_of_users_spaces_once_and_under_their_home() -> None:
+def test_walks_show_facts_of_users_spaces_once_and_under_their_main_space() -> None:
     async def scene(memory: Memory) -> None:
-        ids = await fill_home(memory)
-        await write_at_home(memory, ids[ALICE], {"claim": {"text": "parcel 9", "user": ALICE}})
+        ids = await fill_main_space(memory)
+        await write_in_main(memory, ids[ALICE], {"claim": {"text": "parcel 9", "user": ALICE}})
         keys = await memory.keys("app", "fact")
         values = {key: (await memory.read("app", "fact", key)).value for key in keys}
         assert (len(values), values[ids[ALICE]]["contested"]) == (2 * len(USERS) + 2, True)
@@ -539,10 +539,10 @@ def test_walks_show_facts_of_users_spaces_once_and_under_their_home() -> None:
     with_memory(fresh_url(), scene)
 
 
-def test_erasure_reaches_facts_in_users_spaces_and_their_labels_in_the_home() -> None:
+def test_erasure_reaches_facts_in_users_spaces_and_their_labels_in_the_main_space() -> None:
     async def scene(memory: Memory) -> None:
-        ids = await fill_home(memory)
-        await write_at_home(memory, ids[ALICE], {"metadata": {"phone": "her number"}})
+        ids = await fill_main_space(memory)
+        await write_in_main(memory, ids[ALICE], {"metadata": {"phone": "her number"}})
         assert (await memory.read("app", "fact", ids[ALICE])).value["metadata"]
         state, before = pack_all(memory), await memory.joined()
         places = await memory.mentions(f"{USERS[1]} has parcel 1", space="app")

@@ -33,7 +33,7 @@ async def key_pages(
     """Yield the selected keys of a memory in order, in pages of one space and datatype each.
 
     Streams come without a reading. If ``done`` is given, the listing resumes after that key; the
-    facts of users' spaces come user by user, so it repeats those of that key's home.
+    facts of users' spaces come user by user, so it repeats those of that key's main space.
     """
     for space in await memory.spaces():
         for datatype in sorted(DATATYPES):

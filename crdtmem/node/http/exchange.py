@@ -471,9 +471,9 @@ class HttpExchange:
         self, verb: str, body: Any, on_part: Callable[[Any], Awaitable[None]] | None = None
     ) -> Any:
         """Call a verb, and return its answer; raises the error that it answers."""
-        question = VerbCall(on_part, self.release_admission, self.grant)
-        self.handlers[verb](question, body)
-        return await question.answer()
+        call = VerbCall(on_part, self.release_admission, self.grant)
+        self.handlers[verb](call, body)
+        return await call.answer()
 
     async def commit(self, transaction: Transaction, options: WriteOptions) -> Committed:
         """Commit a transaction, and return its outcome.
@@ -544,9 +544,9 @@ class HttpExchange:
 
     def start_verb(self, verb: str, body: Any) -> VerbCall:
         """Call a verb without waiting. Its answer is the state at the time of this call."""
-        question = VerbCall(grant=self.grant)
-        self.handlers[verb](question, body)
-        return question
+        call = VerbCall(grant=self.grant)
+        self.handlers[verb](call, body)
+        return call
 
     def release_admission(self) -> None:
         """Stop counting the request against admission limits: it now only waits for other nodes."""

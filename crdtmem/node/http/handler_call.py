@@ -8,7 +8,7 @@ awaited in the connection's own task, whose cancellation ends it when the client
 HTTP formats answers itself, so ``encode`` and ``pack`` are ignored: the result is the object that
 an embedded caller gets.
 
-Invariants: a question is answered once; one whose client has disconnected counts as answered;
+Invariants: a request is answered once; one whose client has disconnected counts as answered;
 parts are dropped if there is no ``on_part``.
 """
 
@@ -53,7 +53,7 @@ class VerbCall:
         self.on_release = on_release
 
     def done(self) -> bool:
-        """Return whether the question was answered, or its client has disconnected."""
+        """Return whether the request was answered, or its client has disconnected."""
         return self._result is not _UNANSWERED or self._error is not None
 
     def has_left(self) -> bool:

@@ -34,7 +34,7 @@ from pydantic import Field
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.access.grant import Grant, may_see
@@ -151,14 +151,14 @@ async def _send_vector_ready(
     indexer: RecallIndexer, only: SpaceName | None, events: EventWriter, grant: Grant | None
 ) -> None:
     """Send ``vector-ready`` when an index has caught up; a slow reader gets only the latest."""
-    # By home: the space whose index has caught up last.
+    # By main space: the space whose index has caught up last.
     ready: dict[SpaceName, SpaceName] = {}
     news = asyncio.Event()
 
     async def note(space: SpaceName) -> None:
-        home = home_of(space)
-        if only in (None, home) and may_see(grant, home):
-            ready[home] = space
+        main_space = main_space_of(space)
+        if only in (None, main_space) and may_see(grant, main_space):
+            ready[main_space] = space
             news.set()
 
     indexer.on_settled.append(note)

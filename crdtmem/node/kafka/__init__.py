@@ -1,7 +1,7 @@
 """Serves Kafka's protocol at a node: topics are streams. ``docs/kafka-clients.md`` is the manual.
 
 An offset is the sequence of an event's dot, so it is the same in every region, and a group goes on
-elsewhere without translation. A partition is one of ``BUCKETS`` parts of the events that one
+elsewhere without translation. A partition is one of ``STRIPES`` parts of the events that one
 replica, the *writer*, has published. Nothing is stored for Kafka alone but a header in each event,
 an attribute per topic and group, and a few registers in the system space.
 

@@ -22,7 +22,7 @@ from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.shard_guard import require_owned, shown_spaces
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.node.kafka.names import Place, place_of, topic_of
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.shards import OtherShards
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
@@ -65,12 +65,14 @@ _MOST_AUTHOR_CHARACTERS: Final = 200
 
 
 class Caller:
-    """The client of one connection to the listener for ``home``."""
+    """The client of one connection to the listener for ``client_region``."""
 
-    def __init__(self, service: Service, home: str, host: str, on_wait: Callable[[], None]) -> None:
+    def __init__(
+        self, service: Service, client_region: str, host: str, on_wait: Callable[[], None]
+    ) -> None:
         """``on_wait`` is called when the present request begins to wait for others."""
         self.service, self.memory = service, service.node.memory
-        self.home, self.host = home, host
+        self.client_region, self.host = client_region, host
         self.client_id = ""
         self._items = 0
         self.credential: Credential | None = None
@@ -103,7 +105,7 @@ class Caller:
     def managed_group(self, name: str) -> GroupId:
         """Return the group that a tool means: the client's own, or for an operator any."""
         own = self.group(name)
-        is_own = own in self.service.homes or not self.manages_all_groups
+        is_own = own in self.service.client_regions or not self.manages_all_groups
         return own if is_own else self.service.by_name.get(name, own)
 
     def close(self) -> None:
@@ -184,17 +186,17 @@ class Caller:
     @property
     def partitions(self) -> range:
         """The partitions of every topic. Those of the first writer exist before it is known."""
-        return range(BUCKETS * max(len(self.service.directory.writers), 1))
+        return range(STRIPES * max(len(self.service.directory.writers), 1))
 
     def writer(self, partition: int) -> int:
         """Return the writer of a partition; 0, which writes nothing, while it is not known."""
         if partition not in self.partitions:
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {partition}")
-        return (self.service.directory.writers or [0])[partition // BUCKETS]
+        return (self.service.directory.writers or [0])[partition // STRIPES]
 
     def require_leader(self, topic: str, partition: int) -> None:
         """Send the client to another node, unless this one leads a partition."""
-        if not self.service.leads(self.home, topic, partition):
+        if not self.service.leads(self.client_region, topic, partition):
             raise Refusal(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
 
     # ------------------------------------------------------------------ writes

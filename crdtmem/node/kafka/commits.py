@@ -14,7 +14,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.kafka.caller import Body, Caller
 from crdtmem.node.kafka.names import Place, place_of
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.positions import NO_OFFSET, Positions
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.wire.codec import Request
@@ -23,7 +23,7 @@ from crdtmem.node.kafka.wire.codes import Code, Refusal
 _MOST_METADATA_BYTES: Final = 4_096
 _MOST_NAME_BYTES: Final = 255
 _ENDS_S: Final = 0.5
-"""How long a commit looks for the ends of buckets; the next commit goes on with that."""
+"""How long a commit looks for the ends of stripes; the next commit goes on with that."""
 
 _NAME: Final = itemgetter("name")
 _OF_GROUPS: Final = {
@@ -40,7 +40,9 @@ def check_coordinator(caller: Caller, name: str) -> Code:
         return Code.INVALID_GROUP_ID
     if caller.shards.is_coordinated_elsewhere:
         return Code.NONE
-    if caller.shards.coordinating is not None or not caller.service.leads(caller.home, name):
+    if caller.shards.coordinating is not None or not caller.service.leads(
+        caller.client_region, name
+    ):
         return Code.NOT_COORDINATOR
     is_waiting = caller.memory.engine.membership.state_wait.is_waiting
     return Code.COORDINATOR_LOAD_IN_PROGRESS if is_waiting else Code.NONE
@@ -84,20 +86,20 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
         starts = {writer: service.logs.of(place, writer).start for writer in lasts}
         if not positions.exists:
             positions.begin(
-                (writer, bucket)
+                (writer, stripe)
                 for writer, start in starts.items()
-                for bucket in range(BUCKETS)
-                if writer not in ends or ends[writer][bucket] > start
+                for stripe in range(STRIPES)
+                if writer not in ends or ends[writer][stripe] > start
             )
         former = positions.floor
         for part in parts:
             index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
-            writer, bucket = caller.writer(index), index % BUCKETS
-            held = positions.of(writer, bucket, service.logs.of(place, writer).start).offset
+            writer, stripe = caller.writer(index), index % STRIPES
+            held = positions.of(writer, stripe, service.logs.of(place, writer).start).offset
             is_known = service.known_offsets.get((place, group, index)) == held
             if writer and (offset >= held or is_known or not body.get("member_id")):
                 metadata = part.get("committed_metadata") or ""
-                positions.commit(writer, bucket, max(offset, NO_OFFSET), metadata)
+                positions.commit(writer, stripe, max(offset, NO_OFFSET), metadata)
                 service.known_offsets.put((place, group, index), offset)
         if "member_id" not in body and not positions.has_offset:
             await caller.change(place, ("forget", group))
@@ -246,7 +248,7 @@ def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
             partitions.append({"partition_index": index, "committed_offset": NO_OFFSET})
             continue
         start = caller.service.logs.of(place, writer).start
-        offset, _, metadata = positions.of(writer, index % BUCKETS, start)
+        offset, _, metadata = positions.of(writer, index % STRIPES, start)
         if every:
             caller.service.known_offsets.put((place, group, index), offset)
         if every or offset != NO_OFFSET:

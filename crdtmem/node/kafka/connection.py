@@ -89,7 +89,7 @@ class Connection:
     def __init__(
         self,
         service: Service,
-        home: str,
+        client_region: str,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
@@ -98,8 +98,8 @@ class Connection:
         self._share = service.node.admission.share(self)
         self._resumed = asyncio.Event()
         host = (writer.get_extra_info("peername") or [""])[0]
-        self._caller = Caller(service, home, host, self._begin_waiting)
-        self._caller.shards.home = home
+        self._caller = Caller(service, client_region, host, self._begin_waiting)
+        self._caller.shards.client_region = client_region
         self._credential: Credential | None = None
         self._is_waiting = self._has_left = False
         # The version of the SaslHandshake whose token is due.

@@ -7,7 +7,7 @@ the order of names and the blanks.
 
 The header ``kafka`` of an event has what else only a record has:
 
-- ``bucket`` and ``time_ms``, always;
+- ``bucket`` (the stripe) and ``time_ms``, always;
 - ``hex``, if the record's key is empty or no text, and the event has it in hexadecimal;
 - ``headers``, if their order matters: a name stands for the event's header of that name, and a pair
   for a header that the event does not have in this form;
@@ -34,7 +34,7 @@ from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.node.containers import check_json
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.wire.records import Record
 from crdtmem.replica.transaction import Operation, with_added_subjects
 
@@ -65,10 +65,10 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=_members)
 
 
-def publication(place: Place, bucket: int, record: Record) -> Operation:
+def publication(place: Place, stripe: int, record: Record) -> Operation:
     """Return the operation that publishes a record; raises ``InvalidValue``."""
     _, time_ms, raw_key, raw_value, raw_headers = record
-    own: dict[str, Any] = {"bucket": bucket, "time_ms": time_ms}
+    own: dict[str, Any] = {"bucket": stripe, "time_ms": time_ms}
     headers, key = {KAFKA: own}, _text(raw_key)
     if raw_key is not None and not (key and type(key) is str):
         own["hex"], key = True, raw_key.hex()
@@ -149,22 +149,22 @@ class StoredEvent:
     else, so the garbage collector has little to walk while a page waits for its consumer.
     """
 
-    __slots__ = ("_own", "_replica", "_whole", "bucket", "offset", "plain", "time_ms", "written_us")
+    __slots__ = ("_own", "_replica", "_whole", "offset", "plain", "stripe", "time_ms", "written_us")
 
     plain: Record | None
-    bucket: int
+    stripe: int
     time_ms: int
 
     def __init__(self, replica: int, sequence: int, data: bytes) -> None:
         whole = unpack(data)
         self.offset, self.written_us, parts = sequence, whole[1], whole[5]
         own: Any = len(parts) > 3 and parts[3] and parts[3].get(KAFKA)
-        bucket: Any
+        stripe: Any
         time_ms: Any
-        bucket, time_ms = (own.get("bucket"), own.get("time_ms")) if type(own) is dict else (0, "")
-        if not (type(bucket) is type(time_ms) is int and time_ms.bit_length() < 64):
-            own, bucket, time_ms = {}, bucket_of_row(replica, sequence, data), whole[1] // 1_000
-        self.bucket, self.time_ms = bucket % BUCKETS, time_ms
+        stripe, time_ms = (own.get("bucket"), own.get("time_ms")) if type(own) is dict else (0, "")
+        if not (type(stripe) is type(time_ms) is int and time_ms.bit_length() < 64):
+            own, stripe, time_ms = {}, bucket_of_row(replica, sequence, data), whole[1] // 1_000
+        self.stripe, self.time_ms = stripe % STRIPES, time_ms
         if len(own) == 2 and len(parts) == 4 and len(whole) == 6:
             value, kind, key, headers = parts
             raw = value.encode() if type(value) is str else value

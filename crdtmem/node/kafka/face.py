@@ -1,7 +1,7 @@
 """The Kafka listeners of a node: one for its own region, and one for each that it stands in for.
 
 A client asks any broker that it knows for metadata, so all of them must name the same leaders. A
-listener therefore belongs to one *home* region, whichever node it runs on: see ``placement``.
+listener therefore belongs to one *client region*, whichever node it runs on: see ``placement``.
 """
 
 from __future__ import annotations
@@ -82,8 +82,8 @@ class KafkaFace:
         node, settings = self._node, self._settings
         if settings.asks_for_keys and not node.settings.join and not node.gate.has_valid_key:
             raise no_key_yet(settings.listen, "kafka.listen")
-        for home, port in {**settings.stand_in_ports(), node.settings.region: None}.items():
-            await self._listen(home, port)
+        for region, port in {**settings.stand_in_ports(), node.settings.region: None}.items():
+            await self._listen(region, port)
         if self._certificate is not None:
             self._load_certificate()
             node.gate.watch_files(self._load_certificate)
@@ -91,13 +91,13 @@ class KafkaFace:
         for task in self._loops:
             task.add_done_callback(_log_defect)
 
-    async def _listen(self, home: str, own_port: int | None) -> None:
-        """Open the listener for a home, at ``own_port`` or else at the port of ``kafka.listen``."""
+    async def _listen(self, client_region: str, own_port: int | None) -> None:
+        """Open a client region's listener, at ``own_port`` or else that of ``kafka.listen``."""
         settings = self._settings
         host, port = parse_address(settings.listen, lowest_port=0)
         # localhost binds IPv4 and IPv6, which would get two different free ports.
         host, port = host.replace("localhost", "127.0.0.1"), port if own_port is None else own_port
-        connect = partial(_Protocol, partial(self._connected, home))
+        connect = partial(_Protocol, partial(self._connected, client_region))
         server: asyncio.Server | TlsServer
         try:
             if self._certificate is None:
@@ -122,11 +122,11 @@ class KafkaFace:
         if settings.advertise:
             host, told = parse_address(settings.advertise)
             port = told if own_port is None else port
-        self.service.listeners[home] = host, port
-        _log.info("the Kafka clients of %s reach this node at %s:%d", home, host, port)
+        self.service.listeners[client_region] = host, port
+        _log.info("the Kafka clients of %s reach this node at %s:%d", client_region, host, port)
 
     def _connected(
-        self, home: str, reader: StreamReader, writer: StreamWriter
+        self, client_region: str, reader: StreamReader, writer: StreamWriter
     ) -> Connection | None:
         """Serve a client. At the limit it replaces the oldest one without a key, or is refused."""
         if len(self._connections) >= self._settings.connections or not self._loops:
@@ -137,7 +137,7 @@ class KafkaFace:
                 return None
             del self._connections[oldest]
             oldest.cancel()
-        connection = Connection(self.service, home, reader, writer)
+        connection = Connection(self.service, client_region, reader, writer)
         self._connections[connection.task] = connection
         connection.task.add_done_callback(lambda task: self._connections.pop(task, None))
         return connection
@@ -161,8 +161,8 @@ class KafkaFace:
                 continue
             try:
                 if self._settings.opens_stand_ins:
-                    for home in sorted(service.directory.regions - service.listeners.keys()):
-                        await self._listen(home, 0)
+                    for region in sorted(service.directory.regions - service.listeners.keys()):
+                        await self._listen(region, 0)
                 await service.directory.announce(dict(service.listeners), service.claims.held)
             except CrdtmemError as error:
                 _log.debug("the Kafka listeners are not announced yet: %s", error)

@@ -1,6 +1,6 @@
 """Answers Fetch and ListOffsets.
 
-A fetch reads each writer's events once, for all its buckets that stand near each other. A client
+A fetch reads each writer's events once, for all its stripes that stand near each other. A client
 that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
 the end. For a client that is behind, as many pages as its fetch took are read ahead.
 """
@@ -17,7 +17,7 @@ from crdtmem.errors import HistoryGap
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
+from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.node.kafka.wire.records import Record, write_batches
@@ -80,7 +80,7 @@ class _Fetch:
             except Refusal as refusal:
                 self._fail([part], refusal)
             else:
-                self.logs.setdefault((place, writer), {})[part.index % BUCKETS] = part
+                self.logs.setdefault((place, writer), {})[part.index % STRIPES] = part
 
     def _fail(self, parts: Sequence[_Partition], error: Exception) -> None:
         code, self.has_failed = self._caller.refusal(error).code, True
@@ -95,7 +95,7 @@ class _Fetch:
             for part in parts.values():
                 part.has_ended = False
             unread = list(parts.values())
-            # Buckets that stand far apart get pages of their own, the lowest first.
+            # Stripes that stand far apart get pages of their own, the lowest first.
             while unread and self.size_bytes < self._room_bytes:
                 lowest = min([part.passed for part in unread])
                 through = await self._read_pages(log, lowest, unread)
@@ -105,7 +105,7 @@ class _Fetch:
 
     async def _read_pages(self, log: WriterLog, after: int, parts: list[_Partition]) -> int:
         """Give the next events to their partitions; return the sequence that was reached."""
-        by_bucket = {part.index % BUCKETS: part for part in parts}
+        by_stripe = {part.index % STRIPES: part for part in parts}
         for _ in range(_PAGES_PER_TURN):
             try:
                 page = await log.next_page(after)
@@ -117,7 +117,7 @@ class _Fetch:
                 )
                 return after
             self.pages[log.place, log.writer] += 1
-            self._distribute(page.events, by_bucket)
+            self._distribute(page.events, by_stripe)
             after = page.through
             for part in parts:
                 if not part.is_full:
@@ -129,11 +129,11 @@ class _Fetch:
                 break
         return after
 
-    def _distribute(self, events: list[StoredEvent], by_bucket: dict[int, _Partition]) -> None:
+    def _distribute(self, events: list[StoredEvent], by_stripe: dict[int, _Partition]) -> None:
         """Give each event to its partition if that has room; the first of a fetch always has."""
         total_bytes, room_bytes = self.size_bytes, self._room_bytes
         for event in events:
-            part = by_bucket.get(event.bucket)
+            part = by_stripe.get(event.stripe)
             if part is None or event.offset <= part.passed or part.is_full:
                 continue
             _, _, key, value, headers = record = event.plain or event.record()
@@ -158,8 +158,8 @@ class _Fetch:
         position = start if is_moved else position
         self._caller.passed[part.topic, part.index] = position, part.passed
         if part.has_ended:
-            bucket = part.index % BUCKETS
-            self._caller.service.logs.note_end(log.place, log.writer, bucket, position, part.passed)
+            stripe = part.index % STRIPES
+            self._caller.service.logs.note_end(log.place, log.writer, stripe, position, part.passed)
         end = position if part.has_ended else max(position, last + 1)
         records = write_batches(part.records, through=start - 1 if is_moved else None)
         told = {"high_watermark": end, "last_stable_offset": end, "log_start_offset": start}
@@ -233,7 +233,7 @@ async def _gather(caller: Caller, fetching: _Fetch, body: Body) -> None:
 
 
 async def list_offsets(caller: Caller, request: Request) -> Body:
-    """Answer ListOffsets. The buckets of a writer share one search."""
+    """Answer ListOffsets. The stripes of a writer share one search."""
     until_s = asyncio.get_running_loop().time() + _SEARCH_S
     lasts: dict[Place, dict[int, int]] = {}
     searched: dict[tuple[Place, int, int], dict[int, StoredEvent]] = {}
@@ -241,7 +241,7 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
     async def find(topic: str, index: int, time_ms: int) -> Body:
         place, writer = await caller.existing(topic), caller.writer(index)
         caller.require_leader(topic, index)
-        log, bucket = caller.service.logs.of(place, writer), index % BUCKETS
+        log, stripe = caller.service.logs.of(place, writer), index % STRIPES
         if time_ms == _EARLIEST:
             return {"offset": log.start}
         if time_ms < _NEWEST:
@@ -252,7 +252,7 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
         try:
             async with asyncio.timeout_at(until_s):
                 if time_ms == _LATEST:
-                    return {"offset": (await log.ends(last))[bucket]}
+                    return {"offset": (await log.ends(last))[stripe]}
                 if search not in searched:
                     is_newest = time_ms == _NEWEST
                     found = log.newest(last) if is_newest else log.at_time(time_ms, last)
@@ -260,7 +260,7 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
                     searched[search] = await found
         except TimeoutError:
             raise Refusal(Code.LEADER_NOT_AVAILABLE, "the search goes on at a retry") from None
-        event = searched[search].get(bucket)
+        event = searched[search].get(stripe)
         return {} if event is None else {"offset": event.offset, "timestamp": event.time_ms}
 
     topics = []

@@ -60,7 +60,7 @@ async def join_group(caller: Caller, request: Request) -> Body:
     group, client = caller.group(body["group_id"]), (caller.client_id, f"/{caller.host}")
 
     def ask(ticket: asyncio.Future[Body]) -> None:
-        service.homes.setdefault(group, set()).add(caller.home)
+        service.client_regions.setdefault(group, set()).add(caller.client_region)
         service.coordinator.join(now_ms(), ticket, group, request.version, body, *client)
 
     answer = await _answered(caller, ask)

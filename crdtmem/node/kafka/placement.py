@@ -1,4 +1,4 @@
-"""Decides the numbers of writers, the brokers of a home, and the node at which a group works.
+"""Decides the numbers of writers, the brokers of a client region, and where a group works.
 
 All of it follows from replicated records and from which nodes are alive, without a vote. Nodes may
 differ for a while about leaders and claims, which costs a retry or a repeated event, and never
@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
-BUCKETS: Final = 4
-"""The partitions of each writer. Events and commits are stored by bucket, so it never changes."""
+STRIPES: Final = 4
+"""The partitions of each writer. Events and commits are stored by stripe, so it never changes."""
 
 LAST_OFFSET: Final = 1 << 62
 """Beyond every sequence, and within the signed numbers of stores."""
@@ -42,7 +42,7 @@ def numbered(records: Iterable[Registration], is_stable: Callable[[int], bool]) 
 
 
 class Broker(NamedTuple):
-    """One listener of a node, as the clients of its home know it."""
+    """One listener of a node, as the clients of its region know it."""
 
     node_id: int
     host: str
@@ -52,37 +52,40 @@ class Broker(NamedTuple):
 
 
 class Announcement(NamedTuple):
-    """What a node has announced: its address for each home, and the groups that it claims."""
+    """A node's announced address for each client region, and the groups that it claims."""
 
     replica: int
     region: str
     listeners: Mapping[str, tuple[str, int]]
     claims: Collection[bytes]
 
-    def broker(self, home: str) -> Broker:
-        """Return the listener for a home. Its id has 30 bits: Java derives a second id from it."""
-        node_id = crc32(f"{self.replica} {home}".encode()) >> 2
-        return Broker(node_id, *self.listeners[home], self.region)
+    def broker(self, client_region: str) -> Broker:
+        """Return a client region's listener. Its id has 30 bits: Java derives a second from it."""
+        node_id = crc32(f"{self.replica} {client_region}".encode()) >> 2
+        return Broker(node_id, *self.listeners[client_region], self.region)
 
 
 class Brokers:
-    """The live listeners for the clients of one home.
+    """The live listeners for the clients of one region.
 
-    The nodes of the home lead. If none is alive, those of the first other region by name do.
+    The nodes of the client region lead. If none is alive, those of the first other region by name
+    do.
     """
 
-    def __init__(self, home: str, alive: Iterable[Announcement]) -> None:
-        listening = [one.broker(home) for one in alive if home in one.listeners]
-        self.all = sorted(listening, key=lambda one: (one.rack != home, one.rack, one.node_id))
+    def __init__(self, client_region: str, alive: Iterable[Announcement]) -> None:
+        listening = [one.broker(client_region) for one in alive if client_region in one.listeners]
+        self.all = sorted(
+            listening, key=lambda one: (one.rack != client_region, one.rack, one.node_id)
+        )
         self._leading = [one for one in self.all if one.rack == self.all[0].rack]
 
     def leader(self, name: str, partition: int = 0) -> Broker:
         """Return the leader of a topic's partition, or the coordinator of a group.
 
-        The bucket decides, so the records of a key reach one writer also after the number of
+        The stripe decides, so the records of a key reach one writer also after the number of
         partitions has grown.
         """
-        return self._leading[(crc32(name.encode()) + partition % BUCKETS) % len(self._leading)]
+        return self._leading[(crc32(name.encode()) + partition % STRIPES) % len(self._leading)]
 
 
 class Claims:

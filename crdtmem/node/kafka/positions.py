@@ -1,7 +1,7 @@
 """The committed offsets of one group in one topic, and their stored form.
 
 Offsets are stored by writer, not by partition number, in an attribute of the stream. The same
-transaction commits the native group of that name, at what all buckets have passed. So retention
+transaction commits the native group of that name, at what all stripes have passed. So retention
 waits for Kafka's groups, and a native consumer can take one over. If the native position is not the
 one that was stored with the offsets, a native consumer has committed since, and that counts.
 
@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
+from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
 
 NO_OFFSET: Final = -1
 _ROW_TYPES: Final = [int, int, int, int, str]
@@ -24,7 +24,7 @@ class Position(NamedTuple):
     """Where a group stands in one partition.
 
     The group has handled all events of the partition up to the sequence ``passed``. That may be far
-    beyond ``offset`` if the writer's later events are in other buckets.
+    beyond ``offset`` if the writer's later events are in other stripes.
     """
 
     offset: int
@@ -33,7 +33,7 @@ class Position(NamedTuple):
 
 
 class Positions:
-    """The positions of a group, by writer and bucket."""
+    """The positions of a group, by writer and stripe."""
 
     def __init__(self, stored: Iterable[Any], native: VersionVector | None) -> None:
         """``stored`` are the attribute's concurrent values; ``native`` is ``None`` if no group."""
@@ -46,19 +46,19 @@ class Positions:
                 self._held[partition] = max(position, self._held.get(partition, position))
         if floors != native:
             self._held = {
-                (writer, bucket): Position(last + 1, last)
+                (writer, stripe): Position(last + 1, last)
                 for writer, last in (native or {}).items()
-                for bucket in range(BUCKETS)
+                for stripe in range(STRIPES)
             }
 
-    def of(self, writer: int, bucket: int, start: int) -> Position:
+    def of(self, writer: int, stripe: int, start: int) -> Position:
         """Return a position for a client; ``start`` is the first offset that was not cut.
 
         A partition whose events are all younger than the group is read from its start, whatever
         the client's ``auto.offset.reset``: a failover fills such partitions while the group has no
         members. An offset before a cut moves to the cut's end if it skips no event thereby.
         """
-        position = self._held.get((writer, bucket), Position(start if self.exists else NO_OFFSET))
+        position = self._held.get((writer, stripe), Position(start if self.exists else NO_OFFSET))
         is_moved = 0 <= position.offset < start <= position.passed + 1
         return position._replace(offset=start) if is_moved else position
 
@@ -67,21 +67,21 @@ class Positions:
         self.exists = True
         self._held = dict.fromkeys(filled, Position(NO_OFFSET))
 
-    def commit(self, writer: int, bucket: int, offset: int, metadata: str) -> None:
+    def commit(self, writer: int, stripe: int, offset: int, metadata: str) -> None:
         """Set an offset; ``NO_OFFSET`` removes it."""
-        former = self._held.get((writer, bucket))
+        former = self._held.get((writer, stripe))
         is_same = former is not None and former.offset == offset
         passed = former.passed if former and is_same else min(max(offset - 1, 0), LAST_OFFSET)
-        self._held[writer, bucket] = Position(offset, passed, metadata)
+        self._held[writer, stripe] = Position(offset, passed, metadata)
 
     def pass_to(self, writer: int, start: int, last: int, ends: Sequence[int]) -> None:
-        """Let the buckets that are read to their ``ends`` pass the writer's ``last`` event."""
-        for bucket, end in enumerate(ends):
-            position = self._held.get((writer, bucket), Position(start))
+        """Let the stripes that are read to their ``ends`` pass the writer's ``last`` event."""
+        for stripe, end in enumerate(ends):
+            position = self._held.get((writer, stripe), Position(start))
             reached = start if position.offset == NO_OFFSET else position.offset
             passed = max(position.passed, min(reached, LAST_OFFSET) - 1)
             passed = max(passed, last) if end <= passed + 1 else passed
-            self._held[writer, bucket] = position._replace(passed=passed)
+            self._held[writer, stripe] = position._replace(passed=passed)
 
     def hold_before(self, writer: int, sequence: int) -> None:
         """Keep the floor before an event until the next commit."""
@@ -116,7 +116,7 @@ def _parsed(value: Any) -> dict[tuple[int, int], Position]:
 def _floor(held: Mapping[tuple[int, int], Position]) -> VersionVector:
     none = Position(0)
     lowest = {
-        writer: min([held.get((writer, bucket), none).passed for bucket in range(BUCKETS)])
+        writer: min([held.get((writer, stripe), none).passed for stripe in range(STRIPES)])
         for writer, _ in held
     }
     return VersionVector({writer: last for writer, last in lowest.items() if last > 0})

@@ -20,7 +20,7 @@ from crdtmem.errors import NotCaughtUp, WrongShard
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.events import publication
 from crdtmem.node.kafka.names import Place, place_of
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.topics import least_regions
 from crdtmem.node.kafka.wire.codec import Request
@@ -112,7 +112,7 @@ def _refuse(answer: Body, refusal: Refusal) -> None:
 
 
 async def _decoded(caller: Caller, place: Place, partition: int, data: bytes) -> _Batch:
-    limits, decode = caller.memory.limits, partial(_decode, place, partition % BUCKETS, data)
+    limits, decode = caller.memory.limits, partial(_decode, place, partition % STRIPES, data)
     if len(data) <= _QUICK_BYTES:
         try:
             return decode(_QUICK_BYTES, _QUICK_RECORDS)
@@ -124,7 +124,7 @@ async def _decoded(caller: Caller, place: Place, partition: int, data: bytes) ->
     )
 
 
-def _decode(place: Place, bucket: int, data: bytes, most_bytes: int, most_records: int) -> _Batch:
+def _decode(place: Place, stripe: int, data: bytes, most_bytes: int, most_records: int) -> _Batch:
     """Decode the records of a partition. Can run on any thread."""
     batches = read_batches(data, most_bytes=most_bytes, most_records=most_records)
     if len(batches) != 1 or not batches[0].records or batches[0].is_control:
@@ -132,7 +132,7 @@ def _decode(place: Place, bucket: int, data: bytes, most_bytes: int, most_record
     (batch,) = batches
     if batch.is_transactional:
         raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
-    operations = [publication(place, bucket, record) for record in batch.records]
+    operations = [publication(place, stripe, record) for record in batch.records]
     producer = batch.producer_id, batch.producer_epoch
     return _Batch(operations, batch.size_bytes, producer, batch.base_sequence, data[_CHECKSUM])
 

@@ -53,8 +53,8 @@ class Service:
         self.coordinator = Coordinator(secrets.token_hex(6))
         self.claims = Claims()
         self.listeners: dict[str, tuple[str, int]] = {}
-        """The address at which the clients of each home reach this node."""
-        self.homes: dict[GroupId, set[str]] = {}
+        """The address at which the clients of each region reach this node."""
+        self.client_regions: dict[GroupId, set[str]] = {}
         """The listeners by which the members of each group have joined."""
         self.by_name: dict[str, GroupId] = {}
         """A group with members for each name, of whichever scope."""
@@ -74,15 +74,17 @@ class Service:
             self.node.memory.replica_id, self.node.memory.region, self.listeners, ()
         )
 
-    def brokers(self, home: str) -> Brokers:
-        """Return the brokers for the clients of a home, for which this node has a listener."""
-        if home not in self._brokers:
-            self._brokers[home] = Brokers(home, [self.own, *self.directory.others])
-        return self._brokers[home]
+    def brokers(self, client_region: str) -> Brokers:
+        """Return the brokers for the clients of a region, for which this node has a listener."""
+        if client_region not in self._brokers:
+            self._brokers[client_region] = Brokers(
+                client_region, [self.own, *self.directory.others]
+            )
+        return self._brokers[client_region]
 
-    def leads(self, home: str, name: str, partition: int = 0) -> bool:
+    def leads(self, client_region: str, name: str, partition: int = 0) -> bool:
         """Return whether this node leads a topic's partition, or coordinates a group."""
-        return self.brokers(home).leader(name, partition) == self.own.broker(home)
+        return self.brokers(client_region).leader(name, partition) == self.own.broker(client_region)
 
     def is_claimed_elsewhere(self, group: GroupId) -> bool:
         """Return whether a group has members at another live node, and works there."""
@@ -100,7 +102,7 @@ class Service:
         """Return whether a group works here, stands by, or has lost its members."""
         claim = claim_of(group)
         is_standing_by = claim not in self.claims.held and self.is_claimed_elsewhere(group)
-        return claim in self.claims.working or is_standing_by or group not in self.homes
+        return claim in self.claims.working or is_standing_by or group not in self.client_regions
 
     def advance(self) -> None:
         """Follow the cluster and the time: move, start and stop groups, and end sessions."""
@@ -109,13 +111,13 @@ class Service:
         directory.refresh()
         self._brokers.clear()
         coordinator.tick(at_ms)
-        self.homes = {group: self.homes[group] for group in coordinator.groups()}
-        for group, homes in list(self.homes.items()):
-            if not any(self.leads(home, group[1]) for home in homes):
+        self.client_regions = {group: self.client_regions[group] for group in coordinator.groups()}
+        for group, client_regions in list(self.client_regions.items()):
+            if not any(self.leads(client_region, group[1]) for client_region in client_regions):
                 coordinator.drop(group)
-                del self.homes[group]
-        self.by_name = {group[1]: group for group in self.homes}
-        wanted = {claim_of(group): group for group in self.homes}
+                del self.client_regions[group]
+        self.by_name = {group[1]: group for group in self.client_regions}
+        wanted = {claim_of(group): group for group in self.client_regions}
         own, acknowledged = self.node.memory.replica_id, directory.acknowledged_claims()
         self.claims.update(at_ms, own, wanted, directory.others, acknowledged)
         for claim, group in wanted.items():

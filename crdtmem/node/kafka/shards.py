@@ -5,7 +5,7 @@ may be asked for the metadata or the settings of any topic, and all groups have 
 the first shard, while commits are stored with their topics.
 
 A node asks as a Kafka client, with the API key of its own client, so it gains no rights. Its client
-id names that client's home, and tells the other node not to pass the request on.
+id names that client's region, and tells the other node not to pass the request on.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
 PASSED_ON: Final = "crdtmem-shard "
-"""The beginning of the client id of a request that was passed on; the client's home follows."""
+"""The beginning of the client id of a request that was passed on; the client's region follows."""
 
 _CONNECT_S: Final = 2.0
 _ANSWER_S: Final = 10.0
@@ -47,7 +47,7 @@ class OtherShards:
         """The client's API key."""
         self.is_certified = False
         """Whether the client has shown only a certificate, with which this node cannot ask."""
-        self.home = ""
+        self.client_region = ""
         self.is_passed_on = False
         """Whether the present request came from another shard."""
 
@@ -58,7 +58,11 @@ class OtherShards:
         if shard is None or self.is_passed_on or self.is_certified:
             return []
         sites = shard.map.sites.items()
-        return [one for one, site in sites if one != shard.number and site.is_open_to(self.home)]
+        return [
+            one
+            for one, site in sites
+            if one != shard.number and site.is_open_to(self.client_region)
+        ]
 
     @property
     def is_coordinated_elsewhere(self) -> bool:
@@ -157,7 +161,7 @@ class OtherShards:
         self, link: _Link, api: str, body: dict[str, Any], version: int | None = None
     ) -> dict[str, Any]:
         (reader, writer), version = link, APIS[api].most if version is None else version
-        writer.write(write_request(api, version, 0, PASSED_ON + self.home, body))
+        writer.write(write_request(api, version, 0, PASSED_ON + self.client_region, body))
         pace = _ANSWER_S, self._node.settings.admission.least_bytes_per_s
         async with paced(*pace, partial(delivered_bytes, writer.transport)):
             size_bytes = int.from_bytes(await reader.readexactly(4))

@@ -42,10 +42,10 @@ def least_regions(caller: Caller, place: Place) -> int:
 
 
 def brokers_for(caller: Caller) -> Brokers:
-    """Return the brokers of the client's home, also if another shard asks for that client."""
-    home = caller.client_id.removeprefix(PASSED_ON)
-    is_served = caller.shards.is_passed_on and home in caller.service.listeners
-    return caller.service.brokers(home if is_served else caller.home)
+    """Return the brokers of the client's region, also if another shard asks for that client."""
+    client_region = caller.client_id.removeprefix(PASSED_ON)
+    is_served = caller.shards.is_passed_on and client_region in caller.service.listeners
+    return caller.service.brokers(client_region if is_served else caller.client_region)
 
 
 def _cluster_id(caller: Caller) -> str:
@@ -215,7 +215,7 @@ async def create_partitions(caller: Caller, request: Request) -> Body:
 
 
 async def delete_records(_: Caller, request: Request) -> Body:
-    """Refuse DeleteRecords: a cut concerns all buckets of a writer at once."""
+    """Refuse DeleteRecords: a cut concerns all stripes of a writer at once."""
     refused = {"low_watermark": -1, "error_code": Code.POLICY_VIOLATION}
     return {
         "topics": [

@@ -1,12 +1,12 @@
-"""Reads the events of one writer in one stream: the log behind ``BUCKETS`` partitions.
+"""Reads the events of one writer in one stream: the log behind ``STRIPES`` partitions.
 
 Reads go through the memory's reader, with a cursor that covers all other writers. So the archive,
 cuts and erasures apply as for any reader. Of the copies that a retry leaves, the first in canonical
 order is read. A rule by arrival would hide another copy in each region, and a consumer that moves
 could miss both.
 
-No index has the bucket of an event. The end of a partition is therefore found by reading backwards,
-and is remembered: a bucket without events costs one pass over its writer's events after each start.
+No index has the stripe of an event. The end of a partition is therefore found by reading backwards,
+and is remembered: a stripe without events costs one pass over its writer's events after each start.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp, Unreachable
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import BUCKETS, LAST_OFFSET
+from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
 from crdtmem.runtime.streams.read_ahead import PagesAhead
 from crdtmem.runtime.streams.reader import stream_version
 
@@ -51,11 +51,11 @@ class Page(NamedTuple):
 
 
 class _Ends:
-    """The last event of each bucket, among the sequences up to ``top`` that are not ``unread``."""
+    """The last event of each stripe, among the sequences up to ``top`` that are not ``unread``."""
 
     def __init__(self, version: object) -> None:
         self.version = version
-        self.last = [0] * BUCKETS
+        self.last = [0] * STRIPES
         self.top = 0
         self.unread: list[range] = []
         self.lock = asyncio.Lock()
@@ -89,13 +89,13 @@ class Logs:
         found: dict[int, int] = await runtime.in_store(partial(runtime.store.read_events, find))
         return found
 
-    def note_end(self, place: Place, writer: int, bucket: int, end: int, passed: int) -> None:
-        """Learn from a fetch that a bucket has no event from ``end`` to ``passed``.
+    def note_end(self, place: Place, writer: int, stripe: int, end: int, passed: int) -> None:
+        """Learn from a fetch that a stripe has no event from ``end`` to ``passed``.
 
         The event that was its last may have become a hidden copy since.
         """
         ends = self._ends.get((place, writer))
-        if ends is not None and 0 < ends.last[bucket] <= passed and end <= ends.last[bucket]:
+        if ends is not None and 0 < ends.last[stripe] <= passed and end <= ends.last[stripe]:
             del self._ends[place, writer]
 
     def ends(self, place: Place, writer: int) -> _Ends:
@@ -180,9 +180,9 @@ class WriterLog:
             after = last if page.ended else page.through
 
     async def ends(self, last: int) -> list[int]:
-        """Return the offset after each bucket's last event; ``last`` is the writer's last one.
+        """Return the offset after each stripe's last event; ``last`` is the writer's last one.
 
-        A call that is cancelled keeps its progress. While the archive fails, a bucket whose last
+        A call that is cancelled keeps its progress. While the archive fails, a stripe whose last
         event may lie there ends with the writer's last event.
         """
         ends = self._logs.ends(self.place, self.writer)
@@ -195,7 +195,7 @@ class WriterLog:
         return [max(one and one + 1, self.start) for one in ends.last]
 
     async def _read_back(self, ends: _Ends, last: int) -> None:
-        """Read windows from the newest on, until each bucket's last event is known."""
+        """Read windows from the newest on, until each stripe's last event is known."""
         width = _FIRST_WINDOW
         if last > ends.top:
             ends.unread.append(range(ends.top + 1, last + 1))
@@ -205,14 +205,14 @@ class WriterLog:
             async for events in self._between(window[0] - 1, window[-1]):
                 seen += len(events)
                 for event in events:
-                    ends.last[event.bucket] = max(ends.last[event.bucket], event.offset)
+                    ends.last[event.stripe] = max(ends.last[event.stripe], event.offset)
             if rest := ends.unread.pop()[:-width]:
                 ends.unread.append(rest)
             width = min(2 * width, _WIDEST_WINDOW) if seen else 2 * width
         ends.unread.clear()
 
     async def at_time(self, time_ms: int, last: int) -> dict[int, StoredEvent]:
-        """Return the first event of each bucket whose timestamp is at least ``time_ms``.
+        """Return the first event of each stripe whose timestamp is at least ``time_ms``.
 
         Timestamps are the producers', and in no order. But the times of writing rise, and few
         records are dated later than they were written.
@@ -227,18 +227,18 @@ class WriterLog:
         async for events in self._between(max(low - LOOKED_BACK, 0), last):
             for event in events:
                 if event.time_ms >= time_ms:
-                    found.setdefault(event.bucket, event)
+                    found.setdefault(event.stripe, event)
             reached = events[-1].offset + 1 if events else 0
-            if all(bucket in found or end <= reached for bucket, end in enumerate(ends)):
+            if all(stripe in found or end <= reached for stripe, end in enumerate(ends)):
                 break
         return found
 
     async def newest(self, last: int) -> dict[int, StoredEvent]:
-        """Return each bucket's event with the highest timestamp, among its last ones."""
+        """Return each stripe's event with the highest timestamp, among its last ones."""
         found: dict[int, StoredEvent] = {}
         for end in set(await self.ends(last)):
             async for events in self._between(max(end - LOOKED_BACK, 0), end - 1):
                 for event in events:
-                    if event.time_ms > found.setdefault(event.bucket, event).time_ms:
-                        found[event.bucket] = event
+                    if event.time_ms > found.setdefault(event.stripe, event).time_ms:
+                        found[event.stripe] = event
         return found

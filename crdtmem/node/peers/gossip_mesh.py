@@ -563,7 +563,7 @@ class MeshMember:
             # Losing every connection may mean that the others have exchanged the key ring. Ask all
             # of them now, since the mesh takes much longer to declare them dead.
             reached = set()
-        self.key_connections.send_due_questions(
+        self.key_connections.send_due_requests(
             {*self._settings.join, *self._settings.peers}, reached
         )
 

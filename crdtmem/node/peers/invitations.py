@@ -6,17 +6,17 @@ envelope is bound to the code, which is never sent, to the cluster's id and to a
 
     line     = "crdtmem1", base32 of: length u16 ‖ content ‖ BLAKE2b(length ‖ content, 4 bytes)
     content  = [cluster id, code 16, public key of the inviter, expiry in s, [address, …]]
-    question = [3, public key of the asker, nonce 16, SHA-256(code)[:8], envelope of [region, name]]
+    request = [3, public key of the asker, nonce 16, SHA-256(code)[:8], envelope of [region, name]]
     answer   = [3, refusal, envelope of [ring, cluster's name, region, name, inviter's address]]
     context  = 0 ‖ "invitation" ‖ cluster id u64 ‖ code ‖ nonce
 
 Invitations are kept in memory: only the node that invited answers, until it stops. A key pair that
-has used a code may repeat its question, in case the answer was lost; any other is refused. An
+has used a code may repeat its request, in case the answer was lost; any other is refused. An
 invitation is *withdrawn* once the API key that made it has ended, or a key of the ring was given
 up: it would hand the new ring to whoever the old one was taken from.
 
 Invariants: at most ``_MOST_INVITATIONS`` invitations exist; after ``_MOST_REFUSALS`` refused
-questions of one host within a minute, further ones are refused unread.
+requests of one host within a minute, further ones are refused unread.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _CHECK_BYTES: Final = 4
 _MOST_ADDRESSES: Final = 16
 _ENVELOPE_BYTES: Final = 32_768
 _VERSION: Final = 3
-"""Distinguishes these questions from those of ``gossip.key_delivery``."""
+"""Distinguishes these requests from those of ``gossip.key_delivery``."""
 
 _MOST_INVITATIONS: Final = 100
 _MOST_REFUSALS: Final = 10
@@ -84,11 +84,11 @@ class Invitation(NamedTuple):
 
     @property
     def id(self) -> bytes:
-        """A hash of the code, by which a question names the invitation without revealing it."""
+        """A hash of the code, by which a request names the invitation without revealing it."""
         return sha256(self.code).digest()[:_ID_BYTES]
 
     def context(self, nonce: bytes) -> bytes:
-        """Return what the envelopes of one question and its answer are bound to."""
+        """Return what the envelopes of one request and its answer are bound to."""
         return b"\0invitation" + self.cluster.to_bytes(8, "big") + self.code + nonce
 
     def line(self) -> str:
@@ -222,12 +222,12 @@ class Invitations:
         return made
 
     @staticmethod
-    def is_question(frame: bytes) -> bool:
+    def is_request(frame: bytes) -> bool:
         """Return whether a frame on a key connection is a request to redeem an invitation."""
         return frame[1:2] == bytes((_VERSION,))
 
     def answer(self, frame: bytes, host: str, now_s: int, excluded: Collection[bytes]) -> bytes:
-        """Return the answer to a question from ``host``. Raises ``Malformed``."""
+        """Return the answer to a request from ``host``. Raises ``Malformed``."""
         _, public, salt, named, envelope = items(unpack(frame), 5, 5)
         asker, nonce = octets(public, NODE_KEY_BYTES), octets(salt, _CODE_BYTES)
         if now_s - self._counting_since_s >= _MINUTE_S:
@@ -307,9 +307,9 @@ async def redeem(invitation: Invitation, key: NodeKey, region: str, name: str) -
         nonce = secrets.token_bytes(_CODE_BYTES)
         context, salt = invitation.context(nonce), secrets.token_bytes(_CODE_BYTES)
         envelope = key.seal(invitation.inviter, pack((region, name)), context, salt)
-        question = pack((_VERSION, key.public, nonce, invitation.id, envelope))
+        request = pack((_VERSION, key.public, nonce, invitation.id, envelope))
         try:
-            answer, own_host = await exchange(address, question)
+            answer, own_host = await exchange(address, request)
             _, refused, closed = items(unpack(answer), 3, 3)
             if refused != _GRANTED:
                 # Another node may have this address in this network: the next one may be right.

@@ -1,13 +1,13 @@
 """Carries requests for the key ring between nodes that may share no ring key.
 
 ``gossip.key_delivery`` decides which nodes to ask and which requests to answer, ``invitations``
-answers the nodes that were invited. Each connection has one question and one answer, and uses the
+answers the nodes that were invited. Each connection has one request and one answer, and uses the
 node's one port:
 
-    request = "GSP1" ‖ 2 ‖ length u16 ‖ question        answered by: length u16 ‖ answer
+    "GSP1" ‖ 2 ‖ length u16 ‖ request        answered by: length u16 ‖ answer
 
 Invariants: at most ``_MOST_ACCEPTED`` accepted and ``_MOST_OPENED`` opened connections exist at
-once; each ends within ``TIMEOUT_S``; a refused question closes its connection without an answer.
+once; each ends within ``TIMEOUT_S``; a refused request closes its connection without an answer.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from crdtmem.node.peers.key_exchange import LENGTH, TIMEOUT_S, exchange
 from crdtmem.wall_clock import now_us
 from gossip.driver import steady_us
 from gossip.errors import Rejected
-from gossip.key_delivery import Delivery, Question
+from gossip.key_delivery import Delivery, Request
 from gossip.wire.keyring import Keyring
 from gossip.wire.node_keys import NodeKey
 from gossip.wire.sealed_streams import KEYS, stream_prefix
 
-_QUESTION_BYTES: Final = 256
+_REQUEST_BYTES: Final = 256
 _MOST_ACCEPTED: Final = 64
 _MOST_OPENED: Final = 128
 _log = logging.getLogger("crdtmem.mesh")
@@ -56,32 +56,32 @@ class KeyConnections:
         self._tasks: set[asyncio.Task[None]] = set()
         self._accepted: set[_Accepted] = set()
 
-    def send_due_questions(self, addresses: set[str], reached: set[str]) -> None:
+    def send_due_requests(self, addresses: set[str], reached: set[str]) -> None:
         """Send the requests for the key ring that are due, each on a connection of its own.
 
         ``addresses`` are the configured peer addresses; ``reached`` are the members that already
         share a ring key with this node.
         """
         room = _MOST_OPENED - len(self._tasks)
-        for question in self.delivery.questions(steady_us(), addresses, reached, room):
-            task = asyncio.get_running_loop().create_task(self._ask(question))
+        for request in self.delivery.requests(steady_us(), addresses, reached, room):
+            task = asyncio.get_running_loop().create_task(self._ask(request))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _ask(self, question: Question) -> None:
-        """Send one question, and adopt the ring in its answer."""
+    async def _ask(self, request: Request) -> None:
+        """Send one request, and adopt the ring in its answer."""
         try:
-            address = self._routes.get(question.address, question.address)
-            answer, _ = await exchange(address, question.frame)
-            ring = self.delivery.answered(question, answer)
+            address = self._routes.get(request.address, request.address)
+            answer, _ = await exchange(address, request.frame)
+            ring = self.delivery.answered(request, answer)
         except (OSError, TimeoutError, EOFError, ValueError, Rejected) as error:
-            _log.debug("no key ring from %s: %s", question.address, error)
+            _log.debug("no key ring from %s: %s", request.address, error)
             return
         if ring is not None:
             before = self._ring.state_hash
             self._adopt(ring)
             if self._ring.state_hash != before:
-                _log.info("a later key ring came from %s", question.address)
+                _log.info("a later key ring came from %s", request.address)
                 self.delivery.changed()
 
     def accept(self, transport: asyncio.Transport, received: bytes) -> None:
@@ -94,8 +94,8 @@ class KeyConnections:
         connection.data_received(received)
 
     def _answer(self, frame: bytes, host: str) -> bytes:
-        """Return the answer to a question. Raises ``Rejected``."""
-        if Invitations.is_question(frame):
+        """Return the answer to a request. Raises ``Rejected``."""
+        if Invitations.is_request(frame):
             now_s = now_us() // 1_000_000
             return self.invitations.answer(frame, host, now_s, self.delivery.excluded)
         return self.delivery.answer(frame, steady_us())
@@ -111,7 +111,7 @@ class KeyConnections:
 
 
 class _Accepted(asyncio.Protocol):
-    """An accepted connection: reads one question, and writes one answer."""
+    """An accepted connection: reads one request, and writes one answer."""
 
     def __init__(
         self,
@@ -128,7 +128,7 @@ class _Accepted(asyncio.Protocol):
         self._timeout = asyncio.get_running_loop().call_later(TIMEOUT_S, transport.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Answer once the question is complete."""
+        """Answer once the request is complete."""
         if self._is_answered:
             return
         self._received += data
@@ -136,7 +136,7 @@ class _Accepted(asyncio.Protocol):
         if len(self._received) < start:
             return
         (length,) = LENGTH.unpack_from(self._received, start - LENGTH.size)
-        if length > _QUESTION_BYTES or len(self._received) > start + length:
+        if length > _REQUEST_BYTES or len(self._received) > start + length:
             self.transport.abort()
         elif len(self._received) == start + length:
             self._is_answered = True
@@ -144,7 +144,7 @@ class _Accepted(asyncio.Protocol):
             try:
                 answer = self._answer(self._received[start:], host)
             except Rejected as error:
-                _log.info("a question for the key ring from %s was refused: %s", host, error)
+                _log.info("a request for the key ring from %s was refused: %s", host, error)
                 self.transport.abort()
                 return
             self.transport.write(LENGTH.pack(len(answer)) + answer)

@@ -1,4 +1,4 @@
-"""Sends one question for the key ring to a node; ``key_connections`` describes the format."""
+"""Sends one request for the key ring to a node; ``key_connections`` describes the format."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ TIMEOUT_S: Final = 5.0
 """How long a connection may take, from the connection to the answer."""
 
 
-async def exchange(address: str, question: bytes) -> tuple[bytes, str]:
+async def exchange(address: str, request: bytes) -> tuple[bytes, str]:
     """Return the answer of the node at ``address``, and the host by which this machine reached it.
 
-    Raises ``OSError``, ``TimeoutError``, and ``EOFError`` if the question was refused.
+    Raises ``OSError``, ``TimeoutError``, and ``EOFError`` if the request was refused.
     """
     host, port = parse_address(address)
     async with asyncio.timeout(TIMEOUT_S):
         reader, writer = await asyncio.open_connection(host, port)
         try:
-            writer.write(stream_prefix(KEYS) + LENGTH.pack(len(question)) + question)
+            writer.write(stream_prefix(KEYS) + LENGTH.pack(len(request)) + request)
             (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
             return await reader.readexactly(length), writer.get_extra_info("sockname")[0]
         finally:

@@ -1,4 +1,4 @@
-"""Searches the facts of all users' spaces of a home, one table at a time and without unpacking any.
+"""Searches the facts of all users' spaces of a main space, a table at a time, unpacking none.
 
 A page needs the newest facts of all users. Each table has a *bound*, an order that none of its
 remaining facts exceeds: at first the latest order of the packed table. Tables are read in the order
@@ -23,7 +23,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.facts.views import FactView, FactViews, Lookup, Position
 from crdtmem.replica.read_results import SpaceReader
@@ -54,7 +54,7 @@ def views_in(
     for part in sliced(list(content.slots), _FACTS_PER_SLICE):
         if table.packed is None:
             content = table.view()
-        views = FactViews(users.finder(home_of(space), scopes, content), scopes, reader_of())
+        views = FactViews(users.finder(main_space_of(space), scopes, content), scopes, reader_of())
         yield [(key, view) for key in part if (view := views.of(key)) is not None]
 
 
@@ -63,10 +63,11 @@ class UserScan:
     """The search for one page.
 
     ``former`` has the claims that updated facts had when the listing began, and ``name`` is equal
-    for all pages of one listing. ``bounds`` has one item for each of the home's users' spaces.
+    for all pages of one listing. ``bounds`` has one item for each of the main space's users'
+    spaces.
     """
 
-    home: SpaceName
+    main_space: SpaceName
     scopes: Mapping[str, str] | None
     wanted: Callable[[Lookup], bool]
     only_contested: bool
@@ -88,7 +89,7 @@ class NewestOfUsers:
 
     def keep(self, scan: UserScan, after: Position) -> None:
         """Keep the bounds of a finished search for the page that follows a position."""
-        self._kept.put((scan.home, scan.name, after), scan.bounds)
+        self._kept.put((scan.main_space, scan.name, after), scan.bounds)
 
     def forget(self) -> None:
         """Drop the kept bounds: a move has brought old facts to a table, which may exceed them."""
@@ -98,12 +99,14 @@ class NewestOfUsers:
         self, scan: UserScan, after: Position | None, count: int
     ) -> Generator[None, None, dict[str, tuple[Position, FactView]]]:
         """Return the newest ``count`` matching facts below a position, by id, in slices."""
-        spaces = self._users.of(scan.home)
-        bounds = scan.bounds = self._kept.pop((scan.home, scan.name, after), [])
+        spaces = self._users.of(scan.main_space)
+        bounds = scan.bounds = self._kept.pop((scan.main_space, scan.name, after), [])
         shared: set[SpaceName] | None = None
         if scan.only_contested:
-            keys = self._users.shared(scan.home)
-            shared = {space for key in keys for space in self._users.candidates(scan.home, key)}
+            keys = self._users.shared(scan.main_space)
+            shared = {
+                space for key in keys for space in self._users.candidates(scan.main_space, key)
+            }
         for part in sliced(spaces[len(bounds) :]):
             bounds += [self._first_bound(space, shared) for space in part]
             yield

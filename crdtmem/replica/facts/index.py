@@ -36,7 +36,7 @@ from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.spelling import composed, held_form, other_forms
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.timestamps import microseconds
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -267,12 +267,12 @@ class _Updates:
     def note(self, segment: Segment, users: UserSpaces, moment: int) -> None:
         """Note a segment of facts before its publication at ``moment``."""
         keys = (segment.keys,) if type(segment.keys) is str else dict.fromkeys(segment.keys)
-        home = home_of(segment.space)
+        main_space = main_space_of(segment.space)
         find = users.finder_of_writes(segment.space)
         for key in keys:
             claims = without_pending(find(key) or {}).get(CLAIM)
             if claims is not None:
-                self._latest.append((moment, home, key, claims))
+                self._latest.append((moment, main_space, key, claims))
                 self._count += 1
 
     def former(self, space: SpaceName, begun: int) -> _EarlierClaims:
@@ -403,7 +403,7 @@ class FactIndex:
         """Find a page of facts, a slice at a time; returns it. Raises as ``FactQuery`` does."""
         wanted = query.compiled()
         after, begun = _parse_cursor(query.after, sum(self._state.vector.values()))
-        former = self._updates.former(home_of(space), begun)
+        former = self._updates.former(main_space_of(space), begun)
         of_users: dict[str, tuple[Position, FactView]] = {}
         scan = None
         if self._is_about_all_users(space, query.scopes):
@@ -482,13 +482,13 @@ class FactIndex:
     def matching_in(
         self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
     ) -> Generator[None, None, list[str]]:
-        """Return those ids of ``matching`` that one table holds: a home's, or a user's."""
-        home, wanted = home_of(space), query.compiled()
-        if self._is_about_all_users(home, query.scopes):
-            yield from self.users.catch_up(home)
-        if space == home:
-            keys = yield from self._listed_ids(home, query)
-            parts = self._views_at_home(home, keys, query.scopes, reader_of)
+        """Return those ids of ``matching`` that one table holds: a main space's, or a user's."""
+        main_space, wanted = main_space_of(space), query.compiled()
+        if self._is_about_all_users(main_space, query.scopes):
+            yield from self.users.catch_up(main_space)
+        if space == main_space:
+            keys = yield from self._listed_ids(main_space, query)
+            parts = self._views_in_main(main_space, keys, query.scopes, reader_of)
         else:
             parts = views_in(self._state, self.users, space, query.scopes, reader_of)
         found: list[str] = []
@@ -506,8 +506,9 @@ class FactIndex:
     ) -> Iterator[Viewed]:
         """Yield each matching fact once, in slices that may be empty.
 
-        The ids of the home are taken first, so a fact that moves to a user's space counts once.
-        If the query matches every fact, ``take_ids`` may get the ids of a packed table instead.
+        The ids of the main space are taken first, so a fact that moves to a user's space counts
+        once. If the query matches every fact, ``take_ids`` may get the ids of a packed table
+        instead.
         """
         wanted, scopes, users = query.compiled(), query.scopes, self.users
         of_all = self._is_about_all_users(space, scopes)
@@ -520,10 +521,10 @@ class FactIndex:
                 yield []
         except StopIteration as done:
             keys: list[str] = done.value
-        for part in self._views_at_home(space, keys, scopes, reader_of):
+        for part in self._views_in_main(space, keys, scopes, reader_of):
             yield [(key, view) for key, view in part if wanted(view.look)]
         spaces = users.spaces_for(space, scopes)[1:]
-        at_home = set(keys) if spaces else set()
+        in_main = set(keys) if spaces else set()
         for own in spaces:
             if not of_all:
                 # A query for one user is a use of that user's table.
@@ -531,14 +532,14 @@ class FactIndex:
             elif take_ids is not None and scopes is None and not query.where:
                 ids = lasting_facts(self._state.table(own, FACT))
                 if ids and not any(map(users.shared(space).__contains__, ids)):
-                    take_ids([key for key in ids if key not in at_home])
+                    take_ids([key for key in ids if key not in in_main])
                     yield []
                     continue
             for part in views_in(self._state, users, own, scopes, reader_of):
                 yield [
                     (key, view)
                     for key, view in part
-                    if key not in at_home
+                    if key not in in_main
                     and (not of_all or users.is_first_holder(own, key))
                     and wanted(view.look)
                 ]
@@ -548,7 +549,7 @@ class FactIndex:
         held = yield from self._catch_up(space)
         return held.listed_ids(self._row_of(space, held, query))
 
-    def _views_at_home(
+    def _views_in_main(
         self,
         space: SpaceName,
         keys: list[str],
@@ -637,7 +638,7 @@ class FactIndex:
         return None if view is None else view.stored()
 
     def _is_about_all_users(self, space: SpaceName, scopes: Mapping[str, str] | None) -> bool:
-        """Return whether a query has to search all users' spaces of a home."""
+        """Return whether a query has to search all users' spaces of a main space."""
         return (scopes is None or "user" not in scopes) and bool(self.users.of(space))
 
     def _views(

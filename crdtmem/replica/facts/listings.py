@@ -1,4 +1,4 @@
-"""Lists the ids and the conflicts of a home's facts in order, those of its users' spaces included.
+"""Lists the ids and the conflicts of a main space's facts in order, its users' spaces included.
 
 No user's table is unpacked. A page of ids reads the keys of every table; conflicts read only the
 tables that have siblings, and those of facts that lie in several tables.
@@ -48,30 +48,34 @@ def fact_ids(
 
 
 def contested_facts(
-    state: State, users: UserSpaces, home: SpaceName, tables: Iterable[Table], first: str
+    state: State, users: UserSpaces, main_space: SpaceName, tables: Iterable[Table], first: str
 ) -> Iterator[tuple[str, Place | None]]:
     """Yield the facts from the id ``first`` on that may be contested, each as it is then.
 
-    ``tables`` are those of the home and of its users' spaces that have siblings.
+    ``tables`` are those of the main space and of its users' spaces that have siblings.
     """
-    users.tries_catching_up(home)
+    users.tries_catching_up(main_space)
     views = TableViews(state)
-    spaces: dict[str, list[SpaceName]] = {key: [] for key in users.shared(home)}
+    spaces: dict[str, list[SpaceName]] = {key: [] for key in users.shared(main_space)}
     for table in tables:
         for key, _ in table.contested:
             spaces.setdefault(key, []).append(table.space)
     for key in sorted([key for key in spaces if key >= first]):
-        holders = dict.fromkeys([home, *spaces[key], *users.candidates(home, key)])
+        holders = dict.fromkeys([main_space, *spaces[key], *users.candidates(main_space, key)])
         yield key, united([views.slot(space, FACT, key) for space in holders])
 
 
 def conflict_by_verdicts(
-    tables: TableViews, users: UserSpaces, home: SpaceName, key: str, reader: SpaceReader
+    tables: TableViews, users: UserSpaces, main_space: SpaceName, key: str, reader: SpaceReader
 ) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
     """Yield the shown claims of a fact and of its rivals, if the fact heads a conflict."""
 
     def find(fact_id: str) -> Place | None:
-        spaces = [home, *users.candidates(home, fact_id)] if users.of(home) else [home]
+        spaces = (
+            [main_space, *users.candidates(main_space, fact_id)]
+            if users.of(main_space)
+            else [main_space]
+        )
         return united([tables.slot(space, FACT, fact_id) for space in spaces])
 
     views = FactViews(find, None, reader)

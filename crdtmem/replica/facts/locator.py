@@ -39,8 +39,8 @@ _SORTED_AT_ONCE: Final = 30_000
 
 
 @lru_cache(maxsize=1_024)
-def _seed(home: SpaceName) -> int:
-    return crc32(_encoded("\0".join(home)))
+def _seed(main_space: SpaceName) -> int:
+    return crc32(_encoded("\0".join(main_space)))
 
 
 def _encoded(text: str) -> bytes:
@@ -48,14 +48,14 @@ def _encoded(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass")
 
 
-def _checksums(home: SpaceName, keys: Iterable[str]) -> Iterator[int]:
-    return map(crc32, map(str.encode, keys), repeat(_seed(home)))
+def _checksums(main_space: SpaceName, keys: Iterable[str]) -> Iterator[int]:
+    return map(crc32, map(str.encode, keys), repeat(_seed(main_space)))
 
 
-def checksums_of(home: SpaceName, keys: Sequence[str]) -> bytes:
+def checksums_of(main_space: SpaceName, keys: Sequence[str]) -> bytes:
     """Return the checksums of some ids as ``Locator.queue`` takes them, and checkpoints do."""
     further = bytes([checksum & 0xFF for checksum in map(adler32, map(str.encode, keys))])
-    return struct.pack(f"<{len(keys)}I", *_checksums(home, keys)) + further
+    return struct.pack(f"<{len(keys)}I", *_checksums(main_space, keys)) + further
 
 
 def _entry(checksum: int, number: int) -> bytes:
@@ -136,10 +136,10 @@ class Locator:
         equal = np.flatnonzero(pairs[1:] >> _NUMBER_BITS == pairs[:-1] >> _NUMBER_BITS)
         return list(zip(numbers[equal].tolist(), numbers[equal + 1].tolist(), strict=True))
 
-    def add(self, home: SpaceName, keys: Sequence[str], number: int) -> list[str]:
+    def add(self, main_space: SpaceName, keys: Sequence[str], number: int) -> list[str]:
         """Add ids that are new in a space; return those that another space may hold too."""
         buckets, tail, known = self._buckets, _entry(0, number)[_MARK_BYTES:], []
-        for key, checksum in zip(keys, _checksums(home, keys), strict=True):
+        for key, checksum in zip(keys, _checksums(main_space, keys), strict=True):
             bucket = buckets[checksum >> _MARK_BITS]
             mark = (checksum & _MARK).to_bytes(_MARK_BYTES, "little")
             if bucket.find(mark) >= 0:
@@ -147,24 +147,24 @@ class Locator:
             bucket += mark + tail
         return known
 
-    def complete(self, home: SpaceName, keys: Sequence[str], number: int) -> list[str]:
+    def complete(self, main_space: SpaceName, keys: Sequence[str], number: int) -> list[str]:
         """Add those of a space's ids that are missing; return those that another may hold too."""
-        for checksum, count in Counter(_checksums(home, keys)).items():
+        for checksum, count in Counter(_checksums(main_space, keys)).items():
             bucket, entry = self._buckets[checksum >> _MARK_BITS], _entry(checksum, number)
             bucket += entry * (count - len(list(_offsets(bucket, entry))))
-        return [key for key in keys if len(self.find(home, key)) > 1]
+        return [key for key in keys if len(self.find(main_space, key)) > 1]
 
-    def remove(self, home: SpaceName, key: str, number: int) -> None:
+    def remove(self, main_space: SpaceName, key: str, number: int) -> None:
         """Remove an id that has left a space."""
-        checksum = crc32(key.encode(), _seed(home))
+        checksum = crc32(key.encode(), _seed(main_space))
         bucket = self._buckets[checksum >> _MARK_BITS]
         at = next(_offsets(bucket, _entry(checksum, number)), None)
         if at is not None:
             del bucket[at : at + _ENTRY_BYTES]
 
-    def find(self, home: SpaceName, key: str) -> list[int]:
+    def find(self, main_space: SpaceName, key: str) -> list[int]:
         """Return the numbers of the spaces that may hold an id."""
-        checksum = crc32(_encoded(key), _seed(home))
+        checksum = crc32(_encoded(key), _seed(main_space))
         bucket = self._buckets.get(checksum >> _MARK_BITS, b"")
         return [
             int.from_bytes(bucket[at + _MARK_BYTES : at + _ENTRY_BYTES], "little")

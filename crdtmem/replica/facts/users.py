@@ -1,13 +1,13 @@
-"""Finds the facts of a home in its users' spaces: see ``crdt.user_spaces``.
+"""Finds the facts of a main space in its users' spaces: see ``crdt.user_spaces``.
 
-A fact is the union, field by field, of its entries in the home and in users' spaces. It lies in two
-tables while it is moved, and after a region that had not heard of the policy wrote it too. Entries
-in two tables are siblings, just as concurrent writes to one table are. Nothing here reads the
-policy, so no fact is hidden when the policy changes.
+A fact is the union, field by field, of its entries in the main space and in users' spaces. It lies
+in two tables while it is moved, and after a region that had not heard of the policy wrote it too.
+Entries in two tables are siblings, just as concurrent writes to one table are. Nothing here reads
+the policy, so no fact is hidden when the policy changes.
 
-A claim lies in the home or in the space of its own user. So a query that names a user reads just
-these two tables; any other lookup asks the ``Locator``. That is filled by ``catch_up``, after a
-start and after a snapshot was installed: from the checksums that the checkpoint has of a table's
+A claim lies in the main space or in the space of its own user. So a query that names a user reads
+just these two tables; any other lookup asks the ``Locator``. That is filled by ``catch_up``, after
+a start and after a snapshot was installed: from the checksums that the checkpoint has of a table's
 ids, or else from its keys, without unpacking it.
 """
 
@@ -26,7 +26,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
 from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.replica.facts.locator import Locator, checksums_of
 
 Place = dict[Any, Slot]
@@ -76,13 +76,13 @@ def lasting_facts(table: Table) -> list[str] | None:
 
 
 class UserSpaces:
-    """The users' spaces of one replica, by their homes."""
+    """The users' spaces of one replica, by their main spaces."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         # The number of the state's spaces that were examined: it only ever adds spaces.
         self._examined = 0
-        self._homes: dict[SpaceName, list[SpaceName]] = {}
+        self._main_spaces: dict[SpaceName, list[SpaceName]] = {}
         self._spaces: list[SpaceName] = []
         self._numbers: dict[SpaceName, int] = {}
         # The names that callers see, in order; made by ``order_spaces`` or the first listing.
@@ -90,56 +90,57 @@ class UserSpaces:
         # The spaces that it still lacks, the oldest last.
         self._unordered: list[SpaceName] = []
         self._locator = Locator()
-        # By home: the spaces whose ids the locator may lack, and whether it has some of them.
+        # By main space: the spaces whose ids the locator may lack, and whether it has some of them.
         self._behind: dict[SpaceName, dict[SpaceName, bool]] = {}
         # From the checkpoint: the digest that a table had, and the checksums of its ids then.
         self._stored: dict[SpaceName, tuple[tuple[int, int], bytes]] = {}
-        # By home: its own ids that are not compared with queued ones yet; ``None`` stands for all.
+        # By main space: its own ids that are not compared with queued ones yet; ``None`` stands for
+        # all.
         self._uncompared: dict[SpaceName, list[str] | None] = {}
         # Whether each key of the batches that are being published was held before.
         self._was_held: dict[tuple[SpaceName, str], bool] = {}
-        # By home: the ids that lie in several tables, or did so.
+        # By main space: the ids that lie in several tables, or did so.
         self._shared: dict[SpaceName, dict[str, None]] = {}
         self._staged: dict[tuple[SpaceName, str], list[SpaceName]] = {}
 
     # ------------------------------------------------------------------ spaces
 
-    def of(self, home: SpaceName) -> Sequence[SpaceName]:
-        """Return the users' spaces of a home, also empty ones. The list only grows, at its end."""
+    def of(self, main_space: SpaceName) -> Sequence[SpaceName]:
+        """Return a main space's users' spaces, also empty ones. The list only grows, at its end."""
         if self._examined != len(self._state.in_space):
             self._discover()
-        return self._homes.get(home, ())
+        return self._main_spaces.get(main_space, ())
 
     def include(self, space: SpaceName) -> bool:
-        """Return whether a space is a user's, or a home. All others take the shortest paths."""
+        """Return whether a space is a user's, or has such. All others take the shortest paths."""
         if self._examined != len(self._state.in_space):
             self._discover()
-        return space in self._homes or space in self._numbers
+        return space in self._main_spaces or space in self._numbers
 
-    def homes(self) -> list[SpaceName]:
+    def main_spaces(self) -> list[SpaceName]:
         """Return the spaces that have users' spaces."""
         self._discover()
-        return list(self._homes)
+        return list(self._main_spaces)
 
     def _discover(self) -> None:
         in_space = self._state.in_space
         new = list(islice(reversed(in_space), len(in_space) - self._examined))
         self._examined = len(in_space)
         for space in filter(is_user_space, reversed(new)):
-            home = home_of(space)
+            main_space = main_space_of(space)
             self._numbers[space] = len(self._spaces)
             self._spaces.append(space)
-            self._homes.setdefault(home, []).append(space)
-            self._behind.setdefault(home, {})[space] = False
+            self._main_spaces.setdefault(main_space, []).append(space)
+            self._behind.setdefault(main_space, {})[space] = False
         if self._shown is not None and len(new) <= _SPACES_PER_SLICE:
             self._order(new)
         elif self._shown is not None:
             self._unordered += new
 
     def _order(self, spaces: Iterable[SpaceName]) -> None:
-        """Add discovered spaces to the names that callers see; only a home can come twice."""
-        names = dict.fromkeys(map(home_of, spaces))
-        self._shown.update([n for n in names if n not in self._homes or n not in self._shown])
+        """Add discovered spaces to the names that callers see; only a main space can come twice."""
+        names = dict.fromkeys(map(main_space_of, spaces))
+        self._shown.update([n for n in names if n not in self._main_spaces or n not in self._shown])
 
     def is_ordered(self) -> bool:
         """Return whether ``shown`` has no spaces to sort first."""
@@ -155,17 +156,19 @@ class UserSpaces:
             del self._unordered[-_SPACES_PER_SLICE:]
             yield
 
-    def spaces_for(self, home: SpaceName, scopes: Mapping[str, str] | None) -> list[SpaceName]:
-        """Return the spaces in which facts of these scopes may lie, the home first."""
-        spaces = self.of(home)
+    def spaces_for(
+        self, main_space: SpaceName, scopes: Mapping[str, str] | None
+    ) -> list[SpaceName]:
+        """Return the spaces in which facts of these scopes may lie, the main space first."""
+        spaces = self.of(main_space)
         if not spaces or scopes is None or "user" not in scopes:
-            return [home, *spaces]
-        own = user_space(home, scopes["user"])
-        return [home, own] if own in self._numbers else [home]
+            return [main_space, *spaces]
+        own = user_space(main_space, scopes["user"])
+        return [main_space, own] if own in self._numbers else [main_space]
 
-    def hold_facts(self, home: SpaceName) -> bool:
-        """Return whether any user's space of a home holds anything."""
-        tables = (self._state.find(space, FACT) for space in self.of(home))
+    def hold_facts(self, main_space: SpaceName) -> bool:
+        """Return whether any user's space of a main space holds anything."""
+        tables = (self._state.find(space, FACT) for space in self.of(main_space))
         return any(table is not None and table.size for table in tables)
 
     def shown(
@@ -173,7 +176,7 @@ class UserSpaces:
     ) -> Iterator[SpaceName]:
         """Yield the spaces after ``after`` that hold anything, in order, as callers see them.
 
-        A home stands for its users' spaces. Valid until the next write.
+        A main space stands for its users' spaces. Valid until the next write.
         """
         if not self.is_ordered():
             self._order(self._unordered)
@@ -186,52 +189,52 @@ class UserSpaces:
 
     # ------------------------------------------------------------------ the locator
 
-    def is_ready(self, home: SpaceName) -> bool:
-        """Return whether the locator has all ids of a home."""
-        return not self.of(home) or not (
-            home in self._behind or self._locator.has_queued or home in self._uncompared
+    def is_ready(self, main_space: SpaceName) -> bool:
+        """Return whether the locator has all ids of a main space."""
+        return not self.of(main_space) or not (
+            main_space in self._behind or self._locator.has_queued or main_space in self._uncompared
         )
 
     def note_stored(self, space: SpaceName, digest: tuple[int, int], checksums: bytes) -> None:
         """Take the ``checksums_of`` a table's ids, which count while the table has this digest."""
         self._stored[space] = digest, checksums
 
-    def tries_catching_up(self, home: SpaceName) -> bool:
+    def tries_catching_up(self, main_space: SpaceName) -> bool:
         """Do one slice of ``catch_up``, and return whether that was enough."""
-        next(self.catch_up(home), None)
-        return self.is_ready(home)
+        next(self.catch_up(main_space), None)
+        return self.is_ready(main_space)
 
-    def catch_up(self, home: SpaceName) -> Generator[None, None, None]:
-        """Add the missing ids of a home to the locator, a slice at a time."""
+    def catch_up(self, main_space: SpaceName) -> Generator[None, None, None]:
+        """Add the missing ids of a main space to the locator, a slice at a time."""
         work = 0
-        while not self.is_ready(home):
+        while not self.is_ready(main_space):
             if work >= _KEYS_PER_SLICE:
                 work = 0
                 yield
-            elif home in self._behind:
-                work += self._locate_next(home)
+            elif main_space in self._behind:
+                work += self._locate_next(main_space)
             elif self._locator.has_queued:
                 work += self._add_queued()
             else:
-                work += self._compare_home(home)
+                work += self._compare_main(main_space)
 
-    def _locate_next(self, home: SpaceName) -> int:
+    def _locate_next(self, main_space: SpaceName) -> int:
         """Give the locator the ids of one space; return the work that it took, in keys."""
-        behind, locator = self._behind[home], self._locator
+        behind, locator = self._behind[main_space], self._locator
         space, has_some = behind.popitem()
         if not behind:
-            del self._behind[home]
+            del self._behind[main_space]
         number, stored = self._numbers[space], self._take_stored(space)
         is_bulk = len(behind) >= _FEW_SPACES and not has_some
         keys = [] if is_bulk and stored else self._keys(space)
         if is_bulk:
-            locator.queue(stored or checksums_of(home, keys), number)
-            self._uncompared[home] = None
+            locator.queue(stored or checksums_of(main_space, keys), number)
+            self._uncompared[main_space] = None
         else:
-            known = (locator.complete if has_some else locator.add)(home, keys, number)
+            known = (locator.complete if has_some else locator.add)(main_space, keys, number)
             # Queued ids may be the same, too: that is checked once they are added.
             elsewhere = keys if locator.has_queued else known
-            self._note_shared(home, {*elsewhere, *self._slots(home).keys() & keys})
+            self._note_shared(main_space, {*elsewhere, *self._slots(main_space).keys() & keys})
         return _KEYS_PER_TABLE + len(keys)
 
     def _take_stored(self, space: SpaceName) -> bytes:
@@ -241,25 +244,27 @@ class UserSpaces:
         packed = None if table is None else table.packed
         return checksums if packed is not None and packed.digest == digest else b""
 
-    def _compare_home(self, home: SpaceName) -> int:
-        """Look up a part of the home's own ids in the locator; return the work, in keys."""
-        keys = self._uncompared.pop(home) or self._keys(home)
+    def _compare_main(self, main_space: SpaceName) -> int:
+        """Look up a part of the main space's own ids in the locator; return the work, in keys."""
+        keys = self._uncompared.pop(main_space) or self._keys(main_space)
         part = keys[-_KEYS_PER_TABLE:]
         del keys[-_KEYS_PER_TABLE:]
         if keys:
-            self._uncompared[home] = keys
-        self._note_shared(home, self._located(home, part))
+            self._uncompared[main_space] = keys
+        self._note_shared(main_space, self._located(main_space, part))
         return len(part)
 
     def _add_queued(self) -> int:
         """Let the locator add a part of its queued ids; return the work that it took, in keys."""
         for pair in self._locator.add_queued():
             one, other = map(self._spaces.__getitem__, pair)
-            if one != other and home_of(one) == home_of(other):
-                self._note_shared(home_of(one), {*self._keys(one)}.intersection(self._keys(other)))
+            if one != other and main_space_of(one) == main_space_of(other):
+                self._note_shared(
+                    main_space_of(one), {*self._keys(one)}.intersection(self._keys(other))
+                )
         if not self._locator.has_queued:
-            for home, keys in self._shared.items():
-                self._note_shared(home, keys)
+            for main_space, keys in self._shared.items():
+                self._note_shared(main_space, keys)
         return _KEYS_PER_SLICE
 
     def _keys(self, space: SpaceName) -> list[str]:
@@ -267,9 +272,9 @@ class UserSpaces:
         return [] if table is None else keys_in(table)
 
     def warm_up(self) -> Iterator[None]:
-        """Complete the locator for all homes, a slice at a time, before a read has to wait."""
-        for home in self.homes():
-            yield from self.catch_up(home)
+        """Complete the locator for all main spaces, in slices, before a read has to wait."""
+        for main_space in self.main_spaces():
+            yield from self.catch_up(main_space)
 
     def before_publishing(self, segment: Segment) -> None:
         """Note which keys of a segment its space holds, so that ``note`` finds the changes."""
@@ -284,19 +289,19 @@ class UserSpaces:
         space = segment.space
         if space not in self._numbers:
             # A user's space that is not discovered yet is read as a whole by ``catch_up``.
-            if space in self._homes:
+            if space in self._main_spaces:
                 self._note_shared(space, self._located(space, _keys_of(segment)))
             return
-        home, held = home_of(space), self._slots(space)
+        main_space, held = main_space_of(space), self._slots(space)
         for key in _keys_of(segment):
             was_held = self._was_held.pop((space, key), None)
             if was_held and key not in held:
-                self._locator.remove(home, key, self._numbers[space])
+                self._locator.remove(main_space, key, self._numbers[space])
             elif was_held is False and key in held:
-                self._locator.add(home, (key,), self._numbers[space])
-                self._note_shared(home, (key,))
-            if key in self._shared.get(home, ()):
-                self._drop_unless_shared(home, key)
+                self._locator.add(main_space, (key,), self._numbers[space])
+                self._note_shared(main_space, (key,))
+            if key in self._shared.get(main_space, ()):
+                self._drop_unless_shared(main_space, key)
 
     def note_installed(self, state: State, batches: Iterable[Batch]) -> None:
         """Note the spaces to which an installation may have added facts."""
@@ -304,62 +309,64 @@ class UserSpaces:
         written = [segment.space for batch in batches for segment in batch.segments]
         for space in dict.fromkeys([*state.in_space, *written]):
             if space in self._numbers:
-                self._behind.setdefault(home_of(space), {}).setdefault(space, True)
-            elif space in self._homes:
+                self._behind.setdefault(main_space_of(space), {}).setdefault(space, True)
+            elif space in self._main_spaces:
                 self._note_shared(space, self._located(space, self._keys(space)))
 
-    def _located(self, home: SpaceName, keys: Iterable[str]) -> list[str]:
+    def _located(self, main_space: SpaceName, keys: Iterable[str]) -> list[str]:
         """Return the ids that a user's space may hold, or held while they were shared."""
-        shared, locator = self._shared.get(home, ()), self._locator
+        shared, locator = self._shared.get(main_space, ()), self._locator
         return [
-            key for key in keys if key in shared or locator.has_queued or locator.find(home, key)
+            key
+            for key in keys
+            if key in shared or locator.has_queued or locator.find(main_space, key)
         ]
 
-    def _note_shared(self, home: SpaceName, keys: Iterable[str]) -> None:
+    def _note_shared(self, main_space: SpaceName, keys: Iterable[str]) -> None:
         for key in sorted(keys):
-            self._shared.setdefault(home, {})[key] = None
-            self._drop_unless_shared(home, key)
+            self._shared.setdefault(main_space, {})[key] = None
+            self._drop_unless_shared(main_space, key)
 
-    def _drop_unless_shared(self, home: SpaceName, key: str) -> None:
+    def _drop_unless_shared(self, main_space: SpaceName, key: str) -> None:
         """Drop an id from the shared ones if one table holds it, once the locator can tell."""
         if self._locator.has_queued:
             return
-        spaces = self.candidates(home, key)
-        if key in self._slots(home):
-            spaces.append(home)
+        spaces = self.candidates(main_space, key)
+        if key in self._slots(main_space):
+            spaces.append(main_space)
         if len(spaces) < 2 or sum([self._holds(space, key) for space in spaces]) < 2:
-            del self._shared[home][key]
+            del self._shared[main_space][key]
 
     def _holds(self, space: SpaceName, key: str) -> bool:
         """Return whether the table of a space has a key, without unpacking it."""
         table = self._state.table(space, FACT)
         return key in (table.view().slots if table.packed is None else keys_in(table))
 
-    def shared(self, home: SpaceName) -> Collection[str]:
+    def shared(self, main_space: SpaceName) -> Collection[str]:
         """Return the ids that may lie in several tables; all of them only if ``is_ready``."""
-        return self._shared.get(home, ())
+        return self._shared.get(main_space, ())
 
     def note_staged(self, space: SpaceName, key: str) -> None:
         """Note that the flight writes an id in a user's space, for its later operations."""
-        staged = self._staged.setdefault((home_of(space), key), [])
+        staged = self._staged.setdefault((main_space_of(space), key), [])
         if space not in staged:
             staged.append(space)
 
     def _is_behind(self, space: SpaceName) -> bool:
-        return space in self._behind.get(home_of(space), ())
+        return space in self._behind.get(main_space_of(space), ())
 
-    def candidates(self, home: SpaceName, key: str) -> list[SpaceName]:
+    def candidates(self, main_space: SpaceName, key: str) -> list[SpaceName]:
         """Return the users' spaces that may hold an id; all of them only if ``is_ready``."""
-        spaces = map(self._spaces.__getitem__, self._locator.find(home, key))
-        return sorted({space for space in spaces if home_of(space) == home})
+        spaces = map(self._spaces.__getitem__, self._locator.find(main_space, key))
+        return sorted({space for space in spaces if main_space_of(space) == main_space})
 
-    def may_hold(self, home: SpaceName, key: str) -> bool:
+    def may_hold(self, main_space: SpaceName, key: str) -> bool:
         """Return whether any user's space may hold an id; ``False`` is certain."""
-        return not self.tries_catching_up(home) or bool(self.candidates(home, key))
+        return not self.tries_catching_up(main_space) or bool(self.candidates(main_space, key))
 
-    def staged(self, home: SpaceName, key: str) -> Sequence[SpaceName]:
+    def staged(self, main_space: SpaceName, key: str) -> Sequence[SpaceName]:
         """Return the users' spaces in which the flight writes an id."""
-        return self._staged.get((home, key), ())
+        return self._staged.get((main_space, key), ())
 
     # ------------------------------------------------------------------ facts
 
@@ -367,14 +374,16 @@ class UserSpaces:
         table = self._state.find(space, FACT)
         return _NOTHING if table is None else table.slots
 
-    def holders(self, home: SpaceName, key: str) -> list[SpaceName]:
-        """Return the spaces that hold entries of a fact, the home first; unpacks their tables.
+    def holders(self, main_space: SpaceName, key: str) -> list[SpaceName]:
+        """Return the spaces with entries of a fact, the main space first; unpacks their tables.
 
         It completes the locator at once if ``catch_up`` has not done so.
         """
-        for _ in self.catch_up(home):
+        for _ in self.catch_up(main_space):
             pass
-        spaces = [home, *self.candidates(home, key)] if self.of(home) else [home]
+        spaces = (
+            [main_space, *self.candidates(main_space, key)] if self.of(main_space) else [main_space]
+        )
         return [space for space in spaces if key in self._slots(space)]
 
     def place(self, space: SpaceName, key: str) -> Place | None:
@@ -385,17 +394,17 @@ class UserSpaces:
 
     def is_first_holder(self, space: SpaceName, key: str) -> bool:
         """Return whether no earlier user's space holds an id that a user's space holds."""
-        earlier = [other for other in self.candidates(home_of(space), key) if other < space]
+        earlier = [other for other in self.candidates(main_space_of(space), key) if other < space]
         return not any(key in self._slots(other) for other in earlier)
 
     def is_claimed_elsewhere(self, space: SpaceName, key: str) -> bool:
         """Return whether another table than that of a space may have a claim of a fact."""
-        home = home_of(space)
-        if not self.tries_catching_up(home):
+        main_space = main_space_of(space)
+        if not self.tries_catching_up(main_space):
             return True
-        if key not in self.shared(home):
+        if key not in self.shared(main_space):
             return False
-        others = [one for one in (home, *self.candidates(home, key)) if one != space]
+        others = [one for one in (main_space, *self.candidates(main_space, key)) if one != space]
         tables = [table for one in others if (table := self._state.find(one, FACT)) is not None]
         return any(CLAIM in table.view().slots.get(key, ()) for table in tables)
 
@@ -403,10 +412,10 @@ class UserSpaces:
         """Return a ``finder`` for the ids that are written in a space; it never waits."""
         if not self.include(space):
             return self._slots(space).get
-        if space in self._homes:
+        if space in self._main_spaces:
             return self.finder(space)
-        at_home, own = self._slots(home_of(space)), self._slots(space)
-        return lambda key: united((at_home.get(key), own.get(key)))
+        in_main, own = self._slots(main_space_of(space)), self._slots(space)
+        return lambda key: united((in_main.get(key), own.get(key)))
 
     def finder(
         self, space: SpaceName, scopes: Mapping[str, str] | None = None, within: Table | None = None
@@ -414,26 +423,26 @@ class UserSpaces:
         """Return the function that looks up the facts of a space, or those of some scopes.
 
         Without a user among the scopes, call ``catch_up`` first. The facts of a user's space are
-        united with their entries in the home. ``within`` is a view of one of the tables, which is
-        then not unpacked.
+        united with their entries in the main space. ``within`` is a view of one of the tables,
+        which is then not unpacked.
         """
-        home = home_of(space)
+        main_space = main_space_of(space)
 
         def slots(holder: SpaceName) -> dict[str, Place]:
             is_given = within is not None and holder == within.space
             return within.slots if within is not None and is_given else self._slots(holder)
 
-        if not self.of(home):
+        if not self.of(main_space):
             return slots(space).get
-        at_home = slots(home)
-        if space != home:
+        in_main = slots(main_space)
+        if space != main_space:
             own = slots(space)
-            return lambda key: united((at_home.get(key), own[key])) if key in own else None
+            return lambda key: united((in_main.get(key), own[key])) if key in own else None
         if scopes is not None and "user" in scopes:
-            own = slots(user_space(home, scopes["user"]))
-            return lambda key: united((at_home.get(key), own.get(key)))
+            own = slots(user_space(main_space, scopes["user"]))
+            return lambda key: united((in_main.get(key), own.get(key)))
         return lambda key: united(
-            [at_home.get(key), *[slots(one).get(key) for one in self.candidates(home, key)]]
+            [in_main.get(key), *[slots(one).get(key) for one in self.candidates(main_space, key)]]
         )
 
 

@@ -8,7 +8,7 @@ pages move nothing. The cost of a page is that of the keys between its first and
 Equal state, time and query give equal pages. Work is done in slices, between which writes go on:
 an item that is written or deleted while its page is read may or may not be on it.
 
-The facts of a space with users' spaces come user by user: see ``replica.home_walks``.
+The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
 
 A first page of a few spaces is a use of them, and unpacks their tables. Every other selection is a
 walk (``crdt.table_walks``), and unpacks nothing.
@@ -37,11 +37,11 @@ from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed, other_forms
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import ParsedChunk, passes
-from crdtmem.crdt.user_spaces import home_of, is_user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.replica.fact_walks import listed_slot, shares_facts, tables_of
 from crdtmem.replica.followed_filters import FollowedFilter, is_lasting
-from crdtmem.replica.home_walks import listed_slot, shares_facts, tables_of
 from crdtmem.replica.lazy_order import FEW, smallest_items_after
 from crdtmem.replica.paging import PART_BYTES, weigh
 from crdtmem.replica.read_results import Reading, SpaceReader
@@ -202,13 +202,13 @@ class Scan:
 
         The state may change while the iterator waits.
         """
-        state, begin = self.replica.state, home_of(first)
+        state, begin = self.replica.state, main_space_of(first)
         names: Iterable[SpaceName | None] = spaces_below(self.replica, self.query.prefix, begin)
         if not self.query.prefix and len(state.in_space) > _FEW_SPACES:
             # The few budgets or streams among many spaces are found without a walk through all.
             having = state.index.spaces(self.query.datatype)
             if len(having) <= _FEW_SPACES:
-                names = [name for name in sorted(set(map(home_of, having))) if name >= begin]
+                names = [name for name in sorted(set(map(main_space_of, having))) if name >= begin]
         for name in names:
             if name is None:
                 yield None
@@ -413,10 +413,12 @@ class Scan:
     ) -> Generator[None, None, bool]:
         """Read an item, and add it if it is still wanted; return false if the page is full."""
         replica, query = self.replica, self.query
-        table, home = replica.state.table(space, query.datatype), home_of(space)
+        table, main_space = replica.state.table(space, query.datatype), main_space_of(space)
         packed, decoded = self._decoded
         slot = decoded.get(key) if table.packed is packed else None
-        if slot is None or (query.datatype == FACT and key in replica.facts.users.shared(home)):
+        if slot is None or (
+            query.datatype == FACT and key in replica.facts.users.shared(main_space)
+        ):
             if space != self._taken_from and table.packed is not None:
                 yield
                 yield from replica.views.load(table)
@@ -424,7 +426,7 @@ class Scan:
             slot = listed_slot(replica.views, replica.facts.users, table, key)
         if slot is None:
             return True
-        reading = yield from replica.read_viewed(home, query.datatype, key, slot, self.now_us)
+        reading = yield from replica.read_viewed(main_space, query.datatype, key, slot, self.now_us)
         if self._resolves and reading.exists:
             reader = self._reader(space)
             reading.value = self.kind.value(slot, reader)
@@ -436,7 +438,7 @@ class Scan:
         self._bytes += weigh(reading.value)
         for entry in () if self.kind.nested else reading.entries:
             self._bytes += weigh(entry[2].metadata)
-        self.items.append((home, key, reading, score))
+        self.items.append((main_space, key, reading, score))
         self.last = space, key
         if len(self.items) % _READINGS_PER_SLICE == 0:
             yield
@@ -452,8 +454,8 @@ def spaces_below(
 ) -> Iterator[SpaceName | None]:
     """Yield the spaces below a prefix that hold anything, in order, and ``None`` at each pause.
 
-    They begin with ``first``; a home stands for its users' spaces. The state may change while the
-    iterator waits.
+    They begin with ``first``; a main space stands for its users' spaces. The state may change while
+    the iterator waits.
     """
     tables, users = replica.state.in_space, replica.facts.users
     for form in sorted({prefix, *other_forms(prefix)}):

@@ -21,7 +21,7 @@ from crdtmem.crdt.moves import (
     first_dot,
     pending_copies,
 )
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.user_facts import staged_place
 from crdtmem.replica.transaction import Operation
@@ -44,7 +44,7 @@ def stage_move(stage: TransactionStage, operation: Operation) -> bool | None:
 def _stage_copies(
     stage: TransactionStage, space: SpaceName, key: str, dots: Collection[int]
 ) -> None:
-    """Stage pending copies of those entries of the home that have these dots and no copy yet."""
+    """Stage pending copies of the main space's entries that have these dots and no copy yet."""
     held = _fields(stage, space, key)
     copied = {first_dot(entry) for _, entry in pending_copies(held)}
     wanted = [
@@ -68,7 +68,7 @@ def _stage_copies(
 def _stage_settlement(
     stage: TransactionStage, space: SpaceName, key: str, is_stable: Callable[[int], bool]
 ) -> bool:
-    """Settle a fact if all its markers are stable; return whether a claim has left the home."""
+    """Settle a fact if all its markers are stable; return whether a claim left the main space."""
     held = _fields(stage, space, key)
     markers = as_siblings(held.get(MOVING))
     if not markers or not all(is_stable(marker[0]) for marker in markers):
@@ -83,7 +83,7 @@ def _stage_settlement(
             spare.append((field, copy))
         else:
             replaced.append(original)
-    _remove(stage, home_of(space), key, replaced)
+    _remove(stage, main_space_of(space), key, replaced)
     _remove(stage, space, key, [*spare, *[(MOVING, marker) for marker in markers]])
     return any(field == CLAIM for field, _ in replaced)
 
@@ -93,8 +93,8 @@ def _fields(stage: TransactionStage, space: SpaceName, key: str) -> dict[Field, 
 
 
 def _originals(stage: TransactionStage, space: SpaceName, key: str) -> list[_Placed]:
-    """Return the entries that the home of a user's space holds of a fact."""
-    fields = _fields(stage, home_of(space), key)
+    """Return the entries that the main space of a user's space holds of a fact."""
+    fields = _fields(stage, main_space_of(space), key)
     return [(field, entry) for field, slot in fields.items() for entry in as_siblings(slot)]
 
 

@@ -3,7 +3,7 @@
 Every region holds the whole memory, so one agent that never stops writing could fill all of them.
 Both counts cost nothing to keep: *keys* are the sizes of a space's tables, and its digest counts
 the *entries*. For spaces with a quota, a flight's ledger adds the staged entries that are not
-published yet. A home counts together with its users' spaces, whose sums the ``Census`` keeps.
+published yet. A main space counts together with its users' spaces, whose sums the ``Census`` keeps.
 
 A quota is checked once, at the origin, when a transaction is staged; joins ignore it. So regions
 that write at the same time may exceed it together. Then further additions are refused until the
@@ -23,7 +23,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import is_moved
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import QuotaExceeded
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.staging.stage import TransactionStage
@@ -57,7 +57,7 @@ def only_removes(steps: Iterable[Any], space: SpaceName | None = None) -> bool:
     return all(
         isinstance(step, Operation) and step.name in _REMOVALS
         for step in steps
-        if home_of(step.space) == space or (space is None and step.space != SYSTEM_SPACE)
+        if main_space_of(step.space) == space or (space is None and step.space != SYSTEM_SPACE)
     )
 
 
@@ -71,7 +71,7 @@ def begin_quota_check(
     """Return a ``QuotaCheck`` for a transaction, or ``None`` if it writes to no space with a quota.
 
     Must be called before the transaction is staged. ``quotas`` has those of the spaces, or their
-    homes, to which it writes.
+    main spaces, to which it writes.
     """
     if is_moved(stage.transaction.metadata):
         # A move adds nothing, although its entries are held twice for a while.
@@ -108,7 +108,7 @@ class QuotaCheck:
         # The keys that the transaction writes, by table.
         self._places: dict[Table, set[str]] = {}
         for step in stage.transaction.steps:
-            if home_of(step.space) in spaces:
+            if main_space_of(step.space) in spaces:
                 table = stage.overlay.state.table(step.space, step.datatype)
                 keys = step.keys if isinstance(step, PutRun) else (step.key,)
                 self._places.setdefault(table, set()).update(keys)
@@ -137,7 +137,7 @@ class QuotaCheck:
         """Return how many of the transaction's keys exist, by space."""
         held = dict.fromkeys(self._spaces, 0)
         for table, keys in self._places.items():
-            held[home_of(table.space)] += _count_held(overlay, table, keys)
+            held[main_space_of(table.space)] += _count_held(overlay, table, keys)
         return held
 
 

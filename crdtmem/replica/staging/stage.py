@@ -36,7 +36,7 @@ from crdtmem.crdt.join import join_slot
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import LimitExceeded
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.facts.users import UserSpaces
@@ -479,17 +479,17 @@ class TransactionStage:
         """Return by how many live entries this transaction increases a space and its users'."""
         overlay = self.overlay
         added = sum(
-            count for name, _, count in overlay.added[self._added :] if home_of(name) == space
+            count for name, _, count in overlay.added[self._added :] if main_space_of(name) == space
         )
         replaced = sum(
             len(distances)
             for name, _, distances in overlay.replaced[self._replaced :]
-            if home_of(name) == space
+            if main_space_of(name) == space
         )
         removed = sum(
             len(dots) - self._removed.get(name, 0)
             for name, dots in overlay.removed.items()
-            if home_of(name) == space
+            if main_space_of(name) == space
         )
         return added - replaced - removed
 

@@ -1,9 +1,9 @@
 """Routes the writes of facts to users' spaces: see ``crdt.user_spaces``.
 
-Callers address the home. Before a transaction is staged, ``route_facts`` gives each operation on a
-fact the space for its new entries:
+Callers address the main space. Before a transaction is staged, ``route_facts`` gives each operation
+on a fact the space for its new entries:
 
-* A fact that has claims stays where they lie, in a user's space rather than in the home.
+* A fact that has claims stays where they lie, in a user's space rather than in the main space.
 * A new fact with a user goes to that user's space if the policy has ``facts_per_user``.
 * A claim never goes to the space of another user.
 
@@ -26,7 +26,7 @@ from crdtmem.crdt.moves import BESIDE_WRITE, MOVING, as_if_unmoved, first_dot, h
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import home_of, user_space
+from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.users import Place, UserSpaces, united
 from crdtmem.replica.staging.stage import TransactionStage
@@ -46,40 +46,40 @@ def route_facts(
     for index, step in enumerate(transaction.steps):
         if step.datatype != FACT or type(step) is not Operation or step.name.startswith("_"):
             continue
-        space = home = home_of(step.space)
-        if step.space != home:
+        space = main_space = main_space_of(step.space)
+        if step.space != main_space:
             space = step.space
-        elif (is_on := policy_of(home).facts_per_user) or users.of(home):
+        elif (is_on := policy_of(main_space).facts_per_user) or users.of(main_space):
             space = _target(step, users, overlay, is_on=is_on)
-        if space == home:
+        if space == main_space:
             continue
         users.note_staged(space, step.key)
         if space != step.space:
             routed = Operation(space, FACT, step.key, step.name, step.arguments, step.options)
-            # Steps that were gathered before still name the home.
+            # Steps that were gathered before still name the main space.
             transaction.steps[index], transaction.gathered = routed, None
 
 
 def _target(step: Operation, users: UserSpaces, overlay: Overlay, *, is_on: bool) -> SpaceName:
-    """Return the space for the new entries of an operation that names a home."""
-    home, claim = step.space, _claim_of(step)
+    """Return the space for the new entries of an operation that names a main space."""
+    main_space, claim = step.space, _claim_of(step)
     if claim is None:
-        finish(users.catch_up(home))
+        finish(users.catch_up(main_space))
     else:
         # The claim names its user's space, so the write need not wait for the whole locator.
-        users.tries_catching_up(home)
-    own = _space_of(claim, home)
-    staged = users.staged(home, step.key)
+        users.tries_catching_up(main_space)
+    own = _space_of(claim, main_space)
+    staged = users.staged(main_space, step.key)
     claimed = [
         table.space
-        for table in _tables(overlay, [*own, *users.candidates(home, step.key), home])
+        for table in _tables(overlay, [*own, *users.candidates(main_space, step.key), main_space])
         if overlay.slot(table, step.key, CLAIM)
     ]
     if claim is None:
-        return next(iter([*claimed, *staged]), home)
+        return next(iter([*claimed, *staged]), main_space)
     if own and (own[0] in claimed or (is_on and not claimed)):
         return own[0]
-    return home
+    return main_space
 
 
 def _claim_of(step: Operation) -> dict[Any, Any] | None:
@@ -92,10 +92,10 @@ def _claim_of(step: Operation) -> dict[Any, Any] | None:
     return claim if type(claim) is dict else None
 
 
-def _space_of(claim: dict[Any, Any] | None, home: SpaceName) -> list[SpaceName]:
+def _space_of(claim: dict[Any, Any] | None, main_space: SpaceName) -> list[SpaceName]:
     """Return the space of a claim's user, in a list that is empty without a user."""
     user = None if claim is None else claim.get("user")
-    return [user_space(home, user)] if type(user) is str else []
+    return [user_space(main_space, user)] if type(user) is str else []
 
 
 def _tables(overlay: Overlay, spaces: Sequence[SpaceName]) -> list[Table]:
@@ -113,21 +113,31 @@ def stage_of_fact(stage: TransactionStage, step: Operation) -> TransactionStage 
     users = stage.users
     if users is None or not users.include(step.space):
         return stage
-    home = home_of(step.space)
+    main_space = main_space_of(step.space)
     if step.name.startswith("_") and step.name not in _UNITED_INTERNALS:
         return stage
-    if step.name == "_collect" and step.space == home and not users.tries_catching_up(home):
+    if (
+        step.name == "_collect"
+        and step.space == main_space
+        and not users.tries_catching_up(main_space)
+    ):
         return None
     claim, key, overlay = _claim_of(step), step.key, stage.overlay
-    own = _space_of(claim, home)
-    if claim is not None and step.space not in (home, *own):
+    own = _space_of(claim, main_space)
+    if claim is not None and step.space not in (main_space, *own):
         raise InvalidValue(
             "this space holds the facts of another user", hint="write to the space above it"
         )
     # A copy that this flight has joined or written is not in the locator yet.
-    at_home = as_siblings(overlay.slot(overlay.state.table(home, FACT), key, CLAIM))
-    own += [space for entry in at_home for space in _space_of(entry[1], home)]
-    spaces = [step.space, home, *own, *users.candidates(home, key), *users.staged(home, key)]
+    in_main = as_siblings(overlay.slot(overlay.state.table(main_space, FACT), key, CLAIM))
+    own += [space for entry in in_main for space in _space_of(entry[1], main_space)]
+    spaces = [
+        step.space,
+        main_space,
+        *own,
+        *users.candidates(main_space, key),
+        *users.staged(main_space, key),
+    ]
     places = {table: staged_place(overlay, table, key) for table in _tables(overlay, spaces)}
     tables = [table for table, place in places.items() if place]
     if all(table.space == step.space and not has_copies(places[table]) for table in tables):

@@ -40,7 +40,7 @@ from crdtmem.crdt.table_walks import (
     passes,
     place_slices,
 )
-from crdtmem.crdt.user_spaces import home_of, is_user_space, user_space
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 
 _LEAST_SWEPT: Final = 1_024
 """Fewer marks are not swept."""
@@ -304,10 +304,10 @@ class SubjectIndex:
 def labels_apart(
     views: TableViews, space: SpaceName, key: str, fields: FieldSlots
 ) -> Iterator[tuple[SpaceName, FieldSlots]]:
-    """Yield the fields of a claimed fact that lie without a claim in its home or user's space."""
+    """Yield a claimed fact's fields that lie without a claim in its main space or user's space."""
     users = [entry[1].get("user") for entry in as_siblings(fields.get(CLAIM))]
     if is_user_space(space):
-        others = [home_of(space)] if users else []
+        others = [main_space_of(space)] if users else []
     else:
         others = [user_space(space, user) for user in users if type(user) is str]
     for other in dict.fromkeys(others):

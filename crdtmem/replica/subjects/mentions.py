@@ -40,7 +40,7 @@ from crdtmem.crdt.streams.publication import given_parts
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
@@ -240,8 +240,8 @@ def _joined_texts(values: Iterable[Any]) -> str:
 def is_sought(
     name: SpaceName, space: SpaceName | None, among: Callable[[SpaceName], bool] | None
 ) -> bool:
-    """Return whether a search covers a space; a user's space counts as its home."""
-    name = home_of(name)
+    """Return whether a search covers a space; a user's space counts as its main space."""
+    name = main_space_of(name)
     covered = space in (None, name) and name not in HIDDEN_SPACES
     return covered and (among is None or among(name))
 
@@ -341,7 +341,7 @@ def _key_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Menti
     name = DATATYPES_BY_CODE[table.datatype].name
     for name_of_field, entry in _entries(table, key):
         if _is_admitted(entry, query):
-            place = home_of(table.space), name, key, _shown_field(table, name_of_field)
+            place = main_space_of(table.space), name, key, _shown_field(table, name_of_field)
             value = _with_next_part(table, key, name_of_field, entry[1], query)
             if found := _mention_if_words_match(query, place, value, _stamp_of(entry)):
                 yield found

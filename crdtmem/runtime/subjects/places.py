@@ -21,10 +21,10 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings, parse_dot
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import FIELD_PREFIX, other_of
+from crdtmem.replica.fact_walks import fact_parts
 from crdtmem.replica.facts.users import UserSpaces
-from crdtmem.replica.home_walks import fact_parts
 from crdtmem.replica.subjects.erased import Chosen, Found
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.subjects.unmarked_copies import Copy
@@ -68,7 +68,7 @@ def _twins_of(
     """Yield the places in which other facts store their verdicts on a fact."""
     field = FIELD_PREFIX + fact[2]
     for other in others:
-        for space in fact_parts(views, users, home_of(fact[0]), other):
+        for space in fact_parts(views, users, main_space_of(fact[0]), other):
             yield (
                 space,
                 fact[1],

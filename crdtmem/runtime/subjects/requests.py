@@ -39,7 +39,7 @@ from crdtmem.crdt.subjects import (
     subjects_of,
 )
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, NotCaughtUp, UnknownName
 from crdtmem.replica.effects import Alarm
@@ -91,7 +91,7 @@ async def places_about(runtime: Runtime, turns: Turns, subject: str) -> list[Fou
     found: list[Found] = []
     await turns.run(work())
     # The order of the index depends on which tables are packed.
-    return await turns.run(sorted_in_slices(found, lambda one: (home_of(one[0]), *one[1:3])))
+    return await turns.run(sorted_in_slices(found, lambda one: (main_space_of(one[0]), *one[1:3])))
 
 
 async def find_mentions(
@@ -112,7 +112,7 @@ async def find_mentions(
             yield
 
     await turns.run(work())
-    # The facts of users' spaces take their places among those of their homes.
+    # The facts of users' spaces take their places among those of their main spaces.
     return await turns.run(
         sorted_in_slices(found, lambda one: (one.space, DATATYPES[one.datatype].code, one.key))
     )

@@ -44,7 +44,7 @@ from crdtmem.crdt.subjects import (
     is_by_erasure,
 )
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import home_of
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import MalformedFrame
@@ -158,7 +158,9 @@ class _Survey:
                 self._held.update((dot,))
                 if not (stamp.metadata or self._by_place or self._erased_keys):
                     continue
-                if self._is_erased((home_of(table.space), table.datatype, key), field, dot, stamp):
+                if self._is_erased(
+                    (main_space_of(table.space), table.datatype, key), field, dot, stamp
+                ):
                     self._add(table.space, (dot,))
 
     def _needs_decoding(self, space: SpaceName, shared: Metadata | None, part: Any) -> bool:
@@ -175,7 +177,7 @@ class _Survey:
         names = (keys,) if type(keys) is str else unpack_keys(keys)
         if self._by_place:
             return any(self._erased.names_key(space, datatype, key) for key in names)
-        return any((home_of(space), datatype, key) in self._erased_keys for key in names)
+        return any((main_space_of(space), datatype, key) in self._erased_keys for key in names)
 
     def _feed_segments(self, segments: Iterable[Segment]) -> None:
         for segment in segments:
@@ -185,7 +187,7 @@ class _Survey:
                 self.gone.add_run(segment.first, segment.count)
             if segment.space in HIDDEN_SPACES or not segment.space:
                 continue
-            place = home_of(segment.space), segment.datatype
+            place = main_space_of(segment.space), segment.datatype
             erases = is_by_erasure(segment.stamp, is_removal=segment.values is None)
             for dot, key, field, _, superseded in segment.deltas():
                 if segment.values is not None:

@@ -23,8 +23,8 @@ def service_of(node: Node) -> Any:
     return next(face for face in node.faces if face.name == "kafka").service
 
 
-def address_of(node: Node, home: str = "") -> str:
-    host, port = service_of(node).listeners[home or node.settings.region]
+def address_of(node: Node, client_region: str = "") -> str:
+    host, port = service_of(node).listeners[client_region or node.settings.region]
     return f"{host}:{port}"
 
 
@@ -169,14 +169,17 @@ class Brokers:
 
     def are_acquainted(self) -> bool:
         nodes = [one for one in self.fleet.nodes.values() if one.settings.kafka.listen]
-        homes, writers = (
+        client_regions, writers = (
             {one.settings.region for one in nodes},
             [n.memory.replica_id for n in nodes],
         )
         return all(
             service.directory.has_numbers(writers)
-            and all(len(service.brokers(home).all) == len(nodes) for home in service.listeners)
-            and homes <= service.listeners.keys()
+            and all(
+                len(service.brokers(client_region).all) == len(nodes)
+                for client_region in service.listeners
+            )
+            and client_regions <= service.listeners.keys()
             for service in map(service_of, nodes)
         )
 
@@ -186,8 +189,10 @@ class Brokers:
             await client.sign_in(key["key"])
         return client
 
-    async def client(self, region: str = "eu", home: str = "", **options: Any) -> KafkaClient:
-        return await self.connect(address_of(self.node(region), home), **options)
+    async def client(
+        self, region: str = "eu", client_region: str = "", **options: Any
+    ) -> KafkaClient:
+        return await self.connect(address_of(self.node(region), client_region), **options)
 
     async def converge(self) -> None:
         nodes = self.fleet.nodes.values()

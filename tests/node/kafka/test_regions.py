@@ -47,9 +47,9 @@ def test_regions_show_the_same_records_at_the_same_offsets() -> None:
 
 
 @pytest.mark.slow
-def test_stand_in_leads_only_while_the_home_is_away() -> None:
+def test_stand_in_leads_only_while_the_client_region_is_away() -> None:
     async def scene(brokers: Brokers) -> None:
-        eu, stand_in = await brokers.client("eu"), await brokers.client("us", home="eu")
+        eu, stand_in = await brokers.client("eu"), await brokers.client("us", client_region="eu")
         member = await eu.join()
         await eu.commit({0: await eu.put(b"read", b"unread") + 1}, member_id=member["member_id"],
                         generation_id_or_member_epoch=member["generation_id"])  # fmt: skip
@@ -74,7 +74,7 @@ def test_node_that_restarts_without_listener_is_no_broker() -> None:
         eu = await brokers.fleet.start(0, "eu")
         await eu.memory.space("team").stream("calls").publish("native")
         await brokers.converge()
-        stand_in = await brokers.client("us", home="eu")
+        stand_in = await brokers.client("us", client_region="eu")
         await _until_leader(stand_in, address_of(brokers.node("us"), "eu"))
         assert await stand_in.values() == [b"native"]
 
@@ -223,7 +223,7 @@ def test_topic_with_two_regions_in_sync_waits_for_the_second() -> None:
     play(scene, "eu", "us")
 
 
-def test_nodes_of_one_region_share_the_buckets() -> None:
+def test_nodes_of_one_region_share_the_stripes() -> None:
     async def scene(brokers: Brokers) -> None:
         await brokers.start("eu-2", region="eu")
         clients = [await brokers.client(name) for name in ("eu", "eu-2")]

@@ -15,8 +15,8 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.node.kafka.events import StoredEvent, publication
 from crdtmem.node.kafka.names import Place, place_of, topic_of
 from crdtmem.node.kafka.placement import (
-    BUCKETS,
     CLAIM_PATIENCE_MS,
+    STRIPES,
     Announcement,
     Claims,
     Registration,
@@ -64,7 +64,7 @@ def test_name_without_a_stream_is_refused(topic: str) -> None:
 def test_record_comes_back_byte_for_byte(key: Any, value: Any, headers: Any) -> None:
     operation = publication(Place(("a",), "b"), 3, (0, -1, key, value, headers))
     event = _stored(*operation.arguments)
-    assert (event.bucket, *event.record()[:4]) == (3, 9, -1, key, value)
+    assert (event.stripe, *event.record()[:4]) == (3, 9, -1, key, value)
     assert list(event.record()[4]) == headers
 
 
@@ -92,7 +92,7 @@ _PARTS = dict.fromkeys(["bucket", "time_ms", "hex", "headers", "spelling"], st.j
 @given(_ANY | st.fixed_dictionaries({}, optional=_PARTS))
 def test_forged_header_kafka_still_gives_a_record(own: Any) -> None:
     event = _stored([1], "", "", {"kafka": own})
-    assert event.bucket in range(BUCKETS)
+    assert event.stripe in range(STRIPES)
     assert event.record()[3] == b"[1]"
     assert write_batches([event.record()])
 
@@ -125,14 +125,14 @@ def test_claim_works_once_acknowledged_and_yields_to_a_lower_replica() -> None:
     assert claims.working == {b"g"}
 
 
-_BUCKET = st.integers(0, BUCKETS - 1)
+_STRIPE = st.integers(0, STRIPES - 1)
 
 
-@given(st.lists(_BUCKET | st.tuples(_BUCKET, st.floats(0, 1)), max_size=30))
+@given(st.lists(_STRIPE | st.tuples(_STRIPE, st.floats(0, 1)), max_size=30))
 def test_native_position_covers_only_committed_events(steps: Any) -> None:
-    """A step publishes to a bucket, or commits a part of one."""
+    """A step publishes to a stripe, or commits a part of one."""
     events: list[int] = []
-    offsets, positions = dict.fromkeys(range(BUCKETS), 0), Positions([], None)
+    offsets, positions = dict.fromkeys(range(STRIPES), 0), Positions([], None)
     for step in steps:
         if type(step) is int:
             events.append(step)
@@ -140,7 +140,7 @@ def test_native_position_covers_only_committed_events(steps: Any) -> None:
         ends = [max([0] + [at + 2 for at, one in enumerate(events) if one == b]) for b in offsets]
         offsets[step[0]] = round(step[1] * ends[step[0]])
         if not positions.exists:
-            positions.begin([(7, bucket) for bucket, end in enumerate(ends) if end])
+            positions.begin([(7, stripe) for stripe, end in enumerate(ends) if end])
         positions.commit(7, step[0], offsets[step[0]], "")
         positions.pass_to(7, 0, len(events), ends)
         positions = Positions([tuple(positions.as_value())], VersionVector(positions.floor))

@@ -148,7 +148,7 @@ def test_batch_behind_a_refused_one_waits_for_its_retry(code: Code) -> None:
 
 
 @pytest.mark.parametrize("most_bytes", [1, 3_000, 1 << 20])
-def test_buckets_at_different_offsets_get_each_record_once(most_bytes: int) -> None:
+def test_stripes_at_different_offsets_get_each_record_once(most_bytes: int) -> None:
     async def scene(brokers: Brokers) -> None:
         client, count = await brokers.client(), 1_500 if most_bytes > 1 else 15
         sent = {at: [b"%d-%d" % (at, one) for one in range(count)] for at in (0, 1, 3)}
@@ -283,7 +283,7 @@ def test_commits_are_the_position_of_a_native_group_in_both_directions() -> None
     play(scene)
 
 
-def test_commit_in_an_idle_bucket_outlasts_a_cut() -> None:
+def test_commit_in_an_idle_stripe_outlasts_a_cut() -> None:
     async def scene(brokers: Brokers) -> None:
         client, stream = await brokers.client(), brokers.stream()
         offsets = {1: await client.put(b"idle", partition=1) + 1, 0: await client.put(b"a") + 1}

@@ -13,7 +13,7 @@ from typing import Any
 from zlib import crc32
 
 from crdtmem.crdt.entries import Dot
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.kafka.wire.codes import Refusal as Refused
 from tests.node.kafka.broker import KafkaClient, address_of, record, service_of
@@ -64,7 +64,7 @@ class Kafka(Door):
     def __init__(self, cluster: Cluster, region: str, key: str | None) -> None:
         super().__init__(cluster, region, key)
         self._clients: dict[str, KafkaClient] = {}
-        self._home, self._turns = region, cycle((True, False))
+        self._client_region, self._turns = region, cycle((True, False))
         self.writers: list[int] = []
 
     def answer(self, call: Call) -> Answer:
@@ -80,7 +80,7 @@ class Kafka(Door):
     def _run(self, requests: Callable[[], Awaitable[Any]]) -> Any:
         """Make some requests; those of a stand-in again, until the nodes know who is away."""
         away, found = set(REGIONS) - self.cluster.nodes.keys(), []
-        self._home = away.pop() if away and next(self._turns) else self.region
+        self._client_region = away.pop() if away and next(self._turns) else self.region
         self.writers = self.cluster.await_writers()
 
         async def is_answered() -> bool:
@@ -88,7 +88,7 @@ class Kafka(Door):
                 found.append(await requests())
             except (Refused, ConnectionRefusedError) as error:
                 is_moving = not isinstance(error, Refused) or error.code in _MOVING
-                if self._home == self.region or not is_moving:
+                if self._client_region == self.region or not is_moving:
                     raise
             return bool(found)
 
@@ -96,7 +96,7 @@ class Kafka(Door):
         return found[0]
 
     async def _client(self, address: str = "") -> KafkaClient:
-        address = address or address_of(self.node, self._home)
+        address = address or address_of(self.node, self._client_region)
         if address not in self._clients:
             self._clients[address] = client = await KafkaClient.connect(address)
             try:
@@ -110,7 +110,7 @@ class Kafka(Door):
         """Return the connection to the one node that leads all partitions of a topic."""
         client = await self._client()
         partitions = _checked(await client.topic(topic, create=create))["partitions"]
-        assert len(partitions) == BUCKETS * len(self.writers), partitions
+        assert len(partitions) == STRIPES * len(self.writers), partitions
         (leader,) = {one["leader_id"] for one in partitions}
         client = await self._client(client.brokers[leader])
         asked = [{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -2}]}]
@@ -122,7 +122,7 @@ class Kafka(Door):
         return await self._client(f"{found['host']}:{found['port']}")
 
     def dot(self, partition: int, offset: int) -> str:
-        return str(Dot(self.writers[partition // BUCKETS], offset))
+        return str(Dot(self.writers[partition // STRIPES], offset))
 
     def produce(
         self, topic: str, records: list[Any], author: str, partition: int = -1, **batch: Any
@@ -137,9 +137,9 @@ class Kafka(Door):
                 (writer,) = [
                     node.memory.replica_id
                     for node in self.cluster.nodes.values()
-                    if service_of(node).listeners[self._home][1] == port
+                    if service_of(node).listeners[self._client_region][1] == port
                 ]
-                index = BUCKETS * self.writers.index(writer) + crc32(records[0][2] or b"") % BUCKETS
+                index = STRIPES * self.writers.index(writer) + crc32(records[0][2] or b"") % STRIPES
             offset = _checked(await leader.produce(records, index, topic, **batch))["base_offset"]
             return "" if offset < 0 else self.dot(index, offset)
 
@@ -153,7 +153,7 @@ class Kafka(Door):
 
         async def read() -> dict[int, list[Any]]:
             leader, found = await self._leader(topic), {}
-            for index in range(BUCKETS * len(self.writers)):
+            for index in range(STRIPES * len(self.writers)):
                 first = (offsets or {}).get(index, -1)
                 first = await leader.offset(index, -2, topic) if first < 0 else first
                 found[index] = records = await leader.read(topic, {index: first})
@@ -177,7 +177,7 @@ class Kafka(Door):
 
     def committed(self, topic: str, group: str) -> dict[int, int]:
         async def ask() -> dict[int, int]:
-            topics = [{"name": topic, "partition_indexes": range(BUCKETS * len(self.writers))}]
+            topics = [{"name": topic, "partition_indexes": range(STRIPES * len(self.writers))}]
             client = await self._coordinator(group)
             answer = _checked(await client.ask("OffsetFetch", 7, group_id=group, topics=topics))
             found = map(_checked, answer["topics"][0]["partitions"])

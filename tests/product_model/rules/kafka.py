@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from crdtmem.node.kafka.placement import BUCKETS
+from crdtmem.node.kafka.placement import STRIPES
 from tests.product_model.calls import MEMORY
 from tests.product_model.doors.kafka import Kafka, record_of, topic_of
 from tests.product_model.doors.mcp import STREAM
@@ -49,7 +49,7 @@ def produce_batch(step: Step) -> None:
         record_of(one, kind, key, step.person) for kind, one in [*values.items(), ("call", call)]
     ]
     values["call"] = {**call, "card": "***"} if held.rule_version else call
-    index = step.rng.randrange(BUCKETS * len(step.cluster.await_writers()))
+    index = step.rng.randrange(STRIPES * len(step.cluster.await_writers()))
     for _ in range(2):
         door = _door(step)
         step.product.trace.append(f"  Kafka at {door.region}: produce to {index}: {sent}")
@@ -67,8 +67,8 @@ def produce_batch(step: Step) -> None:
     check_topic(step, step.labels)
     for event, given in zip(events, sent, strict=True):
         partition, found = step.cluster.records[event.dot]
-        expected = index % BUCKETS, *given[1:]
-        step.expect((partition % BUCKETS, *found[1:4], tuple(found[4])), expected)
+        expected = index % STRIPES, *given[1:]
+        step.expect((partition % STRIPES, *found[1:4], tuple(found[4])), expected)
 
 
 @rule
@@ -85,7 +85,7 @@ def commit_offsets(step: Step) -> None:
     step.cluster.settle()
     ahead = held.ahead.setdefault(group, set())
     ahead.update(door.dot(index, one[0]) for index, records in taken.items() for one in records)
-    # A native consumer would go on at the lowest bucket of each writer.
+    # A native consumer would go on at the lowest stripe of each writer.
     taking = MEMORY.space(*step.labels).stream(STREAM).subscribe(group).take(1_000, timeout_ms=0)
     left, passed = {one.dot for one in step.read(taking)}, held.groups.setdefault(group, set())
     unread = {one.dot for one in held.events} - passed

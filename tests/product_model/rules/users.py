@@ -78,13 +78,13 @@ def move_facts(step: Step) -> None:
     bring_back(step)
     add_fact(step, "keeps bees.")
     held = {user: step.model.facts(step.labels, user).keys() for user in PERSONS}
-    at_home = _ids_in(step, step.labels) & {name for names in held.values() for name in names}
+    in_main = _ids_in(step, step.labels) & {name for names in held.values() for name in names}
     before, had_policy = _answers(step), step.model.policy(step.labels).get("facts_per_user")
     planned = step.read(MEMORY.move_facts(step.labels, dry_run=True), role="operator")
     moved = step.write(MEMORY.move_facts(step.labels), role="operator")
     if not had_policy:
         _per_user(step)
-    step.expect((planned.moved, moved["moved"], moved["remaining"]), (len(at_home),) * 2 + (0,))
+    step.expect((planned.moved, moved["moved"], moved["remaining"]), (len(in_main),) * 2 + (0,))
     step.expect(_answers(step), before)
     for region in step.cluster.nodes:
         step.region = region

@@ -17,7 +17,7 @@ from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders import EMBEDDERS, make_embedder, remote
 from crdtmem.recall.embedders.base import Embedder, FunctionEmbedder, attempted
 from crdtmem.recall.embedders.remote import RemoteEmbedder
-from crdtmem.recall.index_worker import IndexKeeper
+from crdtmem.recall.index_keeper import IndexKeeper
 from crdtmem.recall.vectors import cosines, inverse_lengths
 from tests.support.capabilities import needs
 

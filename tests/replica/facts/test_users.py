@@ -16,7 +16,7 @@ from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.features import used_features
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
-from crdtmem.crdt.user_spaces import FACTS_PER_USER, home_of, is_user_space, user_space
+from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space, main_space_of, user_space
 from crdtmem.membership.garbage_collection import Collector
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.replica.changes import Part
@@ -66,7 +66,7 @@ def many_users(users: int, facts: int) -> KernelMemory:
 @pytest.mark.parametrize("user", ["alice", "a/b,c%", "zoe\u0301", "x" * 100_000, "\0", "tasks"])
 def test_name_of_a_users_space_is_short_and_does_not_show_the_user(user: str) -> None:
     space = user_space(APP, user)
-    assert (is_user_space(space), home_of(space), len(space[-1])) == (True, APP, 16)
+    assert (is_user_space(space), main_space_of(space), len(space[-1])) == (True, APP, 16)
     assert user not in space[-1]
     assert user_space(APP, "zo\u00e9") == user_space(APP, "zoe\u0301") != user_space(APP, "zoe")
 
@@ -77,7 +77,7 @@ def test_label_of_a_user_never_changes() -> None:
 
 @pytest.mark.parametrize("space", [("app", "~user-" + "0" * 16), ("a", "b", "0" * 16), APP, ()])
 def test_space_of_a_program_is_no_users_space(space: tuple[str, ...]) -> None:
-    assert (is_user_space(space), home_of(space)) == (False, space)
+    assert (is_user_space(space), main_space_of(space)) == (False, space)
 
 
 def test_setting_counts_only_as_a_member_of_this_version_stores_it() -> None:
@@ -89,7 +89,7 @@ def test_setting_counts_only_as_a_member_of_this_version_stores_it() -> None:
         Policy.from_value({"facts_per_user": "yes"})
 
 
-def test_facts_of_users_lie_apart_and_callers_see_only_the_home() -> None:
+def test_facts_of_users_lie_apart_and_callers_see_only_the_main_space() -> None:
     async def body(memory: Memory) -> None:
         app = memory.space(*APP)
         await app.set_policy(PER_USER)
@@ -111,7 +111,7 @@ def test_facts_of_users_lie_apart_and_callers_see_only_the_home() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_policy_off_again_hides_nothing_and_puts_only_new_facts_into_the_home() -> None:
+def test_policy_off_again_hides_nothing_and_puts_only_new_facts_into_the_main_space() -> None:
     async def body(memory: Memory) -> None:
         app = memory.space(*APP)
         alice = app.facts.of(user="alice")
@@ -149,8 +149,8 @@ def test_quota_usage_and_status_are_those_of_one_table(quota: str) -> None:
             try:
                 return await app.facts.add(f"{user} likes tea.", user=user)
             except QuotaExceeded as error:
-                names_the_home = error.details["space"] == list(app.name)
-                said.append(error.details | {"space": names_the_home})
+                names_the_main_space = error.details["space"] == list(app.name)
+                said.append(error.details | {"space": names_the_main_space})
 
         # Some of these are staged together, before any of them is published.
         first, *_ = await asyncio.gather(*map(add, ["bob", "cid", "dan", "eve", "fay"]))
@@ -282,7 +282,7 @@ def test_region_that_had_not_heard_of_the_policy_makes_a_conflict_and_no_second_
     in_regions(body, "eu", "us")
 
 
-def test_collector_keeps_labels_in_the_home_while_a_users_space_has_the_claim() -> None:
+def test_collector_keeps_labels_in_the_main_space_while_a_users_space_has_the_claim() -> None:
     async def body(memory: Memory) -> None:
         replica, own = memory.engine.replica, user_space(APP, "alice")
         added = await memory.space(*APP).facts.of(user="alice").add("Tea.", tags=["taste"])

@@ -1,8 +1,8 @@
 """Runs the production ``Service`` of Kafka's listeners on simulated machines, and checks it.
 
-So the directory, the numbers of writers, the brokers of each home, the claims and the coordinator
-are those of production. ``_Listener`` does what the loops of ``kafka.face`` do, without sockets.
-Each consumer joins, syncs and sends heartbeats as a client does, and no cut stops it.
+So the directory, the numbers of writers, the brokers of each client region, the claims and the
+coordinator are those of production. ``_Listener`` does what the loops of ``kafka.face`` do, without
+sockets. Each consumer joins, syncs and sends heartbeats as a client does, and no cut stops it.
 
 * At every tick: no node gives a number to another writer than any node ever did.
 * At the end: all nodes know the same numbers, each node has one, and each group works at one node.
@@ -91,8 +91,8 @@ class _Listener:
         service, engine = self.service, self.executor.engine
         service.advance()
         if self._announcing is None and engine.epoch.is_member and engine.replica.writable:
-            for home in sorted(service.directory.regions):
-                service.listeners[home] = self.machine.name, 0
+            for client_region in sorted(service.directory.regions):
+                service.listeners[client_region] = self.machine.name, 0
             told = dict(service.listeners), service.claims.held
             self._announcing = service.directory.announce(*told)
         announcing, self._announcing = self._announcing, None
@@ -103,10 +103,10 @@ class _Listener:
 
 
 class Consumer:
-    """A member of a group, and a client of one home."""
+    """A member of a group, and a client of one region."""
 
-    def __init__(self, group: str, home: str) -> None:
-        self.group, self.home = group, home
+    def __init__(self, group: str, client_region: str) -> None:
+        self.group, self.client_region = group, client_region
         self.at: _Listener | None = None
         self.has_partitions = False
         self._steps: Iterator[None] = iter(())
@@ -119,7 +119,7 @@ class Consumer:
     def poll(self) -> None:
         """Go on at the coordinator; leave it after any answer but one that asks to join again."""
         assert self.at is not None
-        if not self.at.service.leads(self.home, self.group) or next(self._steps, True):
+        if not self.at.service.leads(self.client_region, self.group) or next(self._steps, True):
             self.at = None
 
     def _take_part(self, listener: _Listener) -> Iterator[None]:
@@ -131,7 +131,7 @@ class Consumer:
 
         code = Code.REBALANCE_IN_PROGRESS
         while code == Code.REBALANCE_IN_PROGRESS:
-            service.homes.setdefault(group, set()).add(self.home)
+            service.client_regions.setdefault(group, set()).add(self.client_region)
             coordinator.join(now_ms(), answer := _Answer(), group, 3, body, "simulated", "")
             body |= yield from answer.__await__()
             if body["error_code"]:
@@ -161,9 +161,9 @@ class KafkaListeners(Watcher):
         for machine in world.up():
             self.started(machine)
 
-    def consume(self, group: str, home: str) -> Consumer:
+    def consume(self, group: str, client_region: str) -> Consumer:
         """Start a member of a group in a region."""
-        self.consumers.append(Consumer(group, home))
+        self.consumers.append(Consumer(group, client_region))
         return self.consumers[-1]
 
     def working(self, group: str) -> list[str]:
@@ -195,11 +195,11 @@ class KafkaListeners(Watcher):
                 consumer.poll()
 
     def _coordinator(self, consumer: Consumer) -> str:
-        """Return the machine that the first answering listener names; those at home come first."""
-        home, listeners = consumer.home, self._listeners.values()
-        for one in sorted(listeners, key=lambda one: one.region != home):
-            if one.answers and home in one.service.listeners:
-                return one.service.brokers(home).leader(consumer.group).host
+        """Return the machine that the first answering listener names; its own region is first."""
+        client_region, listeners = consumer.client_region, self._listeners.values()
+        for one in sorted(listeners, key=lambda one: one.region != client_region):
+            if one.answers and client_region in one.service.listeners:
+                return one.service.brokers(client_region).leader(consumer.group).host
         return ""
 
     def _check_numbers(self, machine: str) -> None:

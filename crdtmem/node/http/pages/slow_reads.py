@@ -1,11 +1,11 @@
 """Lets a slow read outlast its request, so that a page answers at once and shows it later.
 
 A page waits ``_PATIENCE_S`` for its read. Most reads end by then, and leave nothing behind. A
-slower one goes on, and the page tells the browser to ask again. The same question of the same
+slower one goes on, and the page tells the browser to ask again. The same request of the same
 visitor then finds the read, and takes its result.
 
 Invariants: a result goes only to the visitor who asked, and only whole; reads are bounded in number
-and lifetime; a read is dropped, with its question and result, when an erasure begins or gets on,
+and lifetime; a read is dropped, with its request and result, when an erasure begins or gets on,
 and when its API key ends.
 """
 
@@ -82,7 +82,7 @@ class _Read(Generic[T]):
 
 
 _Key = tuple[Hashable, Hashable]
-"""The identity of a visitor, and a question."""
+"""The identity of a visitor, and a request."""
 
 
 class SlowReads:
@@ -100,7 +100,7 @@ class SlowReads:
     async def result(
         self,
         visitor: Visitor,
-        question: Hashable,
+        request: Hashable,
         work: Callable[[], Coroutine[Any, Any, T]],
         *,
         has_more: Callable[[T], bool] = lambda _: False,
@@ -111,7 +111,7 @@ class SlowReads:
         A result that ``has_more`` pages is kept, and answers again if the request
         ``is_further_page``. Raises ``Overloaded`` if there is no room for another slow read.
         """
-        key = visitor.identity, question
+        key = visitor.identity, request
         read: _Read[T] | None = self._reads.get(key)
         if read is not None:
             is_used_up = read.shown_us is not None and not is_further_page

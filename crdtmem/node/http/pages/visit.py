@@ -127,10 +127,10 @@ class Visit:
         return erased.digest, erased.late_arrivals, swept, erased.has_unreported(memory.replica_id)
 
     async def slow_read(
-        self, question: Hashable, work: Callable[[], Coroutine[Any, Any, T]]
+        self, request: Hashable, work: Callable[[], Coroutine[Any, Any, T]]
     ) -> T | Unfinished:
         """Return the result of a read that may go on after this request: see ``slow_reads``."""
-        return await self.exchange.face.slow_reads.result(self, question, work)
+        return await self.exchange.face.slow_reads.result(self, request, work)
 
     def opened(self, options: WriteOptions | None = None) -> Space[Any]:
         """Return the space in the path; by default it is written as the author of the API key."""

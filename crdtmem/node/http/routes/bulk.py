@@ -287,7 +287,7 @@ async def _transact(exchange: HttpExchange) -> web.StreamResponse:
 async def _read_many(exchange: HttpExchange) -> web.StreamResponse:
     """Read several keys at one moment."""
     body: ReadMany = await exchange.body()
-    # Nothing below waits before all questions are asked, so they read one state.
+    # Nothing below waits before all calls have begun, so they read one state.
     context = await exchange.wait_for_context()
     readings: list[Any] = [None] * len(body.reads)
     waiting: dict[int, VerbCall] = {}
@@ -295,20 +295,20 @@ async def _read_many(exchange: HttpExchange) -> web.StreamResponse:
     try:
         for index, one in enumerate(body.reads):
             place = tuple(one.space), DATATYPES[one.datatype].code, one.key
-            question = exchange.start_verb("read", (*place, None, 0))
-            if question.done():
-                readings[index] = (await question.answer()).as_value(siblings=body.siblings)
+            call = exchange.start_verb("read", (*place, None, 0))
+            if call.done():
+                readings[index] = (await call.answer()).as_value(siblings=body.siblings)
                 size_bytes = _within_limit(size_bytes, encode_body(readings[index]))
             else:
-                waiting[index] = question
-        # Large values are encoded one after the other, from the state at the time of the question.
-        for index, question in waiting.items():
-            shown = await exchange.reading_as_value(await question.answer(), siblings=body.siblings)
+                waiting[index] = call
+        # Large values are encoded one after the other, from the state at the time of the call.
+        for index, call in waiting.items():
+            shown = await exchange.reading_as_value(await call.answer(), siblings=body.siblings)
             readings[index] = shown
             size_bytes = _within_limit(size_bytes, await exchange.encode_long(shown))
     finally:
-        for question in waiting.values():
-            question.drop()
+        for call in waiting.values():
+            call.drop()
     return await exchange.reply_long({"context": context, "readings": readings}, context=context)
 
 

@@ -1,4 +1,4 @@
-"""With ``facts_per_user``, a node's doors name only the home, and API keys need only cover it."""
+"""With ``facts_per_user``, doors name only the main space, and API keys need only cover it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.serving import Served, run
 _SPACE = "/v1/spaces/app"
 
 
-def test_http_and_client_reach_a_users_fact_through_the_home(tmp_path: Path) -> None:
+def test_http_and_client_reach_a_users_fact_through_the_main_space(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await served.good("PUT", f"{_SPACE}/policy", {"facts_per_user": True})
         assert (await served.good("GET", f"{_SPACE}/policy"))["policy"]["facts_per_user"] is True

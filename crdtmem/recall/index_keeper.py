@@ -3,7 +3,7 @@
 New documents are embedded, unless a usable vector came with them. If the model is away, the
 document is found by its words and embedded later; if the model refuses the text, this process does
 not send it again. Texts are written to their file at once; vectors when their number has grown by a
-quarter, and at ``close``, because missing ones are computed again. The texts' file carries a stamp
+quarter, and at ``close``, because missing ones are computed again. The texts' file carries a digest
 of the state that it represents exactly, or an empty one.
 
 A small index has no file of texts. It saves its vectors only if it had to ask a slow model for
@@ -30,12 +30,12 @@ from crdtmem.recall.embedders.base import Embedder, attempted
 from crdtmem.recall.index_folders import (
     TEXTS,
     VECTORS,
-    Seal,
-    read_seal,
+    CloseMarker,
+    read_marker,
     remove_folder,
-    remove_seal,
+    remove_marker,
     remove_texts,
-    write_seal,
+    write_marker,
 )
 from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.model_health import ModelHealth
@@ -96,7 +96,8 @@ def degradation(has_failed: bool, lacks_vectors: bool) -> str:
 class IndexKeeper:
     """An index with its embedder, stored in ``folder``, or in memory without one.
 
-    Unless ``is_large``, the index begins as a small one; but a sealed file of texts is used.
+    Unless ``is_large``, the index begins as a small one; but a cleanly closed file of texts is
+    used.
     """
 
     def __init__(
@@ -123,9 +124,9 @@ class IndexKeeper:
         # Saved vectors by dot, until their documents are added.
         self._waiting: dict[int, Rows | None] = {}
         if folder is not None and folder.exists():
-            seal = read_seal(folder)
-            remove_seal(folder)
-            is_large = is_large or (seal is not None and seal.has_texts)
+            marker = read_marker(folder)
+            remove_marker(folder)
+            is_large = is_large or (marker is not None and marker.has_texts)
             if not is_large:
                 (remove_folder if is_quick(embedder) else remove_texts)(folder)
         self.index = SpaceIndex(
@@ -162,9 +163,9 @@ class IndexKeeper:
         return model_name(self.embedder)
 
     @property
-    def stamp(self) -> bytes:
-        """The stamp of the state that the texts represent exactly; empty if of none."""
-        return self.index.texts.stamp
+    def digest(self) -> bytes:
+        """The digest of the state that the texts represent exactly; empty if of none."""
+        return self.index.texts.digest
 
     def _load_vectors(self, path: Path) -> None:
         """Load the vectors that an earlier process saved, if this model made them."""
@@ -172,10 +173,10 @@ class IndexKeeper:
             return
         self._has_saved = self._has_saved_removed = True
         try:
-            vectors, stamp = load_vectors(path)
+            vectors, model = load_vectors(path)
         except StoreError:
             return  # They are computed again from the texts.
-        if stamp != self.model.encode() or vectors.dimensions != self.embedder.dimensions:
+        if model != self.model.encode() or vectors.dimensions != self.embedder.dimensions:
             return
         saved = len(vectors)
         if len(self.index):
@@ -222,25 +223,25 @@ class IndexKeeper:
         self,
         gone: Sequence[int],
         new: Sequence[SearchDocument],
-        stamp: bytes = b"",
+        digest: bytes = b"",
         *,
         embed: bool = True,
     ) -> None:
         """Remove documents by their dots, and add new ones.
 
-        ``stamp`` names the state that the texts then represent exactly, if any. Without ``embed``
+        ``digest`` names the state that the texts then represent exactly, if any. Without ``embed``
         the new documents get no vector yet. Raises ``StoreError``.
         """
         if gone:
             self._refused.difference_update(gone)
             self._has_saved_removed = self._has_saved
-            self.index.remove(gone, stamp=b"" if new else stamp)
+            self.index.remove(gone, digest=b"" if new else digest)
         was_small = self.is_small
         if new or not gone:
-            self.index.add(new, stamp=stamp)
+            self.index.add(new, digest=digest)
         if was_small and not self.is_small:
             self._unsaved += len(self.index.vectors)
-        saved = self._take_saved(new, is_last=bool(stamp))
+        saved = self._take_saved(new, is_last=bool(digest))
         if embed:
             new = [each for each in new if each.dot not in saved]
             received = self.take_written(new)
@@ -352,11 +353,11 @@ class IndexKeeper:
             weights=weights,
         )
 
-    def close(self, *, keep: bool = True) -> Seal | None:
+    def close(self, *, keep: bool = True) -> CloseMarker | None:
         """Close the files.
 
-        With ``keep``, first save the vectors and scrub a part of the texts' file. Returns the seal,
-        if the files then hold nothing but the facts of the stamp.
+        With ``keep``, first save the vectors and scrub a part of the texts' file. Returns the close
+        marker, if the files then hold nothing but the facts of the digest.
         """
         try:
             if keep:
@@ -368,8 +369,8 @@ class IndexKeeper:
             self.index.close()
             # Vectors that are mapped from their file hold a descriptor.
             self.index.vectors = VectorIndex(self.embedder.dimensions)
-        if keep and self.folder and self.has_files and self.stamp and not self.holds_removed:
-            return write_seal(self.folder, self.stamp, self.index.catalogue.speakers)
+        if keep and self.folder and self.has_files and self.digest and not self.holds_removed:
+            return write_marker(self.folder, self.digest, self.index.catalogue.speakers)
         return None
 
     def save(self) -> None:
