@@ -228,7 +228,7 @@ class Engine:
         after: Mapping[int, int] | None = None,
         deadline_us: int = 0,
     ) -> list[Effect]:
-        """Queue a sealed transaction; refuse it if a member lacks a feature to read it."""
+        """Queue a finalized transaction; refuse it if a member lacks a feature to read it."""
         if self.node.isolated and not self.replica.writable:
             return [Reply(ticket, error=_read_only_copy())]
         if self.sync.is_excluded:
@@ -369,7 +369,7 @@ class Engine:
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
         for transaction in self.retries.due(self.replica.state):
-            transaction.seal(self.limits)
+            transaction.finalize(self.limits)
             effects += self._consume_internal_replies(
                 self.replica.submit(transaction, transaction, now_us)
             )
@@ -431,7 +431,7 @@ class Engine:
                     # The shard that has the tenant now decides. The registers stay busy here.
                     continue
                 try:
-                    transaction.seal(self.limits)
+                    transaction.finalize(self.limits)
                 except LocalError as error:
                     # A client wrote a value so large that the task's state does not fit beside it.
                     # The registers stay busy, so the alarm is not repeated.
@@ -513,7 +513,7 @@ class Engine:
                 users=self.replica.facts.users,
             )
         for transaction in made:
-            # The collector's operations are internal and are not sealed.
+            # The collector's operations are internal and are not finalized.
             effects += self.replica.submit(None, transaction, now_us)
         # Nothing is left until a batch or an acknowledgement arrives.
         idle = not (made or self.eraser.has_work or self.collector.has_more)

@@ -414,7 +414,7 @@ class Client:
         def submit(executor: VirtualExecutor, ticket: Ticket) -> None:
             machine.memory.admit(transaction)
             executor.check_open()
-            transaction.seal(executor.engine.limits)
+            transaction.finalize(executor.engine.limits)
             now_us = executor.now_us()
             deadline_us = now_us + call.deadline_us - call.at_us
             executor.attempt(

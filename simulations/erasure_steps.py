@@ -44,7 +44,7 @@ def submit_erasure(
     value = record_value(secret, subject, documents, "asked", _BY, now_us, [subject])
     record = Transaction(operation_id=operation_id)
     record.add(Operation(ERASURES_SPACE, REGISTER, record_key(operation_id), "set", (value,)))
-    effects = engine.submit(ticket, record.seal(engine.limits), now_us, **waits)
+    effects = engine.submit(ticket, record.finalize(engine.limits), now_us, **waits)
     if not effects:
         steps = [step for place in found for step in erase_operations(*place)]
         for removal in erasure_transactions(steps, engine.limits):

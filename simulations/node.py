@@ -569,7 +569,7 @@ class Machine(Computer):
         def submit() -> None:
             try:
                 executor.check_open()
-                transaction.seal(executor.engine.limits)
+                transaction.finalize(executor.engine.limits)
             except CrdtmemError as error:
                 ticket.set_exception(error)
                 return

@@ -148,7 +148,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         Raises the node's error. If a lost node may have committed the write, another node's refusal
         becomes ``Unreachable``.
         """
-        transaction.seal(self.nodes.limits)
+        transaction.finalize(self.nodes.limits)
         if transaction.operation_id is None and self.retry:
             transaction.operation_id = timed_operation_id(now_us(), os.urandom(RANDOM_BYTES))
         written, sent = encode_write_options(options), encode_transaction(transaction)

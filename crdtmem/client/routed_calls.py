@@ -103,7 +103,7 @@ class RoutedCalls(Router):
     async def send(self, transaction: Transaction, options: WriteOptions, parent: str) -> Committed:
         """Commit at the shard of a transaction's tenant; a policy goes to all that it concerns."""
         placement = (self.map or await self.current_map()).placement
-        transaction.seal(self._first_nodes.limits)
+        transaction.finalize(self._first_nodes.limits)
         require_one_tenant(placement, transaction)
         written = list(written_spaces(transaction.steps))
 

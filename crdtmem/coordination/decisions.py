@@ -49,7 +49,7 @@ class DecisionTicket:
 
 
 PreparedDecision = tuple[DecisionTicket, Transaction]
-"""A decision that is ready to be committed: its ticket and its unsealed transaction."""
+"""A decision that is ready to be committed: its ticket and its unfinalized transaction."""
 
 
 class Decider(ABC):
@@ -107,7 +107,7 @@ class Decider(ABC):
 
     @abstractmethod
     def due(self, state: State, now_us: int) -> list[PreparedDecision]:
-        """Return the decisions to commit now, each as an unsealed transaction."""
+        """Return the decisions to commit now, each as an unfinalized transaction."""
 
     def _has_changes(self, now_us: int) -> bool:
         self._now_us = now_us

@@ -145,7 +145,7 @@ class Reclaimer:
     def due(
         self, state: State, now_us: int
     ) -> tuple[list[tuple[ReclaimTicket, Transaction]], list[Effect]]:
-        """Return the transactions to commit now, which need no seal, and the answers to orders."""
+        """Return the transactions to commit now, without finalizing, and the answers to orders."""
         self._is_due = False
         if self._is_refused:
             self._is_refused, self._paused_until_us = False, now_us + _RETRY_US

@@ -71,7 +71,7 @@ class RightsRequests(Decider):
             self._recheck_at(self._asked.get(place, 0), place)
 
     def due(self, state: State, now_us: int) -> list[PreparedDecision]:
-        """Return the transfers and requests to commit now, each as an unsealed transaction."""
+        """Return the transfers and requests to commit now, each as an unfinalized transaction."""
         made: list[PreparedDecision] = []
         for place in self._take_changed() if self._has_changes(now_us) else ():
             request = next(filter(_is_request, self._values(state, place)), None)

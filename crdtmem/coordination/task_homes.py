@@ -72,6 +72,6 @@ def writes_in_step(step: PutRun | Operation) -> Iterator[tuple[str, str, Any]]:
         yield step.key, step.name, value.value if type(value) is Frozen else value
         return
     for key, value in zip(step.keys, step.values, strict=True):
-        # Sealing refuses other keys.
+        # Finalizing refuses other keys.
         if type(key) is str:
             yield key, "set", value

@@ -162,7 +162,7 @@ class TaskHome(Decider):
         return min([one for one in times if one is not None], default=None)
 
     def due(self, state: State, now_us: int) -> list[PreparedDecision]:
-        """Return the decisions to commit now, each as an unsealed transaction."""
+        """Return the decisions to commit now, each as an unfinalized transaction."""
         if len(self._epoch.settled) != self._evicted:
             self._evicted = len(self._epoch.settled)
             self.recover(state)
@@ -528,7 +528,7 @@ class TaskHome(Decider):
                 expires_at_us = self._now_us + _ANSWERED_US
             if place[1].startswith(REQUEST_PREFIX):
                 transaction.author = max(held, key=lambda entry: entry[2].order)[2].author
-            # Frozen here, the value is not copied again when it is sealed and staged.
+            # Frozen here, the value is not copied again when it is finalized and staged.
             frozen = None if value is None else Frozen(value)
             self._replace(transaction, held, place, frozen, expires_at_us)
         return DecisionTicket(self, tuple(written)), transaction

@@ -26,6 +26,8 @@ def _forwarded(
     """Return a method that calls ``method`` on an attribute of its memory."""
 
     def call(memory: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if "sealed" in kwargs:  # The released name of this argument.
+            kwargs["finalized"] = kwargs.pop("sealed")
         return method(getattr(memory, attribute), *args, **kwargs)
 
     async def awaited(memory: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -42,8 +44,8 @@ class FormerNames:
     durable = _forwarded("local_writes", LocalWrites.durable)
     is_long = _forwarded("local_writes", LocalWrites.is_long)
     put_together = _forwarded("local_writes", LocalWrites.put_together)
-    seal = _forwarded("local_writes", LocalWrites.seal)
-    seal_in_slices = _forwarded("local_writes", LocalWrites.seal_in_slices)
+    seal = _forwarded("local_writes", LocalWrites.finalize)
+    seal_in_slices = _forwarded("local_writes", LocalWrites.finalize_in_slices)
     submit = _forwarded("local_writes", LocalWrites.submit)
     written = _forwarded("local_writes", LocalWrites.written)
     count_among = _forwarded("local_reads", LocalReads.count_among)

@@ -161,8 +161,10 @@ class LocalReads:
         from crdtmem.runtime.move_facts import MoveRun
 
         self._runtime.check_alive()
-        home = self._runtime.engine.replica.names.space(check_space(space, self._memory.limits))
-        run = MoveRun(self._runtime, self._turns, self._memory.admission, home)
+        main_space = self._runtime.engine.replica.names.space(
+            check_space(space, self._memory.limits)
+        )
+        run = MoveRun(self._runtime, self._turns, self._memory.admission, main_space)
         return await (run.count() if dry_run else run.run(self._memory, report))
 
     def stored_name(self, space: SpaceName | None) -> SpaceName | None:

@@ -70,14 +70,14 @@ class LocalWrites:
 
     async def commit(self, transaction: Transaction, options: WriteOptions) -> Committed:
         """Commit a transaction, and wait until it has the durability of ``options``."""
-        self.seal(transaction)
+        self.finalize(transaction)
         if self.is_long(transaction):
-            committed, deadline_us = await self.written(transaction, options, sealed=True)
+            committed, deadline_us = await self.written(transaction, options, finalized=True)
         else:
             # Most writes, without the coroutines that long ones need.
             ticket: asyncio.Future[Committed] = self._runtime.ticket()
             writer = id(asyncio.current_task())
-            deadline_us = self._queue_sealed(
+            deadline_us = self._queue_finalized(
                 ticket, transaction, options.timeout_ms, options.after, writer
             )
             committed = await ticket
@@ -91,43 +91,43 @@ class LocalWrites:
         options: WriteOptions,
         *,
         until_us: int | None = None,
-        sealed: bool = False,
+        finalized: bool = False,
     ) -> tuple[Committed, int]:
         """Commit a transaction on this replica; return the outcome and the deadline of its waits.
 
         Unlike ``commit``, it does not wait for other replicas: see ``durable``. Vectors of new
         facts are committed with them if they are ready in time. A delete that takes several
-        transactions raises ``Overloaded`` after ``until_us``. Pass ``sealed`` after
-        ``seal_in_slices``.
+        transactions raises ``Overloaded`` after ``until_us``. Pass ``finalized`` after
+        ``finalize_in_slices``.
         """
-        if not sealed:
-            self.seal(transaction)
+        if not finalized:
+            self.finalize(transaction)
         if self.is_long(transaction):
             replica = self._runtime.engine.replica
             for table, key in replica.log_orders.needed_by(replica.state, transaction.steps):
                 await self._turns.run(replica.log_orders.ready(table, key))
             if is_long_delete(replica, transaction):
                 await self._await_needs(transaction, options)
-                self.seal(transaction)
+                self.finalize(transaction)
                 committed = await delete_in_parts(self._runtime, transaction, until_us)
                 if committed is not None:
                     return committed, self._runtime.now_us() + options.timeout_ms * 1_000
             # The model adds vectors to the steps, and other names may be in use after a wait.
-            again = partial(self._submit_and_wait, transaction, sealed=False)
+            again = partial(self._submit_and_wait, transaction, finalized=False)
             if self._memory.shared_vectors.wants(transaction):
                 return await self._memory.shared_vectors.write(transaction, options, again)
             return await again(options)
-        return await self._submit_and_wait(transaction, options, sealed=True)
+        return await self._submit_and_wait(transaction, options, finalized=True)
 
     async def _submit_and_wait(
-        self, transaction: Transaction, options: WriteOptions, *, sealed: bool
+        self, transaction: Transaction, options: WriteOptions, *, finalized: bool
     ) -> tuple[Committed, int]:
         ticket: asyncio.Future[Committed] = self._runtime.ticket()
-        deadline_us = self.submit(ticket, transaction, options, sealed=sealed)
+        deadline_us = self.submit(ticket, transaction, options, finalized=finalized)
         return await ticket, deadline_us
 
     def is_long(self, transaction: Transaction) -> bool:
-        """Return quickly whether a sealed transaction takes several turns of the event loop.
+        """Return quickly whether a finalized transaction takes several turns of the event loop.
 
         That is a delete that takes several transactions, the first pop from a long log, or a fact
         that needs a vector.
@@ -154,24 +154,24 @@ class LocalWrites:
         transaction: Transaction,
         options: WriteOptions,
         *,
-        sealed: bool = False,
+        finalized: bool = False,
     ) -> int:
-        """Seal and queue a transaction; ``ticket`` gets the outcome once it is durable here.
+        """Finalize and queue a transaction; ``ticket`` gets the outcome once it is durable here.
 
         A ticket has ``done``, ``set_result`` and ``set_exception``, like a future. Returns the
         deadline of the transaction's waits, in microseconds. Raises the errors that are known at
         once. ``options.durability`` is not awaited: see ``durable``.
         """
-        if sealed:
+        if finalized:
             self._require_writable(transaction)
         else:
-            self.seal(transaction)
-        return self._queue_sealed(ticket, transaction, options.timeout_ms, options.after)
+            self.finalize(transaction)
+        return self._queue_finalized(ticket, transaction, options.timeout_ms, options.after)
 
     def put_together(
         self, ticket: Any, put: Put, timeout_ms: int, answer: Callable[[list[Any], Committed], None]
     ) -> None:
-        """Queue a sealed write, in one group with the other writes of this turn of the loop.
+        """Queue a finalized write, in one group with the other writes of this turn of the loop.
 
         A node uses it for its clients' small writes. Once the group is durable, ``answer`` is
         called with the tickets of all its writes and the outcome; an error is set on ``ticket``.
@@ -197,11 +197,11 @@ class LocalWrites:
             self._runtime.check_open()
             if self._memory.admission is not None:
                 self._memory.admission.require_memory()
-            self._queue_sealed(group, group, group.timeout_ms)
+            self._queue_finalized(group, group, group.timeout_ms)
         except CrdtmemError as error:
             group.set_exception(error)
 
-    def _queue_sealed(
+    def _queue_finalized(
         self,
         ticket: Any,
         transaction: Transaction,
@@ -209,7 +209,7 @@ class LocalWrites:
         context: AnyContext | None = None,
         writer: int = 0,
     ) -> int:
-        """Queue a transaction sealed in this turn of the event loop; return its deadline."""
+        """Queue a transaction finalized in this turn of the event loop; return its deadline."""
         if self._puts is not None:
             self._queue_puts()
         runtime = self._runtime
@@ -230,7 +230,7 @@ class LocalWrites:
         if admission is not None and admission.full and not only_removes(transaction.steps):
             admission.require_memory()
 
-    def seal(self, transaction: Transaction) -> None:
+    def finalize(self, transaction: Transaction) -> None:
         """Check a transaction and copy its values, so that the caller may change its own.
 
         Spaces and keys get the Unicode form in which this replica already holds them. ``commit``
@@ -244,11 +244,11 @@ class LocalWrites:
         names = self._runtime.engine.replica.names
         names.address(transaction)
         self._check_system(transaction)
-        transaction.seal(self._runtime.engine.replica.limits)
-        self._check_sealed(transaction)
+        transaction.finalize(self._runtime.engine.replica.limits)
+        self._check_finalized(transaction)
 
-    def _check_sealed(self, transaction: Transaction) -> None:
-        """Raise the errors of a sealed transaction that are known before it is staged."""
+    def _check_finalized(self, transaction: Transaction) -> None:
+        """Raise the errors of a finalized transaction that are known before it is staged."""
         shard = self._runtime.engine.replica.shard
         if shard is not None:
             require_one_tenant(shard.map.placement, transaction)
@@ -259,7 +259,7 @@ class LocalWrites:
             _require_free(transaction.operation_id)
 
     def _refuse_erased(self, transaction: Transaction) -> None:
-        """Raise ``ConditionFailed`` for a sealed transaction that writes erased data again.
+        """Raise ``ConditionFailed`` for a finalized transaction that writes erased data again.
 
         If the transaction repeats a write of an erased author, it gets that author's pseudonym.
         """
@@ -288,25 +288,26 @@ class LocalWrites:
             elif step.space == ERASURES_SPACE:
                 raise InvalidValue("erasures are recorded by `erase` only", hint="call it")
             elif step.datatype != FACT and type(step.space) is tuple and _is_of_user(step.space):
-                # Sealing admits this empty label, since the replica's own writes of facts have it.
+                # Finalizing admits this empty label, since the replica's own writes of facts have
+                # it.
                 check_space(step.space, self._runtime.engine.replica.limits)
             elif (
                 step.datatype == StreamType.code and type(step) is Operation and step.name == "set"
             ):
                 transaction.steps[index] = _rule_write(step, self._runtime.engine.epoch)
 
-    def seal_in_slices(self, transaction: Transaction) -> Generator[None, None, None]:
-        """Seal a transaction a slice at a time, after its names got the Unicode forms in use.
+    def finalize_in_slices(self, transaction: Transaction) -> Generator[None, None, None]:
+        """Finalize a transaction a slice at a time, after its names got the Unicode forms in use.
 
-        Submit it with ``sealed=True``, unless a step has changed since.
+        Submit it with ``finalized=True``, unless a step has changed since.
         """
         for first in range(0, len(transaction.steps), STEPS_AT_ONCE):
             if first:
                 yield
             self._runtime.engine.replica.names.address(transaction, first, STEPS_AT_ONCE)
         self._check_system(transaction)
-        yield from transaction.seal_in_slices(self._runtime.engine.replica.limits)
-        self._check_sealed(transaction)
+        yield from transaction.finalize_in_slices(self._runtime.engine.replica.limits)
+        self._check_finalized(transaction)
         if is_worth_gathering(transaction):
             yield from gather_in_slices(transaction)
 

@@ -147,7 +147,7 @@ class Retries:
             self._scheduled[_compensation_id(identity)] = copy
 
     def due(self, state: State) -> list[Transaction]:
-        """Return the compensations to write now, not sealed, each of them once.
+        """Return the compensations to write now, not finalized, each of them once.
 
         ``state`` is the published state. The caller passes a compensation that was refused, or
         whose commit failed, to ``reschedule``.

@@ -132,7 +132,7 @@ class Collector:
         limits: Limits = DEFAULT_LIMITS,
         users: UserSpaces | None = None,
     ) -> list[Transaction]:
-        """Check the next ``keys_per_round`` keys; return the transactions to write, not sealed.
+        """Check the next ``keys_per_round`` keys; return the transactions to write, not finalized.
 
         Every member may call this, but only the live member with the lowest id gets transactions.
         A key stays in the queue until nothing can be collected from it, so a transaction that

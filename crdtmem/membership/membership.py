@@ -305,7 +305,7 @@ class Membership:
         transaction = Transaction(author=_AUTHOR)
         for operation in operations:
             transaction.add(operation)
-        transaction.seal(self.replica.limits)
+        transaction.finalize(self.replica.limits)
         return self.replica.submit(None, transaction, now_us, first=True)
 
     def greeted(self, hello: Hello, now_us: int, *, dialled: bool) -> list[Effect]:

@@ -181,7 +181,7 @@ class Rescue:
     def rescue(
         self, lost: LostTransaction, state: State, users: UserSpaces | None = None
     ) -> list[Transaction]:
-        """Return the transactions, not sealed, that repeat a lost one; none if it was rescued.
+        """Return the transactions, not finalized, that repeat a lost one; none if it was rescued.
 
         Write them one after the other, each after the one before is published, and only then rescue
         the next lost transaction, which may supersede entries of this one. If one is answered as a

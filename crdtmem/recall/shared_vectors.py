@@ -106,7 +106,7 @@ class SharedVectors:
         commit: Callable[[WriteOptions], Awaitable[T]],
     ) -> T:
         # Copies the values, because the caller may change its own while the model works.
-        transaction.seal(self._runtime.engine.replica.limits)
+        transaction.finalize(self._runtime.engine.replica.limits)
         began_us, plain = elapsed_us(), [*transaction.steps]
         has_vectors = await self._add_vectors(transaction, options.timeout_ms)
         left_ms = max(options.timeout_ms - (elapsed_us() - began_us) // 1_000, 1)

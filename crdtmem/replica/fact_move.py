@@ -244,7 +244,7 @@ def _live_entries(place: dict[Field, Any], reader: SpaceReader) -> list[tuple[Fi
 
 
 def _of_move(transaction: Transaction) -> Transaction:
-    """Mark a transaction as one of the move. Its operations are internal, so it is not sealed."""
+    """Mark a transaction as one of the move. Its operations are internal, and not finalized."""
     transaction.metadata = OF_MOVE
     transaction.features = frozenset({FACTS_PER_USER})
     return transaction

@@ -1,8 +1,8 @@
 """Finds the stored form of the spaces and keys that callers name.
 
 Composed and decomposed accents are one name to a user: see ``crdt.spelling``. Reads look a name up
-as given, then in its other forms. A local write is addressed before it is sealed, so it reaches the
-name that exists; writes of other replicas keep their form. ASCII names cost one check.
+as given, then in its other forms. A local write is addressed before it is finalized, so it reaches
+the name that exists; writes of other replicas keep their form. ASCII names cost one check.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ class HeldNames:
             if _is_ascii(step):
                 continue
             if not _is_name(step.space) or _repeats(step):
-                # Sealing refuses a malformed name; a repeated write keeps the names of its origin.
+                # Finalizing refuses a malformed name; a repeated write keeps the names of its
+                # origin.
                 continue
             space = self.space(step.space)
             if isinstance(step, PutRun):
@@ -113,7 +114,7 @@ def _is_ascii(step: PutRun | Operation) -> bool:
             step.datatype != FactType.code or not _other_scopes(step.arguments)
         )
     except (AttributeError, TypeError):
-        # Sealing refuses a name that is no text.
+        # Finalizing refuses a name that is no text.
         return False
 
 

@@ -88,7 +88,7 @@ class LongDelete:
     _documents: dict[Path, list[tuple[Field, Slot]]]
 
     def parts(self, *, resumed: bool = False) -> Iterator[Transaction]:
-        """Yield the parts, unsealed; each must be committed before the next is requested.
+        """Yield the parts, unfinalized; each must be committed before the next is requested.
 
         A ``resumed`` delete met its condition before it was interrupted, and has none now.
         """
@@ -188,7 +188,7 @@ def is_long_delete(replica: Replica, transaction: Transaction) -> bool:
 
 
 def _is_address(operation: Operation) -> bool:
-    """Return whether an operation has a valid address; sealing refuses any other."""
+    """Return whether an operation has a valid address; finalizing refuses any other."""
     space = operation.space
     return type(operation.key) is str and type(space) is tuple and set(map(type, space)) == {str}
 
@@ -210,7 +210,7 @@ def _surely_fit(limits: Limits) -> int:
 
 
 def long_delete(replica: Replica, transaction: Transaction) -> LongDelete | None:
-    """Return the delete of a sealed transaction that has to be split, ``None`` for any other."""
+    """Return the delete of a finalized transaction that has to be split, ``None`` for any other."""
     identity = transaction.operation_id
     if identity is not None and replica.operations.find(identity) is not None:
         # An earlier attempt has deleted all; entries written since then stay.

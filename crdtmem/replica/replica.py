@@ -161,7 +161,7 @@ class Replica(ReadSide):
         deadline_us: int = 0,
         first: bool = False,
     ) -> list[Effect]:
-        """Queue a sealed transaction; a ``Reply`` to ``ticket`` answers it.
+        """Queue a finalized transaction; a ``Reply`` to ``ticket`` answers it.
 
         It waits until ``deadline_us`` (0: not at all) for its ``Observed`` and for ``after``, a
         vector that must be joined first. ``first`` puts it at the head of the queue.

@@ -110,7 +110,7 @@ class Shard(NamedTuple):
         )
 
     def refusal(self, transaction: Transaction) -> WrongShard | None:
-        """Return the error for a sealed transaction that writes to another shard's tenant."""
+        """Return the error for a finalized transaction that writes to another shard's tenant."""
         for space, is_policy in written_spaces(transaction.steps):
             if not (self.governs(space) if is_policy else self.owns(space)):
                 return self.wrong_shard(space)
@@ -144,7 +144,7 @@ def written_spaces(steps: Iterable[PutRun | Operation]) -> Iterator[tuple[SpaceN
 
 
 def require_one_tenant(placement: Placement, transaction: Transaction) -> None:
-    """Raise ``InvalidValue`` if a sealed transaction writes to two tenants, even of one shard.
+    """Raise ``InvalidValue`` if a finalized transaction writes to two tenants, even of one shard.
 
     A program that did so would break at the split that parts them.
     """

@@ -1,13 +1,13 @@
 """Defines transactions, and checks and encodes them before they are queued.
 
 A transaction is a list of steps, which are applied together or not at all. A ``PutRun`` is a column
-of plain register writes in one space. Its values are frozen and packed in bulk when it is sealed,
-so staging it cannot fail. Any other write is an ``Operation`` on a datatype, evaluated when the
-transaction is staged.
+of plain register writes in one space. Its values are frozen and packed in bulk when it is
+finalized, so staging it cannot fail. Any other write is an ``Operation`` on a datatype, evaluated
+when the transaction is staged.
 
-Sealing raises an error for everything that can be checked without the state. It copies the values,
-so later changes by the caller have no effect. A sealed transaction is within the limits on keys,
-values, deltas and bytes.
+Finalizing raises an error for everything that can be checked without the state. It copies the
+values, so later changes by the caller have no effect. A finalized transaction is within the limits
+on keys, values, deltas and bytes.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ _TOTAL_BYTES: Final = 24
 """The most bytes of one running total."""
 
 _SUPERSEDED_BYTES: Final = 12
-"""The most bytes that a superseded dot adds to a write; their number is unknown when sealing."""
+"""The most bytes that a superseded dot adds to a write; their number is unknown when finalizing."""
 
 
 def check_space(labels: Iterable[str], limits: Limits) -> SpaceName:
@@ -267,7 +267,7 @@ class PutRun:
         # The id and the length of the list of values that ``packed_values`` encodes.
         self._frozen = (0, 0)
 
-    def is_slow_to_seal(self) -> bool:
+    def is_slow_to_finalize(self) -> bool:
         """Return whether received values are not frozen yet, and freezing them takes long."""
         return (
             len(self.packed_values) > _QUICKLY_FROZEN_BYTES
@@ -276,24 +276,24 @@ class PutRun:
         )
 
     def freeze(self) -> None:
-        """Freeze and encode the values before ``seal``. Can run on any thread."""
+        """Freeze and encode the values before ``finalize``. Can run on any thread."""
         self.packed_values = packed = canonical(self.values)
         self.values = list(packed.values)
         self._frozen = id(self.values), len(self.values)
 
     def take_packed(self, keys: list[str], packed_keys: bytes) -> None:
-        """Set keys that were received in their canonical encoding; ``seal`` will use it."""
+        """Set keys that were received in their canonical encoding; ``finalize`` will use it."""
         self.keys = keys
         self.packed_keys = packed_keys
         self._packed_count = len(keys)
 
     def rename(self, keys: list[str]) -> None:
-        """Replace the keys; ``seal`` will encode them."""
+        """Replace the keys; ``finalize`` will encode them."""
         if keys != self.keys:
             self.keys = keys
             self._packed_count = 0
 
-    def seal(self, limits: Limits) -> int:
+    def finalize(self, limits: Limits) -> int:
         """Check and pack both columns; returns their size in bytes."""
         values, keys = self.values, self.keys
         if len(keys) == len(values) == 1 and not self._frozen[1]:
@@ -306,7 +306,7 @@ class PutRun:
                 size = len(self.packed_keys) + len(self.packed_values)
                 if size <= limits.key_bytes and size <= limits.value_bytes:
                     return size + _SUPERSEDED_BYTES
-        self._seal_keys(limits)
+        self._finalize_keys(limits)
         keys = self.keys
         if self._frozen != (id(values), len(values)):
             if not _PLAIN.issuperset(map(type, values)):
@@ -319,7 +319,7 @@ class PutRun:
                 check_value_size(key, value, limits)
         return len(self.packed_keys) + len(self.packed_values) + _SUPERSEDED_BYTES * len(keys)
 
-    def _seal_keys(self, limits: Limits) -> None:
+    def _finalize_keys(self, limits: Limits) -> None:
         keys = self.keys
         if set(map(type, keys)) != _STR_ONLY or "" in keys:
             keys = self.keys = [check_label(key, "key", limits.key_bytes) for key in keys]
@@ -339,9 +339,9 @@ class CountRun(PutRun):
 
     __slots__ = ()
 
-    def seal(self, limits: Limits) -> int:
+    def finalize(self, limits: Limits) -> int:
         """Check the keys and amounts; returns the approximate size of the totals in bytes."""
-        self._seal_keys(limits)
+        self._finalize_keys(limits)
         size = len(self.packed_keys) + (_TOTAL_BYTES + _SUPERSEDED_BYTES) * len(self.keys)
         if set(map(type, self.values)) != _INT_ONLY:
             self.values = [plain(value) for value in self.values]
@@ -423,9 +423,9 @@ class Transaction:
     """A list of steps that become visible together on every replica, with one clock stamp.
 
     Every entry carries ``author`` and ``trust``. With an ``operation_id``, random bytes of the
-    client, a repeated transaction counts once. Sealing sets ``features``, those that every member
-    needs to read the transaction (see ``crdt.features``), and ``is_short``: such a transaction has
-    few deltas, and needs no preparation before it is staged.
+    client, a repeated transaction counts once. Finalizing sets ``features``, those that every
+    member needs to read the transaction (see ``crdt.features``), and ``is_short``: such a
+    transaction has few deltas, and needs no preparation before it is staged.
     """
 
     members = 1
@@ -552,7 +552,7 @@ class Transaction:
         own = [result for step, result in pairs if step.options is not _IMPLIED]
         return replace(committed, results=own)
 
-    def seal(self, limits: Limits) -> Transaction:
+    def finalize(self, limits: Limits) -> Transaction:
         """Check everything that can be checked without the state; returns the transaction.
 
         Raises ``InvalidValue`` or ``LimitExceeded``.
@@ -560,37 +560,43 @@ class Transaction:
         if len(self.steps) == 1:
             step = self.steps[0]
             if not isinstance(step, PutRun) or step.keys:
-                return self._seal_only_step(step, limits)
-        checked = self._begin_seal(limits)
-        self._seal_steps(limits, 0, len(self.steps), checked)
-        return self._end_seal(limits)
+                return self._finalize_only_step(step, limits)
+        checked = self._begin_finalize(limits)
+        self._finalize_steps(limits, 0, len(self.steps), checked)
+        return self._end_finalize(limits)
 
-    def _seal_only_step(self, step: PutRun | Operation, limits: Limits) -> Transaction:
-        """Seal a transaction of one step, in half the time."""
+    def _finalize_only_step(self, step: PutRun | Operation, limits: Limits) -> Transaction:
+        """Finalize a transaction of one step, in half the time."""
         self._check_shared(limits)
         _require_space(step.space, limits)
         self.features, self.gathered = _NO_FEATURES, None
         if isinstance(step, PutRun):
-            self.size, self.weight = _sealed_run_bytes(step, limits), len(step.keys)
+            self.size, self.weight = _finalized_run_bytes(step, limits), len(step.keys)
             self.is_short = True
-            return self._end_seal(limits)
-        sealed = _sealed_operation(step, limits)
-        if sealed.name == "set" and is_unmarked_summary(sealed.key, sealed.arguments):
-            sealed = with_added_subjects(sealed, [MANY_SUBJECTS, *self.metadata.get(SUBJECTS, ())])
-        self.steps, self.size, self.weight = [sealed], 0, 1
-        self.is_short = sealed.name not in _NEEDING_PREPARATION
-        self.features = _features_of(sealed)
+            return self._end_finalize(limits)
+        finalized = _finalized_operation(step, limits)
+        if finalized.name == "set" and is_unmarked_summary(finalized.key, finalized.arguments):
+            finalized = with_added_subjects(
+                finalized, [MANY_SUBJECTS, *self.metadata.get(SUBJECTS, ())]
+            )
+        self.steps, self.size, self.weight = [finalized], 0, 1
+        self.is_short = finalized.name not in _NEEDING_PREPARATION
+        self.features = _features_of(finalized)
         return self
 
-    def seal_in_slices(self, limits: Limits) -> Generator[None, None, Transaction]:
-        """Seal the transaction like ``seal``, in slices; no step may be added meanwhile."""
-        checked = self._begin_seal(limits)
+    def finalize_in_slices(self, limits: Limits) -> Generator[None, None, Transaction]:
+        """Finalize the transaction like ``finalize``, in slices; no step may be added meanwhile."""
+        checked = self._begin_finalize(limits)
         for first in range(0, len(self.steps), STEPS_AT_ONCE):
-            checked = self._seal_steps(limits, first, first + STEPS_AT_ONCE, checked)
+            checked = self._finalize_steps(limits, first, first + STEPS_AT_ONCE, checked)
             yield
-        return self._end_seal(limits)
+        return self._end_finalize(limits)
 
-    def _begin_seal(self, limits: Limits) -> object:
+    # The names that releases have.
+    seal = finalize
+    seal_in_slices = finalize_in_slices
+
+    def _begin_finalize(self, limits: Limits) -> object:
         self._check_shared(limits)
         self.size = self.weight = 0
         self.is_short = True
@@ -599,24 +605,24 @@ class Transaction:
         self.steps = [s for s in self.steps if not isinstance(s, PutRun) or s.keys]
         return _UNCHECKED
 
-    def _seal_steps(self, limits: Limits, first: int, end: int, checked: object) -> object:
-        """Seal some steps; ``checked`` and the result are the space that was checked last."""
+    def _finalize_steps(self, limits: Limits, first: int, end: int, checked: object) -> object:
+        """Finalize some steps; ``checked`` and the result are the space that was checked last."""
         for index in range(first, min(end, len(self.steps))):
             step = self.steps[index]
             if step.space is not checked:
                 _require_space(step.space, limits)
                 checked = step.space
             if isinstance(step, PutRun):
-                self.size += _sealed_run_bytes(step, limits)
+                self.size += _finalized_run_bytes(step, limits)
                 self.weight += len(step.keys)
             else:
-                sealed = self.steps[index] = _sealed_operation(step, limits)
+                finalized = self.steps[index] = _finalized_operation(step, limits)
                 self.weight += 1
-                self.is_short &= sealed.name not in _NEEDING_PREPARATION
-                self.features |= _features_of(sealed)
+                self.is_short &= finalized.name not in _NEEDING_PREPARATION
+                self.features |= _features_of(finalized)
         return checked
 
-    def _end_seal(self, limits: Limits) -> Transaction:
+    def _end_finalize(self, limits: Limits) -> Transaction:
         if self.weight > limits.batch_deltas or self.size > limits.batch_bytes:
             raise LimitExceeded(
                 f"a transaction of {self.weight} operations and {self.size} bytes; the limits are "
@@ -630,7 +636,7 @@ class Transaction:
         return self
 
     def _check_shared(self, limits: Limits) -> None:
-        """Check author, trust, operation id and metadata. Raises the errors of ``seal``."""
+        """Check author, trust, operation id and metadata. Raises the errors of ``finalize``."""
         if self.author != "":
             self.author = check_label(self.author, "name of an author", limits.key_bytes)
         if type(self.trust) is not int or self.trust not in TRUST_RANGE:
@@ -647,7 +653,7 @@ class Transaction:
                 hint="draw 16 random bytes once per operation, and keep them for its retries",
             )
         if self.metadata:
-            self.metadata = _sealed_metadata(self.metadata, limits)
+            self.metadata = _finalized_metadata(self.metadata, limits)
             if SUBJECTS in self.metadata:
                 self._keep_subjects_off_lasting_steps()
 
@@ -711,7 +717,7 @@ def _exact_place(operation: Operation) -> tuple[SpaceName, int, str] | None:
     """Return the address of an operation, ``None`` if other names may stand for the same key."""
     space, key = operation.space, operation.key
     if type(space) is not tuple or not _STR_ONLY.issuperset(map(type, (*space, key))):
-        # Sealing refuses the name, or converts it.
+        # Finalizing refuses the name, or converts it.
         return None
     return (space, operation.datatype, key) if "".join((*space, key)).isascii() else None
 
@@ -728,14 +734,14 @@ def _require_space(space: object, limits: Limits) -> None:
         check_space(space, limits)
 
 
-def _sealed_run_bytes(run: PutRun, limits: Limits) -> int:
-    """Seal a run; returns its approximate size in bytes."""
+def _finalized_run_bytes(run: PutRun, limits: Limits) -> int:
+    """Finalize a run; returns its approximate size in bytes."""
     if run.datatype not in (REGISTERS if type(run) is PutRun else _COUNT_DATATYPES):
         raise InvalidValue("a run writes registers, or counts counters up")
-    return run.seal(limits)
+    return run.finalize(limits)
 
 
-def _sealed_operation(operation: Operation, limits: Limits) -> Operation:
+def _finalized_operation(operation: Operation, limits: Limits) -> Operation:
     """Check an operation; returns it with copies of all arguments that the caller could change."""
     key = operation.key
     if not (type(key) is str and key.isascii() and 0 < len(key) <= limits.key_bytes):
@@ -746,7 +752,7 @@ def _sealed_operation(operation: Operation, limits: Limits) -> Operation:
             hint=f"there are {', '.join(DATATYPES)}",
         )
     if operation.name.startswith("_"):
-        # Operations with an underscore are internal; a replica submits them unsealed.
+        # Operations with an underscore are internal; a replica submits them unfinalized.
         raise UnknownName(
             f"no operation is called {operation.name!r:.80}",
             hint="the operations of each datatype are the methods of its handle",
@@ -761,21 +767,25 @@ def _sealed_operation(operation: Operation, limits: Limits) -> Operation:
                 hint="give a whole number of microseconds since 1970",
             )
         if options.metadata:
-            sealed = _sealed_metadata(options.metadata, limits)
+            finalized = _finalized_metadata(options.metadata, limits)
             options = Options(
-                options.observed, options.conditional, options.expires_at_us, sealed, options.vector
+                options.observed,
+                options.conditional,
+                options.expires_at_us,
+                finalized,
+                options.vector,
             )
     arguments = operation.arguments
     if not SCALARS.issuperset(map(type, arguments)):
         arguments = tuple([_private_copy(argument) for argument in arguments])
     elif options is operation.options and key is operation.key:
         return operation
-    # ``replace`` takes three times as long, and every operation is sealed.
+    # ``replace`` takes three times as long, and every operation is finalized.
     space, datatype, name = operation.space, operation.datatype, operation.name
     return Operation(space, datatype, key, name, arguments, options)
 
 
-def _sealed_metadata(metadata: Metadata, limits: Limits) -> Metadata:
+def _finalized_metadata(metadata: Metadata, limits: Limits) -> Metadata:
     frozen: Metadata = freeze(metadata)
     if type(frozen) is not dict or not _RESERVED_METADATA.isdisjoint(frozen):
         raise InvalidValue(

@@ -51,7 +51,8 @@ def needs_in_slices(transaction: Transaction) -> Generator[None, None, VersionVe
 class TransactionQueue(deque[Pending]):
     """Transactions in the order of their staging.
 
-    ``size`` is the sum of their sealed sizes, ``members`` their number: a ``PutGroup`` has several.
+    ``size`` is the sum of their finalized sizes, ``members`` their number: a ``PutGroup`` has
+    several.
     """
 
     __slots__ = ("members", "size")
@@ -98,7 +99,7 @@ class TransactionQueue(deque[Pending]):
 
 
 class WaitingRoom:
-    """Parked transactions and waiting readers; ``size`` is the sealed size of the transactions."""
+    """Parked transactions and waiting readers; ``size`` sums the sizes of the transactions."""
 
     def __init__(self) -> None:
         self.size = 0

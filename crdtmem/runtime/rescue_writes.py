@@ -317,7 +317,7 @@ async def _commit(runtime: Runtime, transaction: Transaction) -> Committed:
     runtime.check_open()
     engine = runtime.engine
     ticket: asyncio.Future[Committed] = runtime.ticket()
-    transaction.seal(engine.limits)
+    transaction.finalize(engine.limits)
     now = runtime.now_us()
     deadline_us = now + int(_COMMIT_S * 1e6)
     runtime.apply(engine.submit(ticket, transaction, now, deadline_us=deadline_us))

@@ -28,7 +28,7 @@ def _set(node: EngineNode, space: Any, key: str, value: Any, *about: str) -> obj
     """Queue the write of a register; return its ticket."""
     transaction, ticket = Transaction(metadata={SUBJECTS: about} if about else {}), object()
     transaction.add(Operation(space, 1, key, "set", (value,)))
-    node.run(node.engine.submit(ticket, transaction.seal(DEFAULT_LIMITS), node.world.now_us))
+    node.run(node.engine.submit(ticket, transaction.finalize(DEFAULT_LIMITS), node.world.now_us))
     return ticket
 
 

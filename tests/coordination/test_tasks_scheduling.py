@@ -321,7 +321,7 @@ def test_replica_that_retires_with_a_queued_decision_answers_only_callers() -> N
     _claim(home, for_ms=1_000)
     engine, transaction = home.engine, Transaction()
     transaction.add(Operation(SPACE, 1, "k", "set", (1,)))
-    engine.submit("caller", transaction.seal(DEFAULT_LIMITS), world.now_us)
+    engine.submit("caller", transaction.finalize(DEFAULT_LIMITS), world.now_us)
     engine.handle_timeout(world.now_us + 2_000_000)
     assert engine.replica.queues()["transactions"] == 2
     effects = engine.membership.retire("evicted", {})

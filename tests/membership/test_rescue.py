@@ -119,7 +119,7 @@ def rescue_all(successor: Node, rescue: Rescue) -> int:
     written = 0
     for lost in rescue.transactions:
         for transaction in rescue.rescue(lost, successor.replica.state):
-            written += not successor.commit(transaction.seal(DEFAULT_LIMITS)).repeated
+            written += not successor.commit(transaction.finalize(DEFAULT_LIMITS)).repeated
     return written
 
 
@@ -202,7 +202,7 @@ def test_listing_shows_state_of_each_lost_write() -> None:
         ("register", "m", "a/b", 2, "", "lost"),
     ]
     (only,) = rescue.rescue(rescue.transactions[0], d.replica.state)
-    d.commit(only.seal(DEFAULT_LIMITS))
+    d.commit(only.finalize(DEFAULT_LIMITS))
     assert [w.state for w in rescue.listing(d.replica.state)] == ["rescued", "lost"]
     assert is_rescued(d.replica.state, pack_dot(c.id, 1))
     held = d.replica.state.find(("notes",), 1)
@@ -299,7 +299,7 @@ def test_large_transaction_is_rescued_in_parts() -> None:
     count = 2 * PART_DELTAS + 1
     for index in range(count):
         transaction.put(("notes",), 1, f"k{index}", index)
-    c.commit(transaction.seal(DEFAULT_LIMITS))
+    c.commit(transaction.finalize(DEFAULT_LIMITS))
     rescue = lose(cluster)
     d = rejoin(cluster, c)
     assert rescue_all(d, rescue) == 3
@@ -316,7 +316,7 @@ def test_refused_operation_leaves_no_rescue_mark() -> None:
     (transaction,) = rescue.rescue(rescue.transactions[0], d.replica.state)
     transaction.add(Operation(("notes",), 1, "r", "set", (object(),)))
     with pytest.raises(LocalError):
-        d.commit(transaction.seal(DEFAULT_LIMITS))
+        d.commit(transaction.finalize(DEFAULT_LIMITS))
     assert not is_rescued(d.replica.state, pack_dot(c.id, 1))
 
 

@@ -173,7 +173,7 @@ def test_origin_keeps_metadata_in_encoded_order() -> None:
     options = Options(expires_at_us=NOW_US + 1, metadata={"v": "seen", "c": 0.5})
     for key, chosen in (("plain", None), ("more", options)):
         transaction.add(Operation(("s",), 1, key, "set", (key,), chosen))
-    transaction.seal(engine.limits)
+    transaction.finalize(engine.limits)
     engine.submit(None, transaction, NOW_US)
     (persist,) = engine.advance(NOW_US)
     assert isinstance(persist, Persist)
@@ -330,7 +330,7 @@ def test_replicated_policy_with_unknown_resolver_is_kept() -> None:
             transaction = Transaction()
             value = _LATER.as_stored()
             transaction.add(Operation(SYSTEM_SPACE, code, policy_key(("team",)), "set", (value,)))
-            transaction.seal(memory.limits)
+            transaction.finalize(memory.limits)
             ticket = memory.runtime.ticket()
             now = memory.runtime.now_us()
             memory.runtime.queued(memory.engine.submit(ticket, transaction, now))

@@ -168,7 +168,7 @@ async def _end_of(facts: Facts, fact_id: str, monkeypatch: pytest.MonkeyPatch) -
 def _write(node: Node, trust: int, name: str, *arguments: Any) -> None:
     transaction = Transaction(author=f"of trust {trust}", trust=trust)
     transaction.add(act("fact", "f", name, *arguments))
-    node.commit(transaction.seal(DEFAULT_LIMITS))
+    node.commit(transaction.finalize(DEFAULT_LIMITS))
 
 
 def _held(node: Node) -> list[int]:

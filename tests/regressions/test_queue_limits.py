@@ -43,7 +43,7 @@ def fill(node: KernelNode, size: int, **more: Any) -> int:
     """Submit transactions of one value of that size until one is refused; return how many fit."""
     taken = 0
     while True:
-        transaction = puts({f"k{taken}": "v" * size}).seal(node.replica.limits)
+        transaction = puts({f"k{taken}": "v" * size}).finalize(node.replica.limits)
         effects = node.replica.submit(object(), transaction, NOW_US, **more)
         # What waits asks to be looked at again at its deadline; it has been taken.
         if any(type(effect) is not SetTimer for effect in effects):
@@ -85,7 +85,7 @@ def test_full_queue_accepts_transactions_of_the_replica_itself() -> None:
     """A replica with a full queue refused its own promises, and never repeated them."""
     node = KernelNode(limits=SMALL)
     fill(node, 950)
-    promise = puts({"promise": "kept"}).seal(SMALL)
+    promise = puts({"promise": "kept"}).finalize(SMALL)
     assert node.replica.submit(None, promise, NOW_US, first=True) == []
     node.run()
     assert node.value("promise") == "kept"

@@ -19,7 +19,7 @@ def rescue_all(successor: Node, evicted: Node) -> int:
     written = 0
     for lost in rescue.transactions:
         for transaction in rescue.rescue(lost, successor.replica.state):
-            written += not successor.commit(transaction.seal(DEFAULT_LIMITS)).repeated
+            written += not successor.commit(transaction.finalize(DEFAULT_LIMITS)).repeated
     return written
 
 
@@ -156,7 +156,7 @@ def test_lost_write_is_rescued_by_first_successor_that_holds_it() -> None:
     for lost in rescue.transactions:
         owner = copy if lost.last <= seen else original
         for transaction in rescue.rescue(lost, owner.replica.state):
-            owner.commit(transaction.seal(DEFAULT_LIMITS))
+            owner.commit(transaction.finalize(DEFAULT_LIMITS))
         cluster.sync("abde")
     assert cluster["b"].value("log", "l") == ["shared", "in both", "in the original alone"]
 
@@ -169,7 +169,7 @@ def test_write_held_by_copy_and_original_is_rescued_once() -> None:
     for holder in (copy, original):
         for lost in rescue.transactions:
             for transaction in rescue.rescue(lost, holder.replica.state):
-                holder.commit(transaction.seal(DEFAULT_LIMITS))
+                holder.commit(transaction.finalize(DEFAULT_LIMITS))
     cluster.sync("abde")
     cluster.sync("abde")
     lines = cluster["b"].value("log", "l")

@@ -214,11 +214,11 @@ def test_refusals_of_prolongation() -> None:
 def test_prolongation_needs_feature_of_all_members() -> None:
     transaction = Transaction()
     transaction.add(operation("register", "k", "prolong", NOW_US))
-    assert transaction.seal(DEFAULT_LIMITS).features == {PROLONGING}
+    assert transaction.finalize(DEFAULT_LIMITS).features == {PROLONGING}
     transaction = Transaction()
     options = {"expires_at_us": NOW_US, "whole_key": True}
     transaction.add(operation("log", "k", "append", 1, **options))
-    assert transaction.seal(DEFAULT_LIMITS).features == {PROLONGING}
+    assert transaction.finalize(DEFAULT_LIMITS).features == {PROLONGING}
 
 
 def test_state_with_prolongation_needs_its_feature() -> None:

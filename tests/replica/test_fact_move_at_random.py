@@ -92,7 +92,7 @@ class _Trial:
     def commit(self, node: EngineNode, operation: Operation, author: str = "") -> Committed:
         transaction = Transaction(author=author)
         transaction.add(operation)
-        ticket = _Ticket.of(transaction.seal(node.limits))
+        ticket = _Ticket.of(transaction.finalize(node.limits))
         node.run(node.engine.submit(ticket, transaction, self.world.now_us))
         self.world.until(lambda: ticket in node.replies, "an answer")
         reply = node.replies.pop(ticket)

@@ -231,7 +231,7 @@ def test_batches_stay_within_limits_for_any_sizes_of_transactions() -> None:
 def test_full_queue_refuses_transactions() -> None:
     node = KernelNode(limits=replace(DEFAULT_LIMITS, queue_transactions=20))
     replica = node.replica
-    transaction = puts({"a": 1}).seal(replica.limits)
+    transaction = puts({"a": 1}).finalize(replica.limits)
     effects: list[Any] = []
     while not effects:
         effects = replica.submit(object(), transaction, NOW_US)

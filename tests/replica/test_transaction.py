@@ -1,4 +1,4 @@
-"""Tests how sealing checks, copies and measures a transaction."""
+"""Tests how finalizing checks, copies and measures a transaction."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_consecutive_writes_to_one_space_form_one_run() -> None:
     transaction.add(operation("counter", "n", "increment"))
     transaction.put(other, REGISTER, "d", 1)
     transaction.put(tuple(other), REGISTER, "e", 1)
-    transaction.seal(DEFAULT_LIMITS)
+    transaction.finalize(DEFAULT_LIMITS)
     shapes = [
         getattr(step, "keys", None) or getattr(step, "key", None) for step in transaction.steps
     ]
@@ -44,8 +44,8 @@ def test_consecutive_writes_to_one_space_form_one_run() -> None:
     assert transaction.weight == 6
 
 
-def test_sealed_run_has_the_encoding_of_the_batch() -> None:
-    transaction = puts({"a": 1, "b": [1, {"z": None, "y": 2.5}]}).seal(DEFAULT_LIMITS)
+def test_finalized_run_has_the_encoding_of_the_batch() -> None:
+    transaction = puts({"a": 1, "b": [1, {"z": None, "y": 2.5}]}).finalize(DEFAULT_LIMITS)
     run: Any = transaction.steps[0]
     assert unpack(run.packed_keys) == ("a", "b")
     assert unpack(run.packed_values) == (1, (1, {"y": 2.5, "z": None}))
@@ -55,7 +55,7 @@ def test_sealed_run_has_the_encoding_of_the_batch() -> None:
 def test_empty_run_is_dropped() -> None:
     transaction = Transaction()
     transaction.run(SPACE, REGISTER)
-    assert transaction.seal(DEFAULT_LIMITS).steps == []
+    assert transaction.finalize(DEFAULT_LIMITS).steps == []
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,9 @@ def test_empty_run_is_dropped() -> None:
 )
 def test_invalid_key_is_refused(items: Any) -> None:
     with pytest.raises((InvalidValue, LimitExceeded)):
-        puts(items).seal(DEFAULT_LIMITS)
+        puts(items).finalize(DEFAULT_LIMITS)
     with pytest.raises((InvalidValue, LimitExceeded)):
-        of(operation("register", next(iter(items)), "set", 1)).seal(DEFAULT_LIMITS)
+        of(operation("register", next(iter(items)), "set", 1)).finalize(DEFAULT_LIMITS)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_invalid_key_is_refused(items: Any) -> None:
 )
 def test_invalid_value_is_refused_and_nothing_is_staged(value: Any) -> None:
     with pytest.raises(InvalidValue):
-        puts({"a": 1, "b": value}).seal(DEFAULT_LIMITS)
+        puts({"a": 1, "b": value}).finalize(DEFAULT_LIMITS)
     node = KernelNode()
     with pytest.raises(InvalidValue):
         node.commit(operation("register", "a", "set", 1), operation("register", "b", "set", value))
@@ -87,9 +87,9 @@ def test_invalid_value_is_refused_and_nothing_is_staged(value: Any) -> None:
 @pytest.mark.parametrize("space", ["notes", ["notes"], (), ("",), ("a",) * 9, (1,), None])
 def test_invalid_space_is_refused_before_staging(space: Any) -> None:
     with pytest.raises(InvalidValue):
-        puts({"a": 1}, space=space).seal(DEFAULT_LIMITS)
+        puts({"a": 1}, space=space).finalize(DEFAULT_LIMITS)
     with pytest.raises(InvalidValue):
-        of(operation("register", "a", "set", 1, space=space)).seal(DEFAULT_LIMITS)
+        of(operation("register", "a", "set", 1, space=space)).finalize(DEFAULT_LIMITS)
 
 
 def test_space_name_may_be_text_or_list_of_labels() -> None:
@@ -122,16 +122,18 @@ def test_space_name_may_be_text_or_list_of_labels() -> None:
 def test_invalid_author_trust_and_metadata_are_refused(shared: dict[str, Any]) -> None:
     """Else it would be durable here, and refused by everyone who decodes it, this node included."""
     with pytest.raises((InvalidValue, LimitExceeded)):
-        puts({"a": 1}, **shared).seal(DEFAULT_LIMITS)
+        puts({"a": 1}, **shared).finalize(DEFAULT_LIMITS)
     if "metadata" in shared:
         with pytest.raises((InvalidValue, LimitExceeded)):
-            of(operation("register", "a", "set", 1, **shared)).seal(DEFAULT_LIMITS)
+            of(operation("register", "a", "set", 1, **shared)).finalize(DEFAULT_LIMITS)
 
 
 @pytest.mark.parametrize("expires_at_us", [1.5, "soon", -1, 1 << 63, True], ids=repr)
 def test_expiry_that_is_no_whole_number_is_refused(expires_at_us: Any) -> None:
     with pytest.raises(InvalidValue):
-        of(operation("register", "a", "set", 1, expires_at_us=expires_at_us)).seal(DEFAULT_LIMITS)
+        of(operation("register", "a", "set", 1, expires_at_us=expires_at_us)).finalize(
+            DEFAULT_LIMITS
+        )
 
 
 def test_unknown_datatypes_and_private_operations_are_refused() -> None:
@@ -141,14 +143,14 @@ def test_unknown_datatypes_and_private_operations_are_refused() -> None:
         operation("register", "k", "_collect", (1,)),
     ):
         with pytest.raises(UnknownName):
-            of(step).seal(DEFAULT_LIMITS)
+            of(step).finalize(DEFAULT_LIMITS)
     run = Transaction()
     run.put(SPACE, DATATYPES["counter"].code, "k", 1)
     with pytest.raises(InvalidValue):
-        run.seal(DEFAULT_LIMITS)
+        run.finalize(DEFAULT_LIMITS)
 
 
-def test_values_changed_by_caller_after_sealing_are_not_stored() -> None:
+def test_values_changed_by_caller_after_finalizing_are_not_stored() -> None:
     value: dict[str, Any] = {"list": [1, 2]}
     metadata = {"s": ["subject"]}
     transaction = puts({"put": value})
@@ -186,7 +188,7 @@ def test_values_changed_by_reader_do_not_change_the_state() -> None:
 
 
 def test_runs_above_limits_are_refused() -> None:
-    assert puts({f"k{n}": n for n in range(5)}).seal(TINY).weight == 5
+    assert puts({f"k{n}": n for n in range(5)}).finalize(TINY).weight == 5
     for items in (
         {f"k{n}": n for n in range(6)},
         {"k": "v" * 100},
@@ -194,7 +196,7 @@ def test_runs_above_limits_are_refused() -> None:
         {f"k{n}": "v" * 60 for n in range(5)},
     ):
         with pytest.raises(LimitExceeded):
-            puts(items).seal(replace(TINY, batch_bytes=300))
+            puts(items).finalize(replace(TINY, batch_bytes=300))
 
 
 @pytest.mark.parametrize(

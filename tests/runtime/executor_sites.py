@@ -223,7 +223,7 @@ class Site(ABC):
         executor = self.executor
         transaction = Transaction()
         transaction.put(SPACE, REGISTER, key, value)
-        transaction.seal(self.engine.limits)
+        transaction.finalize(self.engine.limits)
         now_us = executor.now_us()
         until_us = now_us + within_us if within_us else 0
         self.enter(

@@ -178,7 +178,7 @@ def test_repeated_store_failures_lengthen_pause_before_reopening(on: On) -> None
         # What a replica asks of itself is asked again whenever the store seems to be mended.
         transaction = Transaction()
         transaction.put(SPACE, REGISTER, "own", 1)
-        transaction.seal(site.engine.limits)
+        transaction.finalize(site.engine.limits)
         site.enter(
             lambda: executor.attempt(lambda: executor.engine.submit(None, transaction, began_us))
         )

@@ -172,7 +172,7 @@ class EngineNode:
         """Queue one operation; returns its ticket."""
         transaction = Transaction(operation_id=retry, trust=trust)
         transaction.add(Operation(SPACE, DATATYPES[datatype].code, key, name, arguments))
-        transaction.seal(DEFAULT_LIMITS)
+        transaction.finalize(DEFAULT_LIMITS)
         ticket = next(self._tickets)
         now_us = self.world.now_us
         self.run(

@@ -86,7 +86,7 @@ class KernelNode:
     def submit(self, transaction: Transaction, **more: Any) -> int:
         """Queue a transaction; returns its ticket."""
         ticket = next(self._tickets)
-        transaction.seal(self.replica.limits)
+        transaction.finalize(self.replica.limits)
         self.apply(self.replica.submit(ticket, transaction, self.now_us, **more))
         return ticket
 

@@ -75,7 +75,7 @@ class Node:
         transaction = Transaction(author=author, trust=trust, operation_id=retry)
         for operation in operations:
             transaction.add(operation)
-        return self.commit(transaction.seal(DEFAULT_LIMITS)).first
+        return self.commit(transaction.finalize(DEFAULT_LIMITS)).first
 
     def commit(self, transaction: Transaction) -> Committed:
         """Write a sealed transaction and return its outcome; raises the error that refused it."""
@@ -115,7 +115,7 @@ class Node:
                 self.epoch.refresh(self.replica.state)
                 self.evictions.refresh(self.replica.state)
             for transaction in self.retries.due(self.replica.state):
-                self._queue(transaction.seal(DEFAULT_LIMITS))
+                self._queue(transaction.finalize(DEFAULT_LIMITS))
             self._react()
         return seen
 

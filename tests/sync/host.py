@@ -244,7 +244,7 @@ class SyncNode:
 
     def submit(self, transaction: Transaction) -> int:
         ticket = next(self._tickets)
-        transaction.seal(self.limits)
+        transaction.finalize(self.limits)
         self.run(self.replica.submit(ticket, transaction, self.now_us))
         return ticket
 

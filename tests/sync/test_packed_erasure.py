@@ -18,7 +18,7 @@ def write(
     node: EngineNode, transaction: Transaction, space: tuple[str, ...], key: str, value: object
 ) -> None:
     transaction.put(space, REGISTER, key, value)
-    node.run(node.engine.submit(object(), transaction.seal(DEFAULT_LIMITS), node.world.now_us))
+    node.run(node.engine.submit(object(), transaction.finalize(DEFAULT_LIMITS), node.world.now_us))
     node.world.spend(0.1)
 
 

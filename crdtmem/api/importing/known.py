@@ -207,7 +207,7 @@ class ImportPlanner:
         self._contents = ContentDigests()
 
     async def plan(self, events: list[ImportEvent]) -> PlannedPart:
-        """Return the sealed transactions that write the new events.
+        """Return the finalized transactions that write the new events.
 
         Raises the error of an event, with its position; then no event counts as planned.
         """
@@ -337,7 +337,7 @@ class ImportPlanner:
                     continue
                 counted = await self._count(row, is_known=known)
                 if counted is not None:
-                    part.planned.append(self._sealed(counted))
+                    part.planned.append(self._finalized(counted))
                 else:
                     part.known += 1
                     part.deleted += await self._is_gone(row)
@@ -541,17 +541,17 @@ class ImportPlanner:
             return []
 
         def apart() -> list[Planned]:
-            return [self._sealed(self._transaction_of([row])) for row in rows]
+            return [self._finalized(self._transaction_of([row])) for row in rows]
 
         try:
-            planned = self._sealed(self._transaction_of(rows))
+            planned = self._finalized(self._transaction_of(rows))
         except CrdtmemError:
             return apart()
         return [planned._replace(apart=apart) if len(rows) > 1 else planned]
 
-    def _sealed(self, planned: Planned) -> Planned:
+    def _finalized(self, planned: Planned) -> Planned:
         with locating_errors(planned.events[0]):
-            planned.transaction.seal(self._memory.limits)
+            planned.transaction.finalize(self._memory.limits)
         return planned
 
     def _transaction_of(self, rows: list[RecordRow]) -> Planned:
@@ -790,7 +790,7 @@ class ImportPlanner:
                 transaction.add(operation)
             # Apart, the events may be within the limits, and an error names its event.
             with suppress(CrdtmemError):
-                transaction.seal(self._memory.limits)
+                transaction.finalize(self._memory.limits)
                 events = [change.event for change in changes]
 
                 def apart() -> list[Planned]:
@@ -801,7 +801,7 @@ class ImportPlanner:
                 return
         for change in changes:
             try:
-                part.planned.append(self._sealed(change.plan_alone()))
+                part.planned.append(self._finalized(change.plan_alone()))
             except CrdtmemError as error:
                 self._refuse(change.event, error, part)
                 self._recent.pop(change.key, None)

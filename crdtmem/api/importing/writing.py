@@ -107,7 +107,7 @@ def transactions(
             if shape != "skipped":
                 with locating_errors(group[0]):
                     transaction = _transaction_of(group, space, limits)
-                    transaction.seal(limits)
+                    transaction.finalize(limits)
                 yield Planned(transaction, group)
 
 

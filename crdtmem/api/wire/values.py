@@ -2,11 +2,11 @@
 
 Each ``encode_…`` returns plain values. Its ``decode_…`` checks every shape, because neither side
 trusts the other, and rebuilds the class that the embedded memory uses, so that both have one API.
-Runs of plain writes are sent as the two packed columns that sealing made, and reach the log so.
+Runs of plain writes are sent as the two packed columns that finalizing made, and reach the log so.
 
 ``decode(encode(x))`` equals ``x``. A decoder raises only ``MalformedFrame``; ``InvalidValue`` and
-``LimitExceeded`` come from sealing, as for an embedded caller. Decoded values share no memory with
-their input.
+``LimitExceeded`` come from finalizing, as for an embedded caller. Decoded values share no memory
+with their input.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ def _is_metadata(metadata: Any) -> bool:
 
 
 def encode_transaction(transaction: Transaction) -> list[Any]:
-    """Return a *sealed* transaction as plain values; raises ``InvalidValue``."""
+    """Return a *finalized* transaction as plain values; raises ``InvalidValue``."""
     steps: list[Any] = []
     for step in transaction.steps:
         if isinstance(step, PutRun):
@@ -209,7 +209,7 @@ def _encode_options(options: Options) -> tuple[Any, ...]:
 
 @checked
 def decode_transaction(body: Any) -> Transaction:
-    """Rebuild a transaction, *unsealed*: the node seals it against its own limits."""
+    """Rebuild a transaction, *unfinalized*: the node finalizes it against its own limits."""
     author, trust, operation_id, metadata, steps = body
     require(
         type(author) is str
@@ -247,7 +247,7 @@ def _decode_steps(steps: Iterable[Any]) -> list[PutRun | Operation]:
     for step in steps:
         require(type(step) is tuple and len(step) > 1, "a step")
         if space is None or step[1] != space:
-            # Consecutive steps in one space share its name, so that sealing checks it once too.
+            # Consecutive steps in one space share its name, so that finalizing checks it once too.
             space = decode_space(step[1])
         decoded.append(_run(step, space) if step[0] == _RUN else _operation(step, space))
     return decoded

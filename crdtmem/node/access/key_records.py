@@ -289,7 +289,7 @@ async def commit_as_node(memory: Memory, operations: list[Operation]) -> Committ
     transaction = Transaction()
     for operation in operations:
         transaction.add(operation)
-    transaction.seal(memory.limits)
+    transaction.finalize(memory.limits)
     runtime = memory.runtime
     runtime.check_open()
     ticket = runtime.ticket()

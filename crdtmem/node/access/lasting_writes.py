@@ -23,7 +23,7 @@ _TASKS_SUFFIX: Final = (SPACE_LABEL,)
 
 
 def cancel_when_key_ends(transaction: Transaction, grant: Grant) -> None:
-    """Tie an unsealed transaction to the grant's API key, so that it can be cancelled with it.
+    """Tie an unfinalized transaction to the grant's API key, so that it can be cancelled with it.
 
     The transaction gets a way to ask whether the key was revoked or has expired, and each task
     claim in it gets the key's id.

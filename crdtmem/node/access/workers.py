@@ -43,7 +43,7 @@ _TASKS_SUFFIX: Final = (SPACE_LABEL,)
 def check_task_writes(
     transaction: Transaction, engine: Engine, grant: Grant | None, has_left: Callable[[], bool]
 ) -> None:
-    """Check that an unsealed transaction does not interfere with other workers' tasks.
+    """Check that an unfinalized transaction does not interfere with other workers' tasks.
 
     Raises ``Forbidden`` if it does; the node's owner and admins are exempt. If any other key writes
     a task request, the transaction is marked with ``BY_KEY``. A waiting claim is withdrawn once

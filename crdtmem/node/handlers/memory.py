@@ -112,10 +112,10 @@ _FIRST: Final = 2
 _OF_STREAMS: Final = frozenset({StreamType.feature})
 
 _MANY_STEPS: Final = 1_000
-"""Steps above which a transaction is decoded and sealed in slices."""
+"""Steps above which a transaction is decoded and finalized in slices."""
 
 _STEPS_PER_FACT: Final = 10
-"""Decoding and sealing a fact takes as long as so many other steps."""
+"""Decoding and finalizing a fact takes as long as so many other steps."""
 
 _FACT_CODE_SLICE: Final = (FactType.code,)
 _MANY_RESULTS: Final = 1_000
@@ -174,7 +174,7 @@ def _takes_long_to_decode(sent: Any) -> bool:
 
 
 def _have_many_steps(steps: Sequence[Any]) -> bool:
-    """Return whether steps, encoded or not, take long to decode and to seal."""
+    """Return whether steps, encoded or not, take long to decode and to finalize."""
     if len(steps) <= _MANY_STEPS // _STEPS_PER_FACT:
         return False
     # A received step may be malformed, which decoding refuses.
@@ -190,7 +190,7 @@ def _have_many_steps(steps: Sequence[Any]) -> bool:
 
 def _is_slow(step: PutRun | Operation) -> bool:
     """Return whether the values of a step take long to freeze."""
-    return step.is_slow_to_seal() if isinstance(step, PutRun) else is_slow_to_freeze(step)
+    return step.is_slow_to_finalize() if isinstance(step, PutRun) else is_slow_to_freeze(step)
 
 
 def _freeze(transaction: Transaction) -> None:
@@ -297,17 +297,19 @@ class _MemoryVerbs:
         # The request itself is the engine's ticket, which saves a task and a future.
         ticket = request if span is None else span.answering(request)
         slow, many = any(map(_is_slow, transaction.steps)), _have_many_steps(transaction.steps)
-        sealed = not slow and not many
+        finalized = not slow and not many
         try:
-            if sealed:
-                memory.local_writes.seal(transaction)
+            if finalized:
+                memory.local_writes.finalize(transaction)
                 if options.durability == "local" and not memory.local_writes.is_long(transaction):
-                    memory.local_writes.submit(ticket, transaction, options, sealed=True)
+                    memory.local_writes.submit(ticket, transaction, options, finalized=True)
                     return
         except CrdtmemError as error:
             ticket.set_exception(error)
             return
-        work = self._commit_slowly(request, transaction, options, span, slow=slow, sealed=sealed)
+        work = self._commit_slowly(
+            request, transaction, options, span, slow=slow, finalized=finalized
+        )
         request.run(work if span is None else span.following(work))
 
     async def _commit_slowly(
@@ -318,7 +320,7 @@ class _MemoryVerbs:
         span: NodeSpan | None,
         *,
         slow: bool,
-        sealed: bool = False,
+        finalized: bool = False,
     ) -> Committed:
         """Commit a transaction that is slow to freeze, needs a vector, or waits for its durability.
 
@@ -328,11 +330,11 @@ class _MemoryVerbs:
         until_us = memory.runtime.now_us() + options.timeout_ms * 1_000
         if slow:
             await memory.runtime.compute(partial(_freeze, transaction))
-        if not sealed and _have_many_steps(transaction.steps):
-            await memory.turns.run(memory.local_writes.seal_in_slices(transaction))
-            sealed = True
+        if not finalized and _have_many_steps(transaction.steps):
+            await memory.turns.run(memory.local_writes.finalize_in_slices(transaction))
+            finalized = True
         committed, deadline_us = await memory.local_writes.written(
-            transaction, options, until_us=until_us, sealed=sealed
+            transaction, options, until_us=until_us, finalized=finalized
         )
         if committed.count > _MANY_RESULTS:
             # Encoding this answer takes milliseconds, so let the answers to small writes leave

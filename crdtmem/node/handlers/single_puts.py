@@ -39,8 +39,9 @@ _STAMP_BYTES: Final = 48
 class PutDecoder:
     """A fast path for transactions that only set one register, or publish one event.
 
-    It decodes and seals such a transaction in one step, much faster than ``decode_transaction``.
-    ``may_publish`` returns whether every member can read events: a ``PutGroup`` needs no features.
+    It decodes and finalizes such a transaction in one step, much faster than
+    ``decode_transaction``. ``may_publish`` returns whether every member can read events: a
+    ``PutGroup`` needs no features.
     """
 
     def __init__(self, limits: Limits, may_publish: Callable[[], bool]) -> None:
@@ -52,7 +53,7 @@ class PutDecoder:
         self._is_plain_space = lru_cache(maxsize=1_024)(self._check_plain_space)
 
     def decode(self, body: Any) -> Put | None:
-        """Return a sealed write; ``None`` for any other transaction, and for a malformed one.
+        """Return a finalized write; ``None`` for any other transaction, and for a malformed one.
 
         The caller then uses ``decode_transaction``. So it does for names beyond ASCII, which may be
         stored in another Unicode form.

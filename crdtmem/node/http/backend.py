@@ -46,7 +46,7 @@ class RequestBackend(VerbReads):
 
     @property
     def limits(self) -> Limits:
-        """The limits that transactions are sealed against."""
+        """The limits that transactions are finalized against."""
         return self._memory.limits
 
     @property

@@ -231,4 +231,6 @@ class ShardKeeper:
             deletes = Transaction()
             for key in some:
                 deletes.add(Operation(SYSTEM_SPACE, REGISTER, key, "delete", ()))
-            runtime.queued(runtime.engine.submit(None, deletes.seal(self._memory.limits), now_us()))
+            runtime.queued(
+                runtime.engine.submit(None, deletes.finalize(self._memory.limits), now_us())
+            )

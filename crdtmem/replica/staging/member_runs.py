@@ -382,7 +382,7 @@ def is_worth_gathering(transaction: Transaction) -> bool:
 
 
 def gather_in_slices(transaction: Transaction) -> Generator[None, None, None]:
-    """Gather the plain writes of a sealed transaction before it is queued.
+    """Gather the plain writes of a finalized transaction before it is queued.
 
     Staging then takes half the time, in which all later writes have to wait. It uses the runs if
     the state allows them by then, and else gathers anew.

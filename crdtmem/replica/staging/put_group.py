@@ -156,7 +156,7 @@ class PutGroup(Transaction):
                 single.add(Operation(space, datatype, key, "publish", tuple(thaw(value))))
             else:
                 single.put(space, datatype, key, value)
-            single.seal(self._limits)
+            single.finalize(self._limits)
             singles.append(Pending(ticket, single, deadline_us))
         return singles
 

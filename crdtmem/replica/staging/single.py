@@ -22,7 +22,7 @@ from crdtmem.replica.staging.fast_paths import SINGLE_PUT
 from crdtmem.replica.transaction import PutRun, Transaction
 
 Put = tuple[SpaceName, int, str, Any, int, str, int, "bytes | None"]
-"""A sealed write: space, datatype, key, value, size in bytes, author, trust and operation id.
+"""A finalized write: space, datatype, key, value, size in bytes, author, trust and operation id.
 
 The datatype is that of a register or of streams. The value of an event is its ``event_parts``.
 """
@@ -112,7 +112,7 @@ def _shared(author: str, own: Metadata, trust: int) -> Metadata:
 
 
 def only_put_of(transaction: Transaction) -> Put | None:
-    """Return the only write of a sealed transaction; ``None`` unless it is one plain put."""
+    """Return the only write of a finalized transaction; ``None`` unless it is one plain put."""
     if not transaction.is_short or transaction.weight != 1 or transaction.metadata:
         return None
     run = transaction.steps[0]

@@ -147,7 +147,7 @@ class TransactionStage:
         )
 
     def put_run(self, run: PutRun, policy: Policy) -> None:
-        """Stage a run of plain writes. Cannot fail: the run was sealed, the limit checked.
+        """Stage a run of plain writes. Cannot fail: the run was finalized, the limit checked.
 
         Alone in its transaction it leaves no journal, unless ``journalled`` asks for one.
         """
@@ -434,7 +434,7 @@ class TransactionStage:
             )
         )
         body = b"".join((head[:-1], array_header(len(self.parts)), *self.parts))
-        # A lone run was measured when it was sealed, and may have no journal.
+        # A lone run was measured when it was finalized, and may have no journal.
         steps = self._steps
         plain = len(steps) == 1 and isinstance(steps[0], PutRun) and not self._undo
         if not plain and (len(body) > limits.batch_bytes or count > limits.batch_deltas):

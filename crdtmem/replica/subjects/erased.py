@@ -159,7 +159,7 @@ class ErasedSubjects:
             for identity, value in part:
                 key = f"{kind}{identity} {self._own:016x}"
                 transaction.add(Operation(ERASURES_SPACE, REGISTER, key, "set", (value,)))
-            made.append(transaction.seal(self._limits))
+            made.append(transaction.finalize(self._limits))
         return made
 
     def recover(self, state: State) -> None:

@@ -264,7 +264,7 @@ class Retention:
         for name, *given in steps:
             operation = Operation(place[0], StreamType.code, place[1], name, tuple(given), options)
             transaction.add(operation)
-        transaction.seal(engine.limits)
+        transaction.finalize(engine.limits)
         now_us = self._executor.now_us()
         self._executor.attempt(lambda: engine.submit(None, transaction, now_us))
 

@@ -70,7 +70,7 @@ def plan_renames(
             place = table.space, table.datatype, key
             for record in records_of_search_hit(replica, (*place, dots), now_us):
                 written = record_transaction([_renamed(record, names)], replica.limits)
-                found.writes.append(written.seal(replica.limits))
+                found.writes.append(written.finalize(replica.limits))
             found.places.append((*place, {None: [], **dots} if key in names else dots))
         yield
     return found

@@ -350,7 +350,7 @@ async def _submit(
     identity = identity or new_erasure_id(now_us, secrets.randbits(32))
     record = Transaction()
     record.add(Operation(ERASURES_SPACE, REGISTER, ERASURE + identity, "set", (value,)))
-    record.seal(runtime.engine.limits)
+    record.finalize(runtime.engine.limits)
     record.features = frozenset({SUBJECT_ERASURE})
     ticket = runtime.ticket()
     effects = runtime.engine.submit(ticket, record, now_us)
@@ -364,9 +364,9 @@ async def _submit(
     return identity
 
 
-async def _commit(runtime: Runtime, sealed: Transaction) -> None:
+async def _commit(runtime: Runtime, finalized: Transaction) -> None:
     ticket = runtime.ticket()
-    runtime.queued(runtime.engine.submit(ticket, sealed, runtime.now_us()))
+    runtime.queued(runtime.engine.submit(ticket, finalized, runtime.now_us()))
     await ticket
 
 
@@ -426,4 +426,4 @@ async def note_backup(runtime: Runtime, path: str) -> None:
     record = Transaction()
     value = [*known, (path, now_us)][-_MOST_BACKUPS:]
     record.add(Operation(ERASURES_SPACE, REGISTER, key, "set", (value,)))
-    await _commit(runtime, record.seal(engine.limits))
+    await _commit(runtime, record.finalize(engine.limits))

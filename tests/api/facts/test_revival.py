@@ -42,7 +42,7 @@ class Member(KernelMemory):
         return SimpleNamespace(replica=member.replica, now_us=member.cluster.now)
 
     async def commit(self, transaction, options):
-        return self.member.commit(transaction.seal(DEFAULT_LIMITS))
+        return self.member.commit(transaction.finalize(DEFAULT_LIMITS))
 
     def end_expired(self):
         self.member.replica.handle_timeout(self.member.cluster.now)

@@ -248,7 +248,7 @@ def test_undo_by_two_nodes_at_a_time_counts_once(monkeypatch: pytest.MonkeyPatch
             twin.steps = [*transaction.steps]
             # The copy of the memory is the later one, which it has to take back.
             other.now_us = memory.now_us() - 5_000
-            other.commit(twin.seal(DEFAULT_LIMITS))
+            other.commit(twin.finalize(DEFAULT_LIMITS))
             return await commit(transaction)
 
         monkeypatch.setattr(ops, "commit", twice)

@@ -97,9 +97,9 @@ def test_transactions_survive_encoding(data: st.DataObject) -> None:
             )
             arguments = tuple(data.draw(st.lists(values, max_size=3)))
             given_one.add(Operation(space, 10, key, "set", arguments, options))
-    given_one.seal(DEFAULT_LIMITS)
+    given_one.finalize(DEFAULT_LIMITS)
     found = operations.decode_transaction(across(operations.encode_transaction(given_one)))
-    found.seal(DEFAULT_LIMITS)
+    found.finalize(DEFAULT_LIMITS)
     assert described(found) == described(given_one)
 
 
@@ -288,7 +288,7 @@ def test_received_packed_keys_are_reused_only_in_canonical_encoding(
     sent: bytes, kept: bytes
 ) -> None:
     step = (0, ("space",), 1, sent, pack(list(range(10))))
-    transaction = decode_transaction(("", 0, None, None, (step,))).seal(DEFAULT_LIMITS)
+    transaction = decode_transaction(("", 0, None, None, (step,))).finalize(DEFAULT_LIMITS)
     (run,) = transaction.steps
     assert isinstance(run, PutRun)
     assert (run.keys, run.packed_keys) == (_KEYS, kept)
@@ -302,7 +302,7 @@ def test_received_packed_keys_are_checked_against_limits(column: Any) -> None:
     step = (0, ("space",), 1, pack(column), values)
     transaction = decode_transaction(("", 0, None, None, (step,)))
     with pytest.raises(LocalError):
-        transaction.seal(DEFAULT_LIMITS)
+        transaction.finalize(DEFAULT_LIMITS)
 
 
 def test_extended_run_of_packed_keys_is_packed_again() -> None:
@@ -312,7 +312,7 @@ def test_extended_run_of_packed_keys_is_packed_again() -> None:
     assert isinstance(run, PutRun)
     run.keys.append("other")
     run.values.append(11)
-    transaction.seal(DEFAULT_LIMITS)
+    transaction.finalize(DEFAULT_LIMITS)
     assert list(unpack_keys(unpack(run.packed_keys))) == [*_KEYS, "other"]
 
 
@@ -329,7 +329,7 @@ def test_single_put_is_decoded_like_any_transaction_or_left_to_its_decoder() -> 
         found = decoder.decode(body)
         if found is not None:
             short += 1
-            usual = decode_transaction(body).seal(DEFAULT_LIMITS)
+            usual = decode_transaction(body).finalize(DEFAULT_LIMITS)
             (run,) = usual.steps
             assert isinstance(run, PutRun)
             place, shared = (run.space, run.datatype, *run.keys, *run.values), ("author", 3)

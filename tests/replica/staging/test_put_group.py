@@ -101,14 +101,14 @@ def test_group_of_puts_stages_what_single_transactions_do(
     for node in (together, alone):
         node.join(other)
     for writes in groups:
-        sealed = [
+        finalized = [
             (space, REGISTER, key, value, 20, author, trust, identity)
             for (space, key), value, author, trust, identity in writes
         ]
-        callers = submit(together, sealed)
+        callers = submit(together, finalized)
         finish(together)
         outcomes = []
-        for space, datatype, key, value, _, author, trust, identity in sealed:
+        for space, datatype, key, value, _, author, trust, identity in finalized:
             transaction = Transaction(author=author, trust=trust, operation_id=identity)
             transaction.put(space, datatype, key, value)
             outcomes.append(alone.commit(transaction).first)

@@ -43,7 +43,7 @@ def _submit(
     transaction.add(operation)
     now_us, ticket = node.world.now_us, object()
     waits["deadline_us"] = now_us + PATIENCE_US
-    node.run(node.engine.submit(ticket, transaction.seal(DEFAULT_LIMITS), now_us, **waits))
+    node.run(node.engine.submit(ticket, transaction.finalize(DEFAULT_LIMITS), now_us, **waits))
     return ticket
 
 
@@ -163,7 +163,7 @@ def test_author_stays_only_where_the_erasure_was_known(seed: int) -> None:
         transaction.add(_letter(f"k{step}"))
         knew[f"k{step}"] = step == erased_at or bool(node.engine.replica.erased.erasures)
         now_us = world.now_us
-        node.run(node.engine.submit(object(), transaction.seal(DEFAULT_LIMITS), now_us))
+        node.run(node.engine.submit(object(), transaction.finalize(DEFAULT_LIMITS), now_us))
         world.spend(random.choice([0, 0.001, 0.01, 0.1]))
     for index, node in enumerate(nodes):
         for other in nodes[:index]:

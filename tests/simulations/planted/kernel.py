@@ -306,9 +306,9 @@ def half_a_transaction(patches: Patches) -> None:
             part = Transaction(author=transaction.author, trust=transaction.trust)
             part.metadata = transaction.metadata
             part.steps.append(step)
-            effects += submit(self, None, part.seal(self.limits), now_us, **waits)
+            effects += submit(self, None, part.finalize(self.limits), now_us, **waits)
         transaction.steps = parts[-1:]
-        return effects + submit(self, ticket, transaction.seal(self.limits), now_us, **waits)
+        return effects + submit(self, ticket, transaction.finalize(self.limits), now_us, **waits)
 
     patches.replace(Engine, "submit", piecemeal)
 
