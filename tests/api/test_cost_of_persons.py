@@ -21,7 +21,7 @@ from crdtmem.runtime import checkpoints
 from crdtmem.runtime.subjects import scrub as subject_scrub
 from crdtmem.store.streams import subjects as event_subjects
 from crdtmem.store.streams import table as event_table
-from tests.api.test_subjects import _is_complete, _words_left
+from tests.api.erasures import is_erasure_complete, words_left
 from tests.support.away import between, send_batches, send_snapshot, two_memories
 from tests.support.keyed import make_key
 from tests.support.memories import crash, fresh_url, opened, store_of
@@ -73,7 +73,7 @@ async def _fill(memory: Any) -> None:
 
 async def _erased(memory: Memory, *persons: str, **more: Any) -> None:
     await asyncio.gather(*[memory.erase(person, reason="asked", **more) for person in persons])
-    await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+    await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
 
 
 def test_search_and_export_of_a_person_visit_nothing_of_others(
@@ -140,7 +140,7 @@ def test_erasures_share_a_pass_that_decodes_nothing_of_others(
             assert 0 < work["entries"] < _FEW
             assert 0 < work["segments"] < _FEW
             words = "of alice", "by alice", "of p99", "of p98"
-            assert _words_left(tmp_path, *words) == {"of p98"}
+            assert words_left(tmp_path, *words) == {"of p98"}
 
     asyncio.run(scene())
 
@@ -165,7 +165,7 @@ def test_only_the_first_pass_for_a_place_searches_the_log_and_late_writes_still_
             await send_batches(away, memory)
 
             async def is_gone() -> bool:
-                return not _words_left(tmp_path, "Miller", "of alice")
+                return not words_left(tmp_path, "Miller", "of alice")
 
             await eventually_answered(is_gone, "erasure of the late write")
 

@@ -15,7 +15,7 @@ from crdtmem.api.importing.writing import ImportTotals, import_events
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.errors import LocalError
 from crdtmem.replica.transaction import OVERWRITTEN, Operation, Transaction
-from tests.api.importing.test_events import write_lines
+from tests.api.importing.event_files import write_lines
 from tests.support.memories import opened
 
 

@@ -11,23 +11,14 @@ import pytest
 
 from crdtmem import HistoryGap, InvalidValue, Memory
 from crdtmem.api.export import record_transaction
-from tests.support.memories import file_contents, opened
+from tests.api.erasures import is_erasure_complete, words_left
+from tests.support.memories import opened
 from tests.support.waiting import eventually_answered
 
 
 def _update(text: str) -> bytes:
     document = pycrdt.Doc({"body": pycrdt.Text(text)})
     return document.get_update()
-
-
-async def _is_complete(memory: Memory) -> bool:
-    return all(erasure["complete"] for erasure in await memory.erasures())
-
-
-def _words_left(folder: Path, *words: str) -> set[str]:
-    files = file_contents(folder).values()
-    assert files
-    return {word for word in words if any(word.encode() in data for data in files)}
 
 
 async def _write_everywhere(space: Any) -> None:
@@ -75,7 +66,7 @@ def test_data_of_a_subject_leaves_reads_and_disk(tmp_path: Path) -> None:
             assert not await notes.facts.recall("tea?", everybody=True, as_of=moment)
             for datatype, key in (("register", "city"), ("set", "friends"), ("document", "draft")):
                 assert (await memory.history("notes", datatype, key)).versions == []
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
             assert await notes.register("city").get(as_of=moment) is None
             # A follower that was away would miss the removals.
             for space in ("notes", None):
@@ -93,10 +84,10 @@ def test_data_of_a_subject_leaves_reads_and_disk(tmp_path: Path) -> None:
                 async with await memory.changes(space, after=cursor) as feed:
                     assert [one.key for one in (await feed.next()).changes] == ["weather"]
             # The indexes are open still.
-            assert _words_left(tmp_path, *words) == set()
+            assert words_left(tmp_path, *words) == set()
             await memory.session(about="alice").space("notes").put("city", "Alice-return")
         kept = {"Bob-rain", "Bob-event", "Alice-return"}
-        assert _words_left(tmp_path, *words, *kept) == kept
+        assert words_left(tmp_path, *words, *kept) == kept
         async with await opened(f"sqlite:///{tmp_path}/agents.db") as memory:
             assert await memory.space("notes").get("city") == "Alice-return"
 
@@ -124,8 +115,8 @@ def test_mentions_without_a_subject_are_found_and_erased_with_it(tmp_path: Path)
             left = (await desk.stream("calls").read()).events
             assert [event.key for event in left] == ["c2"]
             assert await desk.keys() == ["t3"]
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
-        assert _words_left(tmp_path, "Miller", "MILLER", "Bob called") == {"Bob called"}
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
+        assert words_left(tmp_path, "Miller", "MILLER", "Bob called") == {"Bob called"}
 
     asyncio.run(scene())
 
@@ -189,8 +180,8 @@ def test_name_that_edits_have_cut_is_found_in_its_document(tmp_path: Path) -> No
             assert [one.text for one in await memory.mentions("Oslo")] == ["Call Maria Lopez"]
             await memory.erase("maria", reason="asked for it", places=[found])
             assert not (await draft.read()).exists
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
-        assert _words_left(tmp_path, "Call Mar", "pez about") == set()
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
+        assert words_left(tmp_path, "Call Mar", "pez about") == set()
 
     asyncio.run(scene())
 
@@ -212,10 +203,10 @@ def test_found_part_takes_its_whole_file_or_blob_along(tmp_path: Path) -> None:
             assert [one.path for one in await space.files.list()] == ["other.txt"]
             assert await space.blob("long").read() is None
             assert await space.blob("other").read() == b"Bob-blob " * 200_000
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
             await space.files.write("edited.txt", "She is back")
             assert await space.files.read("edited.txt") == "She is back"
-        assert _words_left(tmp_path, "Maria", "Filler-words", "Bob called") == {"Bob called"}
+        assert words_left(tmp_path, "Maria", "Filler-words", "Bob called") == {"Bob called"}
 
     asyncio.run(scene())
 
@@ -304,7 +295,7 @@ def test_erased_author_gets_a_pseudonym_and_what_stays_keeps_its_place(tmp_path:
             assert (first.author, first.value) == (pseudonym, "Alice-event 0")
             assert not await facts.count(where={"author": "Alice-author"}, everybody=True)
             assert await facts.count(where={"author": pseudonym}, everybody=True)
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
             history = await memory.history("team", "register", "city")
             assert {version.author for version in history.versions} == {pseudonym}
             assert (await memory.receipt(erasure, subject="alice"))["id"] == erasure
@@ -313,7 +304,7 @@ def test_erased_author_gets_a_pseudonym_and_what_stays_keeps_its_place(tmp_path:
             again = [record for record in exported if record["key"] == "friends"]
             await memory.commit(record_transaction(again, memory.limits))
             assert (await memory.mentions("Alice-element"))[0].author == pseudonym
-        assert _words_left(tmp_path, "Alice-author", "Alice-entry") == {"Alice-entry"}
+        assert words_left(tmp_path, "Alice-author", "Alice-entry") == {"Alice-entry"}
         async with await opened(f"sqlite:///{tmp_path}/agents.db") as memory:
             assert await memory.mentions(author="Alice-author") == []
             await memory.session(author="Alice-author").space("team").put("city", "returned")
@@ -364,14 +355,14 @@ def test_idempotency_keys_leave_the_disk_and_retries_still_count_once(tmp_path: 
         async with await opened(url) as memory:
             assert await call(memory, "Alice-call-1") == 1
             await memory.erase("alice", reason="asked for it")
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
-            assert _words_left(tmp_path, "Alice-call") == set()
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
+            assert words_left(tmp_path, "Alice-call") == set()
             assert await call(memory, "Alice-call-1") == 1
         async with await opened(url) as memory:
             assert await call(memory, "Alice-call-1") == 1
             assert await memory.space("tickets").keys() == []
             assert await call(memory, "Bob-call-2") == 2
-        assert _words_left(tmp_path, "Alice-call") == set()
+        assert words_left(tmp_path, "Alice-call") == set()
 
     asyncio.run(scene())
 
@@ -383,7 +374,7 @@ def test_later_erasure_leaves_the_receipt_of_an_earlier_one_as_it_was() -> None:
             for name in ("Maria", "Carla"):
                 await memory.space("desk").put(name, "called")
                 identity = await memory.erase(name, reason="", places=await memory.mentions(name))
-                await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+                await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
                 first = first or [identity, await memory.receipt(identity)]
             assert await memory.receipt(first[0]) == first[1]
 
@@ -399,7 +390,7 @@ def test_past_of_other_persons_is_read_across_an_erasure(tmp_path: Path) -> None
             moment = await memory.joined()
             await facts.of(user="bob").delete_all()
             await memory.erase("alice", reason="asked for it")
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
             past = await facts.as_of(moment, everybody=True)
             assert [str(fact) for fact in past] == ["likes coffee"]
 
@@ -413,7 +404,7 @@ def test_feed_of_all_spaces_has_no_redacted_delta(tmp_path: Path) -> None:
             await memory.session(about="alice").space("notes").put("city", "Lima")
             await memory.space("notes").put("weather", "rain")
             await memory.erase("alice", reason="asked for it")
-            await eventually_answered(lambda: _is_complete(memory), "erased bytes")
+            await eventually_answered(lambda: is_erasure_complete(memory), "erased bytes")
             async with await memory.changes(after=moment, redacted=True) as feed:
                 assert [one.key for one in (await feed.next()).changes] == ["weather"]
 

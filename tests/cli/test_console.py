@@ -15,8 +15,8 @@ import pytest
 from yarl import URL
 
 from crdtmem import Memory, attach
+from tests.node.http.pages.crawler import crawl, searches
 from tests.node.http.pages.furnished import furnish
-from tests.node.http.pages.test_every_page import crawl, searches
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 

@@ -84,3 +84,9 @@ class ReleasedNode:
         if self._process.returncode is None:
             self._process.send_signal(signal.SIGTERM)
             self._process.communicate(timeout=60)
+
+
+def folder(parent: Path, name: str) -> Path:
+    made = parent / name
+    made.mkdir(exist_ok=True)
+    return made

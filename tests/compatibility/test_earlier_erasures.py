@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem import SyncMemory
 from tests.compatibility.released_node import unpacked
-from tests.node.test_stranded_budgets import command
 from tests.support.capabilities import needs
+from tests.support.store_commands import command
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

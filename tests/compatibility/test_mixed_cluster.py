@@ -13,7 +13,7 @@ import pytest
 
 from crdtmem import ConditionFailed, Policy, connect_sync
 from crdtmem.node.peers.keyring import create_ring, load_ring
-from tests.compatibility.released_node import ReleasedNode
+from tests.compatibility.released_node import ReleasedNode, folder
 from tests.end_to_end.mesh_nodes import said
 from tests.support.capabilities import needs
 from tests.support.cluster import free_ports
@@ -23,12 +23,6 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow]
 
 SPACE = ("clinic",)
-
-
-def folder(parent: Path, name: str) -> Path:
-    made = parent / name
-    made.mkdir(exist_ok=True)
-    return made
 
 
 def test_released_node_is_upgraded_beside_a_new_one(tmp_path: Path) -> None:

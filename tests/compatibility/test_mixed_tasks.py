@@ -9,8 +9,7 @@ import pytest
 
 from crdtmem import ConditionFailed, Forbidden, InvalidValue, Policy, connect, connect_sync
 from crdtmem.api.tasks.tasks import claim_for_person
-from tests.compatibility.released_node import ReleasedNode
-from tests.compatibility.test_mixed_cluster import folder
+from tests.compatibility.released_node import ReleasedNode, folder
 from tests.support.capabilities import needs
 from tests.support.keyed import make_key
 from tests.support.processes import NodeProcess

@@ -14,8 +14,8 @@ from crdtmem.errors import StoreFull
 from crdtmem.runtime.subjects.receipts import faults_of, fingerprint, keys_in
 from crdtmem.store.sqlite.store import SqliteStore
 from tests.compatibility.released_node import unpacked
-from tests.node.test_stranded_budgets import command
 from tests.support.capabilities import needs
+from tests.support.store_commands import command
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

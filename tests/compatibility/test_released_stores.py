@@ -18,9 +18,8 @@ from crdtmem.replica.install_snapshot import Kind
 from crdtmem.store import open_store
 from tests.compatibility import feature_uses
 from tests.compatibility.feature_uses import PLAIN, USES, expected, read, visit, write
-from tests.compatibility.released_node import LAST_RELEASE, WHEELS, ReleasedNode, unpacked
-from tests.compatibility.test_mixed_cluster import folder
-from tests.compatibility.test_packed_joins import cut_log, installations, wait_for_equal_digests
+from tests.compatibility.released_node import LAST_RELEASE, WHEELS, ReleasedNode, folder, unpacked
+from tests.compatibility.snapshot_joins import cut_log, installations, wait_for_equal_digests
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess, crdtmem
 from tests.support.store_places import place_of

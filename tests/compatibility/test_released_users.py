@@ -11,8 +11,7 @@ import pytest
 from crdtmem import ConditionFailed, Policy, SyncMemory, connect_sync
 from crdtmem.crdt.moves import OF_MOVE
 from crdtmem.crdt.user_spaces import user_space
-from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.compatibility.test_mixed_cluster import folder
+from tests.compatibility.released_node import ReleasedNode, folder, unpacked
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess
 

@@ -12,9 +12,9 @@ import pytest
 
 from crdtmem import InsufficientRights, SyncMemory, connect_sync
 from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.node.test_stranded_budgets import command, figures
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess
+from tests.support.store_commands import command, figures
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -14,36 +14,30 @@ from crdtmem.crdt.datatypes.bounded import rights_request
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import ERASURES_SPACE
-from crdtmem.crdt.subjects import ERASURE, SUBJECTS, persons_of, place_hash, record_value
+from crdtmem.crdt.subjects import ERASURE, persons_of, place_hash, record_value
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.tasks import STATES, new_request, new_task
-from crdtmem.replica.transaction import Operation, Transaction
+from tests.coordination.requests import queue_set
 from tests.support.engines import SPACE, EngineNode, World
 
 _TASKS, _RIGHTS = (*SPACE, "tasks"), (*SPACE, "rights")
 _SECRET = bytes(range(32))
 
 
-def _set(node: EngineNode, space: Any, key: str, value: Any, *about: str) -> object:
-    """Queue the write of a register; return its ticket."""
-    transaction, ticket = Transaction(metadata={SUBJECTS: about} if about else {}), object()
-    transaction.add(Operation(space, 1, key, "set", (value,)))
-    node.run(node.engine.submit(ticket, transaction.finalize(DEFAULT_LIMITS), node.world.now_us))
-    return ticket
-
-
 def _erase(node: EngineNode, *places: bytes) -> None:
     value = record_value(_SECRET, "mira", places, "asked", "dpo", node.world.now_us)
-    _set(node, ERASURES_SPACE, ERASURE + "one", value)
+    queue_set(node, ERASURES_SPACE, ERASURE + "one", value)
 
 
 def _change(worker: EngineNode, home: EngineNode, do: str, **given: Any) -> object:
     request = new_request(do, worker.id, home=f"{home.id:016x}", task="task/1", **given)
-    return _set(worker, _TASKS, f"request/{do}", request)
+    return queue_set(worker, _TASKS, f"request/{do}", request)
 
 
 def _claim(worker: EngineNode, *about: str) -> None:
-    _set(worker, _TASKS, "request/claim", new_request("claim", worker.id, for_ms=9_000), *about)
+    queue_set(
+        worker, _TASKS, "request/claim", new_request("claim", worker.id, for_ms=9_000), *about
+    )
 
 
 def _written(node: EngineNode) -> list[Entry]:
@@ -61,7 +55,7 @@ def _written(node: EngineNode) -> list[Entry]:
 def test_decisions_and_requests_carry_the_persons_of_their_task() -> None:
     world = World()
     home, worker = world.cluster("ab")
-    _set(home, _TASKS, "task/1", new_task("call", home.id), "mira")
+    queue_set(home, _TASKS, "task/1", new_task("call", home.id), "mira")
     world.spend(0.1)
     _claim(worker, "kai")
     world.spend(0.1)
@@ -80,7 +74,7 @@ def test_nothing_of_a_task_is_written_after_its_erasure_was_met(seed: int) -> No
     nodes = world.cluster("ab")
     home, worker, eraser = nodes[0], random.choice(nodes), random.choice(nodes)
     is_marked = seed % 4 > 0
-    _set(home, _TASKS, "task/1", new_task("SECRET", home.id), *(["mira"] if is_marked else []))
+    queue_set(home, _TASKS, "task/1", new_task("SECRET", home.id), *(["mira"] if is_marked else []))
     world.spend(0.1)
     steps = [
         lambda: _claim(worker),
@@ -108,7 +102,7 @@ def test_nothing_of_a_task_is_written_after_its_erasure_was_met(seed: int) -> No
 def test_result_of_an_erased_task_is_refused_before_it_is_written() -> None:
     world = World()
     home, worker = world.cluster("ab")
-    _set(home, _TASKS, "task/1", new_task("call", home.id), "mira")
+    queue_set(home, _TASKS, "task/1", new_task("call", home.id), "mira")
     _claim(worker)
     world.spend(0.1)
     _erase(home)
@@ -158,7 +152,7 @@ def test_deciders_rest_whatever_clients_write(writes: list[tuple[str, str, Any]]
         value = {**rights_request("", 0), **new_request("claim", 0), **new_task(1, 0), **drawn}
         value |= {at: ids.get(value[at], value[at]) for at in ("home", "from", "to", "of")}
         for space in (_TASKS, _RIGHTS):
-            _set(world.nodes[name], space, key, value)
+            queue_set(world.nodes[name], space, key, value)
         world.spend(0.002)
     world.spend(15)
     before = _count_writes(nodes[0])
@@ -170,14 +164,14 @@ def test_claim_is_not_passed_back_and_forth_for_a_task_that_cannot_be_granted() 
     world = World()
     home, worker = world.cluster("ab")
     # It fits its register only while it names no claim.
-    _set(home, _TASKS, "task/1", new_task("x" * (DEFAULT_LIMITS.value_bytes - 125), home.id))
+    queue_set(home, _TASKS, "task/1", new_task("x" * (DEFAULT_LIMITS.value_bytes - 125), home.id))
     _claim(home)
     world.spend(0.1)
     assert entries_of(worker.engine.state, (_TASKS, "task/1"))[0][1]["state"] == "waiting"
-    _set(worker, _TASKS, "request/2", new_request("claim", worker.id, for_ms=9_000))
+    queue_set(worker, _TASKS, "request/2", new_request("claim", worker.id, for_ms=9_000))
     before = _count_writes(worker)
     world.spend(30)
     assert _count_writes(worker) - before < 25
-    _set(home, _TASKS, "task/2", new_task("mow", home.id))
+    queue_set(home, _TASKS, "task/2", new_task("mow", home.id))
     world.spend(0.1)
     assert entries_of(worker.engine.state, (_TASKS, "task/2"))[0][1]["state"] == "claimed"

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from crdtmem import InsufficientRights, Memory
-from tests.api.tasks.test_tasks import connected
 from tests.support.regions import Regions, in_regions
+from tests.support.task_claims import connected
 from tests.support.waiting import eventually_answered
 
 

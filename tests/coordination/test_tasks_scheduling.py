@@ -18,7 +18,7 @@ from crdtmem.membership.members import announcement_operation
 from crdtmem.replica.effects import Reply
 from crdtmem.replica.tasks import latest_request, latest_task, new_request, new_task
 from crdtmem.replica.transaction import Operation, Transaction
-from tests.coordination.test_decisions import _set
+from tests.coordination.requests import queue_set
 from tests.support.engines import SPACE, EngineNode, World
 
 T = TypeVar("T")
@@ -29,7 +29,9 @@ _numbers = count()
 
 
 def _add(node: EngineNode, name: str, *about: str, home: int = 0, **given: Any) -> object:
-    ticket = _set(node, _TASKS, f"task/{name}", new_task(name, home or node.id, **given), *about)
+    ticket = queue_set(
+        node, _TASKS, f"task/{name}", new_task(name, home or node.id, **given), *about
+    )
     node.world.spend(0.05)
     return ticket
 
@@ -43,7 +45,7 @@ def _send(node: EngineNode, do: str, name: str = "", **given: Any) -> str:
     key = f"request/{next(_numbers)}"
     if name:
         given |= {"task": f"task/{name}", "home": _task(node, name)["home"]}
-    _set(node, _TASKS, key, new_request(do, node.id, **{"for_ms": _HOUR_MS, **given}))
+    queue_set(node, _TASKS, key, new_request(do, node.id, **{"for_ms": _HOUR_MS, **given}))
     return key
 
 
@@ -239,7 +241,7 @@ def test_finishing_request_gets_the_next_task_and_gives_it_back_when_withdrawn()
     assert _counts(home).items() >= {"done": 1, "claimed": 1, "waiting": 1}.items()
     ((_, answered, _),) = entries_of(home.engine.state, (_TASKS, key))
     request = {name: one for name, one in answered.items() if name != "answer"}
-    _set(home, _TASKS, key, request | {"round": 1, "next": False})
+    queue_set(home, _TASKS, key, request | {"round": 1, "next": False})
     world.spend(0.1)
     assert (_task(home, "second")["state"], _task(home, "second")["claims"]) == ("waiting", 0)
     assert _task(home, "first")["state"] == "done"
@@ -304,7 +306,7 @@ def test_scheduled_tasks_are_refused_until_every_member_has_the_feature() -> Non
     _announce(old, FEATURES - {TASK_SCHEDULING})
     assert new.replies[_add(new, "plain", home=old.id)].error is None
     assert TASK_SCHEDULING not in used_features(new.engine.state)
-    cancel = _set(new, _TASKS, "request/c", new_request("cancel", new.id, task="task/plain"))
+    cancel = queue_set(new, _TASKS, "request/c", new_request("cancel", new.id, task="task/plain"))
     for ticket in (cancel, *(_add(new, "x", **{name: 1}) for name in ("due_us", "priority"))):
         assert isinstance(new.replies[ticket].error, ConditionFailed)
     _announce(old, FEATURES - {TASK_SCHEDULING, RIGHTS_ON_REQUEST})

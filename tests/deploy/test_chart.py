@@ -7,71 +7,15 @@ import os
 import stat
 import subprocess
 import time
-from functools import cache
 from pathlib import Path
-from typing import Any
 
 import jsonschema_rs
 import pytest
 import yaml
 
+from tests.deploy.chart import CHART, VALUES, helm, node_environment, pod, rendered
 from tests.deploy.settings_of import settings_of
 from tests.support.capabilities import ROOT, needs
-from tests.support.servers import program
-
-CHART = ROOT / "deploy" / "helm" / "crdtmem"
-VALUES: dict[str, Any] = {
-    "region": "eu-west",
-    "existingSecret": "ring",
-    "replicas": 2,
-    "join": ["eu.example.com:7420", "us.example.com:7420"],
-    "settings": {"history.retention_days": 7},
-    "clients": {
-        "httpPort": 7480,
-        "sidecars": [
-            {
-                "name": "agent",
-                "image": "agent:1",
-                "volumeMounts": [{"name": "prompts", "mountPath": "/prompts"}],
-            }
-        ],
-        "volumes": [{"name": "prompts", "configMap": {"name": "prompts"}}],
-    },
-    "mesh": {"serviceType": "LoadBalancer", "advertise": "$(POD_NAME).eu.example.com:7420"},
-    "serviceMonitor": {"enabled": True},
-    "alerts": {"enabled": True, "runbook": "https://git.example.com/runbook.md"},
-}
-
-
-def helm(*arguments: str | Path, values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [program("helm"), *arguments, "--values", "-"],
-        input=json.dumps(values), capture_output=True, text=True, check=False,
-    )  # fmt: skip
-
-
-@cache
-def rendered(changes: str = "{}") -> dict[str, dict[str, Any]]:
-    """Return what the chart renders, by kind and name; ``changes`` are values as JSON."""
-    done = helm("template", "memory", CHART, values=VALUES | json.loads(changes))
-    assert done.returncode == 0, done.stderr
-    objects = [found for found in yaml.safe_load_all(done.stdout) if found]
-    return {f"{found['kind']} {found['metadata']['name']}": found for found in objects}
-
-
-def pod(changes: str = "{}") -> dict[str, Any]:
-    found: dict[str, Any] = rendered(changes)["StatefulSet memory"]["spec"]["template"]["spec"]
-    return found
-
-
-def node_environment(changes: str = "{}") -> dict[str, str]:
-    entries = pod(changes)["containers"][0]["env"]
-    variables = {entry["name"]: entry.get("value", "") for entry in entries}
-    # Kubernetes refuses a name given twice, and replaces $(POD_NAME) only behind its definition.
-    assert len(variables) == len(entries)
-    assert entries[0]["name"] == "POD_NAME"
-    del variables["POD_NAME"]
-    return {name: text.replace("$(POD_NAME)", "memory-0") for name, text in variables.items()}
 
 
 def test_schema_accepts_the_values_of_an_installation_only() -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.deploy.chart import CHART, VALUES, helm, node_environment, pod, rendered
 from tests.deploy.settings_of import settings_of
-from tests.deploy.test_chart import CHART, VALUES, helm, node_environment, pod, rendered
 from tests.support.capabilities import ROOT, needs
 
 INSIDE: dict[str, Any] = {"port": 9092, "tlsSecret": "123"}

@@ -14,7 +14,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.deploy.test_chart import CHART, VALUES, helm, rendered
+from tests.deploy.chart import CHART, VALUES, helm, rendered
 from tests.support.cluster import free_ports
 from tests.support.servers import Server, program
 

@@ -11,7 +11,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.document import COMPACT_AT_COUNT, COMPACT_LIMIT_BYTES
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.transaction import Operation
-from tests.membership.test_rescue import UPDATES
+from tests.membership.text_updates import UPDATES
 from tests.support.stepped_cluster import SPACE, Cluster, Node, act
 
 

@@ -15,7 +15,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.transaction import Operation
-from tests.membership.test_rescue import UPDATES
+from tests.membership.text_updates import UPDATES
 from tests.support.stepped_cluster import SPACE, Cluster, Node, act
 
 

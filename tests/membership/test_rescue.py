@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-import pycrdt
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -16,23 +15,10 @@ from crdtmem.errors import HistoryGap, LocalError
 from crdtmem.membership.rescue import PART_DELTAS, Rescue, is_rescued
 from crdtmem.replica.fact_move import FactMove
 from crdtmem.replica.transaction import Operation, Transaction
+from tests.membership.text_updates import UPDATES
 from tests.support.depth import examples
 from tests.support.stepped_cluster import Cluster, Node, act
 
-
-def updates() -> list[bytes]:
-    """Return the updates of a text that grew by three words."""
-    document: pycrdt.Doc[Any] = pycrdt.Doc(client_id=7)
-    text = document.get("text", type=pycrdt.Text)
-    made = []
-    for word in ("one ", "two ", "three "):
-        before = document.get_state()
-        text += word
-        made.append(document.get_update(before))
-    return made
-
-
-UPDATES = updates()
 PLACES = (
     ("register", "r"),
     ("multi_value", "v"),

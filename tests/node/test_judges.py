@@ -13,14 +13,13 @@ import pytest
 
 from crdtmem import ConditionFailed, ConfigError, Forbidden, SyncMemory, connect, connect_sync
 from crdtmem.node.settings_loader import load_settings
-from tests.api.facts.test_judging import OSLO, ROME, Noting, judging
-from tests.api.facts.test_verdicts import added, alice, relations
-from tests.compatibility.released_node import ReleasedNode, unpacked
-from tests.compatibility.test_mixed_cluster import folder
+from tests.compatibility.released_node import ReleasedNode, folder, unpacked
 from tests.node.http.pages.page_reader import look, press
 from tests.support.capabilities import needs
 from tests.support.cluster import free_ports, make_cluster
+from tests.support.fact_samples import added, alice, relations
 from tests.support.keyed import make_key
+from tests.support.noting_judge import OSLO, ROME, Noting, judging
 from tests.support.processes import NodeProcess
 from tests.support.servers import LlamaServer
 from tests.support.serving import run

@@ -12,7 +12,7 @@ from crdtmem.client.client import connect
 from crdtmem.node.health.metrics import Exposition
 from crdtmem.runtime import memory_pressure
 from tests.bench.service_overload import ask
-from tests.node.test_small_region import MIB, VALUE, peak_bytes
+from tests.node.memory_use import MIB, VALUE, peak_bytes
 from tests.support.inside import settings_of, started
 from tests.support.processes import NodeProcess
 from tests.support.waiting import Scenario, eventually, eventually_answered

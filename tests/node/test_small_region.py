@@ -10,19 +10,12 @@ import pytest
 
 from crdtmem.client.client import connect
 from tests.bench.service_overload import ask
+from tests.node.memory_use import MIB, VALUE, peak_bytes
 from tests.support.processes import NodeProcess
 from tests.support.waiting import eventually_answered
 
-MIB = 1 << 20
 CEILING = 160 * MIB
-VALUE = "x" * 100_000
 WRITTEN = 1_500
-
-
-def peak_bytes(node: NodeProcess) -> int:
-    """Return the most memory that the process has used."""
-    status = Path(f"/proc/{node.pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1_024
 
 
 async def alarms(node: NodeProcess) -> set[str]:

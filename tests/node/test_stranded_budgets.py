@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import shutil
-from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from crdtmem import InsufficientRights, InvalidValue, NotCovered, SyncMemory, UnknownName, connect
-from crdtmem.cli import main
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.node.node import Node
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.support.inside import cluster, run, settings_of, started
+from tests.support.store_commands import command, figures
 from tests.support.waiting import eventually, eventually_answered
 
 
@@ -139,22 +137,6 @@ def test_reclaim_names_the_member_that_is_away_and_changes_nothing(tmp_path: Pat
 
 
 # ------------------------------------------------------------------ a copied store
-
-
-def command(store: Path, *words: str, code: int = 0) -> str:
-    """Run a command on a store; return what it prints, or with a ``code`` its error."""
-    out, err = io.StringIO(), io.StringIO()
-    with redirect_stdout(out), redirect_stderr(err), pytest.raises(SystemExit) as ended:
-        main([*words, "--node", f"sqlite:///{store}"])
-    assert ended.value.code == code, err.getvalue()
-    return (err if code else out).getvalue()
-
-
-def figures(store: Path) -> tuple[int, int, int]:
-    """Return what is available, consumed and stranded."""
-    with SyncMemory.open(f"sqlite:///{store}") as memory:
-        value = memory.space("shop").bounded_counter("tokens").get()
-    return value["available"], value["consumed"], sum(value.get("stranded", {}).values())
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import threading
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,7 +11,7 @@ import numpy as np
 import pytest
 
 from crdtmem import SyncMemory
-from crdtmem.api.facts import Fact, Facts, Recalled
+from crdtmem.api.facts import Fact
 from crdtmem.api.facts.decision import Action, Decision, Proposal
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.wire.framing import decode_body, encode_body
@@ -22,46 +21,18 @@ from crdtmem.memory import Memory
 from crdtmem.node.handlers import facts as fact_handlers
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.recall import indexer
-from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.embedders.base import FunctionEmbedder
-from tests.api.facts.test_facts import facts_of
+from tests.recall.models import MODELS, TEXTS, blind, count_all_as_large, remember, told
+from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
 from tests.support.waiting import PATIENCE_S
-
-MODELS = functools.cache(make_embedder)
-TEXTS = (
-    "Alice lives in Rome, near the river",
-    "Alice has a dog called Bruno",
-    "The quarterly report is due in March",
-    "Bruno is afraid of thunder",
-    "Bob plays the cello in an orchestra",
-)
 
 
 @pytest.fixture(autouse=True)
 def _one_model(monkeypatch: pytest.MonkeyPatch) -> None:
     """Load the default model once, not for each memory."""
     monkeypatch.setattr(indexer, "make_embedder", MODELS)
-
-
-def count_all_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give every index the files of a large one."""
-    monkeypatch.setattr(indexer, "SMALL_FACTS", 0)
-
-
-def told(found: Recalled) -> list[tuple[str, float, dict[str, float]]]:
-    return [(str(hit.fact), hit.score, hit.parts) for hit in found.hits]
-
-
-def blind() -> FunctionEmbedder:
-    """Return a model that gives all texts the same vector, so that words alone decide."""
-    return FunctionEmbedder(lambda texts: np.ones((len(texts), 2), np.float32), "blind", 2)
-
-
-async def remember(facts: Facts, texts: Sequence[str] = TEXTS) -> None:
-    for text in texts:
-        await facts.add(text)
 
 
 def test_regions_with_equal_facts_rank_alike_after_any_order_of_arrival() -> None:

@@ -15,8 +15,8 @@ from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber, open_indexes, small_texts
-from tests.api.facts.test_facts import facts_of
-from tests.recall.test_fact_recall import MODELS, TEXTS, blind, count_all_as_large, remember, told
+from tests.recall.models import MODELS, TEXTS, blind, count_all_as_large, remember, told
+from tests.support.fact_samples import facts_of
 from tests.support.memories import file_contents, fresh_url, with_memory
 from tests.support.waiting import eventually
 

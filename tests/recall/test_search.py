@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-import numpy as np
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -25,9 +24,9 @@ from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.space_index import Hit
 from crdtmem.wall_clock import now_us
-from tests.api.facts.test_facts import facts_of
-from tests.recall.test_fact_recall import remember
+from tests.recall.models import letters, remember
 from tests.support.depth import deep, examples
+from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import Regions, in_regions
 from tests.support.waiting import Scenario, eventually
@@ -49,11 +48,6 @@ queries = st.builds(
     st.just(1),
     st.sampled_from([{}, {}, {"trust": 500}, {"recency": 500}]),
 )
-
-
-def letters(texts: list[str]) -> Any:
-    """Embed texts by counts of letters, which is enough for different answers."""
-    return np.array([[1 + text.count(letter) for letter in "abetrs"] for text in texts], np.float32)
 
 
 def small_model(memory: Memory) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from threading import Event
 from typing import Any
 
 import numpy as np
@@ -15,45 +14,18 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import VECTOR, as_siblings
 from crdtmem.crdt.limits import Limits
-from crdtmem.errors import Closed, InvalidValue, Unreachable
+from crdtmem.errors import Closed, InvalidValue
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from tests.api.facts.test_facts import facts_of
-from tests.recall.test_fact_recall import TEXTS, count_all_as_large, told
-from tests.recall.test_search import letters
+from tests.recall.models import TEXTS, Model, count_all_as_large, letters, told
+from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import Regions, in_regions
 from tests.support.waiting import PATIENCE_S, eventually
 
 SPACE = ("team",)
 FACT = DATATYPES["fact"].code
-
-
-class Model:
-    """A model that records its texts, and rounds as its processor does."""
-
-    def __init__(self, processor: int = 0) -> None:
-        self.asked: list[list[str]] = []
-        self._chance = np.random.default_rng(processor)
-        self.may_answer = Event()
-        self.may_answer.set()
-        self.is_away = False
-
-    def embed(self, texts: list[str]) -> Any:
-        self.asked.append(texts)
-        assert self.may_answer.wait(20)
-        if self.is_away:
-            raise Unreachable("the model is away", hint="try again")
-        made = letters(texts)
-        return made * (1 + 0.1 * self._chance.random(made.shape))
-
-    def used_by(self, memory: Memory) -> None:
-        memory.recall_indexer.use(FunctionEmbedder(self.embed, "letters", 6))
-
-    @property
-    def texts(self) -> list[str]:
-        return [text for texts in self.asked for text in texts]
 
 
 def vectors(memory: Memory, fact_id: str) -> list[Any]:

@@ -13,8 +13,8 @@ from crdtmem.crdt.streams.event import BUCKETS, Event
 from crdtmem.integrations.bridge.memory_pages import events_covered_by
 from crdtmem.integrations.bridge.target import StreamPart
 from crdtmem.replica.transaction import Committed
-from tests.api.streams.test_stream_buckets import read_buckets
 from tests.support.inside import cluster, run
+from tests.support.stream_events import read_buckets
 from tests.support.waiting import eventually_answered
 
 

@@ -13,9 +13,9 @@ from crdtmem import HistoryGap, Memory, Undone
 from crdtmem.api.undo.places import GAP_REASON
 from crdtmem.api.undo.run import CUT
 from crdtmem.replica.transaction import Committed, Transaction
-from tests.api.undo.test_undo import DEEDS, _deed, _value
 from tests.history.past_worlds import PastWorld
 from tests.support.away import between, send_batches, send_snapshot, two_memories
+from tests.support.deeds import DEEDS, deed_of, value_of
 
 _PLAN = st.lists(st.tuples(st.booleans(), st.integers(0, 7), st.integers(0, 2)), max_size=4)
 
@@ -53,22 +53,22 @@ def test_undo_after_a_gap_equals_the_undo_of_a_complete_history(
                 moments.append(between(present))
                 await present.space("other").put("plan", len(moments))
                 for by_agent, which, n in plan:
-                    deed = _deed(datatype, which, any_time=False)
+                    deed = deed_of(datatype, which, any_time=False)
                     assert deed is not None
                     session = present.session(author="agent" if by_agent else "ada")
                     await deed(session.space("s"), n)
                 await send(present, away)
-            before = await _value(away, datatype)
+            before = await value_of(away, datatype)
             for since in moments[:2]:
                 with pytest.raises(HistoryGap, match="nothing was undone"):
                     await away.undo(author="agent", since=since)
-            assert await _value(away, datatype) == before
+            assert await value_of(away, datatype) == before
             for _ in range(2):
                 there, here = [
                     await memory.session(author="ops").undo(author="agent", since=moments[2])
                     for memory in (present, away)
                 ]
-                assert await _value(away, datatype) == await _value(present, datatype)
+                assert await value_of(away, datatype) == await value_of(present, datatype)
                 assert _left(here) == _left(there)
 
     asyncio.run(run())

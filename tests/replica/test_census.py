@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.replica.census import Census
-from tests.replica.staging.test_quotas import figures
+from tests.replica.staged_writes import figures
 from tests.support.kernel_node import KernelNode, operation
 
 

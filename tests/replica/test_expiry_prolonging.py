@@ -14,7 +14,7 @@ from crdtmem.crdt.prolonging import PROLONGING
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.replica.expiry import GRACE_US
 from crdtmem.replica.transaction import Transaction
-from tests.replica.test_merged_dicts import change, exchange, fleet
+from tests.replica.exchanges import at, change, exchange, expire, fleet
 from tests.support.depth import examples
 from tests.support.kernel_node import NOW_US, KernelNode, operation, settle
 
@@ -22,20 +22,6 @@ from tests.support.kernel_node import NOW_US, KernelNode, operation, settle
 def write(node: KernelNode, datatype: str, name: str, *arguments: Any, **options: Any) -> None:
     """Carry out an operation on the key ``k``."""
     node.commit(operation(datatype, "k", name, *arguments, **options))
-
-
-def at(time_us: int, *nodes: KernelNode) -> None:
-    """Set the clocks of nodes to a number of microseconds after the start."""
-    for node in nodes:
-        node.now_us = NOW_US + time_us
-
-
-def expire(*nodes: KernelNode) -> None:
-    """Let the nodes remove what has expired, and exchange that."""
-    for node in nodes:
-        node.apply(node.replica.handle_timeout(node.now_us))
-        node.run()
-    settle(*nodes)
 
 
 def test_prolonged_value_lasts_longer_and_is_unchanged() -> None:

@@ -13,8 +13,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import LocalError
 from crdtmem.replica.staging.member_runs import merged_results
 from crdtmem.replica.transaction import Transaction
-from tests.replica.staging.test_bulk import entries
-from tests.replica.staging.test_quotas import set_policy
+from tests.replica.staged_writes import entries, set_policy
 from tests.support.kernel_node import NOW_US, KernelNode, operation, settle
 
 VALUES = st.sampled_from([1, 2, "a", "é", True, (1,), {"a": 1}, {"a": 2, "b": 1}])

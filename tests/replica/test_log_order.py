@@ -16,7 +16,7 @@ from crdtmem.crdt.slices import finish
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica import lazy_order, log_order, reader
 from crdtmem.replica.read_results import SpaceReader
-from tests.replica.staging.test_quotas import set_policy
+from tests.replica.staged_writes import set_policy
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, transaction_of
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

@@ -11,33 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem.api.export import export_records, from_json, record_transaction, to_json
-from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.version_vector import VersionVector
+from tests.replica.exchanges import change, exchange, fleet
 from tests.support.depth import examples
-from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, puts
+from tests.support.kernel_node import NOW_US, SPACE, operation, puts
 
 NAMES = "abc"
-
-
-def fleet(size: int, resolver: str = "merge") -> list[KernelNode]:
-    """Return nodes that share a policy with this resolver."""
-    nodes = [KernelNode(number) for number in range(1, size + 1)]
-    value = Policy(resolver=resolver).as_value()
-    nodes[0].commit(operation("register", policy_key(SPACE), "set", value, space=SYSTEM_SPACE))
-    for node in nodes[1:]:
-        node.join(nodes[0])
-    return nodes
-
-
-def exchange(nodes: list[KernelNode]) -> None:
-    """Let every node join what the others wrote."""
-    for node in nodes:
-        node.join(*[other for other in nodes if other is not node])
-
-
-def change(node: KernelNode, names: str, value: dict[str, Any]) -> None:
-    """Change some names of the record ``k``."""
-    node.commit(operation("register", "k", "change", list(names), value))
 
 
 class Event(NamedTuple):

@@ -13,7 +13,7 @@ from crdtmem.crdt.table import State
 from crdtmem.membership.garbage_collection import Collector
 from crdtmem.replica import expiry
 from crdtmem.replica.derived_state import collectible_keys
-from tests.replica.test_expiry_prolonging import at, expire
+from tests.replica.exchanges import at, expire
 from tests.support.kernel_node import NOW_US, KernelNode, operation
 from tests.support.stepped_cluster import SPACE, Cluster, act
 

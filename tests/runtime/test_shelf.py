@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 import random
@@ -17,7 +16,8 @@ from crdtmem.memory import Memory
 from crdtmem.runtime import shelf as shelf_module
 from crdtmem.runtime.allowance import DEFAULT_BYTES, default_bytes
 from crdtmem.runtime.shelf import DiskShelf, Extents
-from tests.support.waiting import Scenario, eventually
+from tests.runtime.packed_memories import checkpoint, play
+from tests.support.waiting import eventually
 
 SECRET = b"Ada lives in Rome " * 20
 
@@ -25,20 +25,6 @@ SECRET = b"Ada lives in Rome " * 20
 @pytest.fixture(autouse=True)
 def _any_disk_has_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shelf_module, "RESERVE_BYTES", 0)
-
-
-def play(scenario: Any) -> None:
-    async def limited() -> None:
-        async with asyncio.timeout(Scenario.limit_s):
-            await scenario
-
-    asyncio.run(limited())
-
-
-async def checkpoint(memory: Memory) -> None:
-    checkpointer = memory.runtime.checkpointer
-    assert checkpointer is not None
-    await memory.runtime.perform(checkpointer.checkpoint())
 
 
 def descriptor_of(shelf: DiskShelf | None) -> int:

@@ -11,18 +11,12 @@ from simulations.checkers.erasure import content_of
 from simulations.node import Machine
 from simulations.runner import Run
 from tests.simulations.machines.rescuers import lost_on, rescue_on
+from tests.simulations.probes import has_scrubbed
 from tests.simulations.small_worlds import SmallWorld, put, slots
 from tests.simulations.worlds import WORLDS
 
 _LATE = "private000001;"
 _ERASE: tuple[str, dict[str, Any]] = ("erase", {"subject": "ann"})
-
-
-def _is_scrubbed(machine: Machine) -> bool:
-    executor = machine.executor
-    assert executor is not None
-    assert executor.checkpointer is not None
-    return bool(machine.replica.erased.erasures) and not executor.checkpointer.has_to_scrub
 
 
 def _until(small: SmallWorld, condition: Callable[[], bool], what: str) -> None:
@@ -41,7 +35,7 @@ def _erased_without(absent: int, machines: int) -> SmallWorld:
     small.world.network.cut([name], others)
     small.do(absent, put("late", _LATE, about=["ann"]))
     small.do(0, _ERASE, client=1)
-    _until(small, lambda: all(_is_scrubbed(small.world.machines[o]) for o in others), "erasure")
+    _until(small, lambda: all(has_scrubbed(small.world.machines[o]) for o in others), "erasure")
     small.world.network.heal([name], others)
     return small
 

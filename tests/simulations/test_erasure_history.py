@@ -6,8 +6,8 @@ from crdtmem.store.base import KIND_BATCH
 from simulations.client_steps import Step
 from simulations.node import Machine
 from tests.simulations import ground
+from tests.simulations.probes import has_scrubbed
 from tests.simulations.small_worlds import SmallWorld, put
-from tests.simulations.test_erasure import _is_scrubbed
 
 
 def _got_snapshot(machine: Machine) -> bool:
@@ -25,6 +25,6 @@ def test_only_the_absent_member_gets_a_snapshot_after_an_erasure() -> None:
         for machine in present:
             ground.put(machine, f"k{number % 7}", number)
         small.world.run(0.02)
-    assert all(map(_is_scrubbed, present))
+    assert all(map(has_scrubbed, present))
     small.settle()
     assert [_got_snapshot(machine) for machine in (*present, absent)] == [False] * 4 + [True]

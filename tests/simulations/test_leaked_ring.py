@@ -10,7 +10,7 @@ from gossip.wire.sealed_streams import SALT_BYTES, StreamSeal
 from simulations.cluster_setup import await_mesh
 from simulations.mesh import LABEL
 from simulations.world import World
-from tests.simulations.test_mesh import mesh_of, world_of
+from tests.simulations.mesh_worlds import mesh_of, world_of
 
 
 def exchange(world: World, name: str, key: bytes) -> None:

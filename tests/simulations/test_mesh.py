@@ -8,32 +8,15 @@ import crdtmem.node.peers.topology
 import gossip.mesh
 from gossip.messages import State
 from gossip.wire.sealed_streams import SALT_BYTES, StreamSeal
-from simulations.cluster_setup import await_mesh, found_by_mesh, mesh_converged
+from simulations.cluster_setup import await_mesh, mesh_converged
 from simulations.environment import MESHES
 from simulations.errors import BadPlan, LivenessViolation
-from simulations.mesh import LABEL, VirtualMesh, address_of, name_of
+from simulations.mesh import LABEL, address_of, name_of
 from simulations.mesh_streams import Exchange
 from simulations.node import Machine
 from simulations.simulated_stage import SimulatedStage
 from simulations.world import World
-
-REGIONS = ("eu-west", "us-east", "eu-west", "us-east", "ap-south")
-
-
-def world_of(machines: int = 3, kind: str = "swift", seed: int = 1) -> World:
-    """Return a world of machines ``m0``, ``m1``… whose mesh has converged."""
-    world = World(seed, mesh_kind=kind)
-    for number in range(machines):
-        world.add(f"m{number}", REGIONS[number])
-    world.seed_mesh()
-    found_by_mesh(world)
-    await_mesh(world)
-    return world
-
-
-def mesh_of(machine: Machine) -> VirtualMesh:
-    assert machine.mesh is not None
-    return machine.mesh
+from tests.simulations.mesh_worlds import mesh_of, world_of
 
 
 def shown(world: World, name: str) -> dict[str, State]:

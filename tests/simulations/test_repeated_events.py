@@ -14,9 +14,9 @@ from simulations import client
 from simulations.checkers.event_copies import copies_of
 from simulations.checkers.operations import Places
 from simulations.runner import Run
+from tests.simulations.object_storage import Objects
 from tests.simulations.planted.datatypes import keep_events_for_a_second
 from tests.simulations.planted.vocabulary import Patches
-from tests.simulations.test_retention import _Objects
 from tests.simulations.worlds import WORLDS
 
 
@@ -41,7 +41,7 @@ def _repeat_publications(patches: Patches) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_archived", [False, True])
 def test_copies_count_once_while_nodes_crash_and_a_policy_cuts(is_archived: bool) -> None:
-    objects = _Objects()
+    objects = Objects()
     with Patches().undoing() as patches:
         _repeat_publications(patches)
         keep_events_for_a_second(patches)

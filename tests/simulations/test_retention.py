@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
 from crdtmem.crdt.datatypes.stream import BEGIN
@@ -11,39 +9,14 @@ from crdtmem.runtime import executor
 from crdtmem.store.streams.archive import Archive
 from simulations.checkers.operations import Places
 from simulations.runner import Run
+from tests.simulations.object_storage import Objects
 from tests.simulations.planted.datatypes import keep_events_for_a_second
 from tests.simulations.planted.vocabulary import Patches
 from tests.simulations.worlds import WORLDS
 from tests.support.depth import deep
 
 
-class _Objects(dict[str, bytes]):
-    """An object storage in memory, with the interface of ``obstore``, that fails at times."""
-
-    prefix = None
-
-    def _fail(self) -> None:
-        self.calls = getattr(self, "calls", 0) + 1
-        if self.calls % 7 == 0:
-            raise OSError("the storage fails")
-
-    def put(self, name: str, data: bytes) -> None:
-        self._fail()
-        self[name] = data
-
-    def get(self, name: str) -> SimpleNamespace:
-        return SimpleNamespace(bytes=lambda: self[name])
-
-    def list(self, folder: str) -> SimpleNamespace:
-        names = [{"path": name} for name in self if name.startswith(folder)]
-        return SimpleNamespace(collect=lambda: names)
-
-    def delete(self, name: str) -> None:
-        self._fail()
-        del self[name]
-
-
-def _cuts(seed: int, objects: _Objects | None = None) -> int:
+def _cuts(seed: int, objects: Objects | None = None) -> int:
     """Run a world, and return how often a policy has cut a stream there."""
     with Patches().undoing() as patches:
         keep_events_for_a_second(patches)
@@ -63,7 +36,7 @@ def test_policy_cuts_streams_while_clients_publish_and_nodes_crash() -> None:
 
 
 def test_every_event_is_archived_while_the_storage_fails_and_nodes_crash() -> None:
-    objects = _Objects()
+    objects = Objects()
     assert _cuts(1, objects) > 3
     assert len(objects) > 3
 
@@ -73,4 +46,4 @@ def test_every_event_is_archived_while_the_storage_fails_and_nodes_crash() -> No
 def test_random_worlds_with_short_retention_pass() -> None:
     seeds = range(1, 1 + deep(20, usually=4))
     assert sum(map(_cuts, seeds)) > 2.5 * len(seeds)
-    assert sum(_cuts(seed, _Objects()) for seed in seeds) > 2.5 * len(seeds)
+    assert sum(_cuts(seed, Objects()) for seed in seeds) > 2.5 * len(seeds)

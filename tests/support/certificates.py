@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import subprocess
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+from tests.support.capabilities import ROOT
+from tests.support.readme import blocks, commands
 
 
 def write_certificate(folder: Path, name: str, *, days: int = 1) -> tuple[Path, Path]:
@@ -40,3 +44,14 @@ def write_certificate(folder: Path, name: str, *, days: int = 1) -> tuple[Path, 
         )
     )
     return paths
+
+
+def documented_certificates(folder: Path, *changes: tuple[str, str]) -> None:
+    """Make certificates by the commands of the manual, with some texts replaced."""
+    page = (ROOT / "docs" / "access.md").read_text(encoding="utf-8")
+    (shown,) = [block for block in blocks(page) if block.text.startswith("openssl")]
+    for command in commands(shown):
+        text = command.text
+        for former, new in changes:
+            text = text.replace(former, new) if former else text
+        subprocess.run(text, shell=True, check=True, capture_output=True, cwd=folder)

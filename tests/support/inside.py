@@ -76,3 +76,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
             await scenario()
 
     asyncio.run(bounded())
+
+
+def alarms(node: Node, name: str) -> list[str]:
+    return [alarm.message for alarm in node.runtime.alarms if alarm.name == name]

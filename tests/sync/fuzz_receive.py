@@ -34,8 +34,8 @@ from crdtmem.sync.messages import (
     SnapshotBatches,
     SnapshotRefuse,
 )
+from tests.sync.damage import forget_in_store, lose, pair, touch
 from tests.sync.host import CONFIG, Cluster, SyncNode
-from tests.sync.test_anti_entropy import forget_in_store, lose, pair, touch
 
 ALLOWED = (Send, Disconnect, ReadLog, ReadEvents, Alarm, Persist, Reply)
 

@@ -26,9 +26,9 @@ from crdtmem.sync.framing import HEADER_BYTES, decode_payload, encode_frame
 from crdtmem.sync.messages import MOST_BUCKETS, ReconcileBuckets, ReconcileOnly, SnapshotBatches
 from crdtmem.sync.session import SyncConfig
 from tests.support.depth import examples
+from tests.sync.damage import alarms, forget_in_store, lose, pair, touch
 from tests.sync.host import CONFIG, Cluster, SyncNode, dump
-from tests.sync.test_anti_entropy import alarms, forget_in_store, lose, pair, touch
-from tests.sync.test_snapshot_send import DIFFERENCE, SLOW, SLOW_DIFFERENCE
+from tests.sync.transfers import DIFFERENCE, SLOW, SLOW_DIFFERENCE
 
 REGISTER = DATATYPES["register"].code
 USERS = 60

@@ -17,7 +17,7 @@ from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.sync import dot_set, snapshot_receive
 from crdtmem.sync.dot_set import PinnedDots
 from tests.sync.host import Cluster, SyncNode, dump
-from tests.sync.test_snapshot_send import DIFFERENCE, fill
+from tests.sync.transfers import DIFFERENCE, fill
 
 SLICE = 100
 

@@ -12,19 +12,8 @@ from crdtmem.sync.framing import HEADER_BYTES, decode_payload
 from crdtmem.sync.messages import SnapshotBatches
 from crdtmem.sync.session import SyncConfig
 from tests.support.depth import deep
-from tests.sync.host import CONFIG, TIGHT, Cluster, SyncNode, dump
-
-DIFFERENCE = replace(CONFIG, capture_bytes=1 << 20, reconcile_from=10)
-SLOW = SyncConfig(credit_bytes=1 << 14, read_bytes=1 << 13, chunk_entries=40, turn_bytes=1 << 12)
-SLOW_DIFFERENCE = replace(SLOW, reconcile_from=10)
-
-
-def fill(node: SyncNode, prefix: str, size: int) -> None:
-    for start in range(0, size, 50):
-        node.put(**{f"{prefix}{number}": number for number in range(start, start + 50)})
-    node.operate("set", "tags", "add", prefix)
-    node.operate("counter", "count", "increment", 3)
-    node.operate("log", "events", "append", prefix)
+from tests.sync.host import TIGHT, Cluster, SyncNode, dump
+from tests.sync.transfers import DIFFERENCE, SLOW, SLOW_DIFFERENCE, fill
 
 
 def test_newcomer_below_the_log_gets_snapshot() -> None:

@@ -13,18 +13,9 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.memory import Memory
+from tests.support.fact_samples import facts_of, required
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
-
-
-def facts_of(memory: Memory, author: str = "ada", trust: int = 0) -> Facts:
-    return memory.session(author=author, trust=trust).space("team").facts.of(user="u1")
-
-
-def required(fact: Fact | None) -> Fact:
-    assert fact is not None
-    return fact
-
 
 # ------------------------------------------------------------------ one region
 

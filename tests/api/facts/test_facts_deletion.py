@@ -6,7 +6,7 @@ import pytest
 
 from crdtmem import InvalidValue, Memory
 from crdtmem.api.facts import DeletedFacts
-from tests.api.facts.test_facts import facts_of, required
+from tests.support.fact_samples import facts_of, required
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
 

@@ -13,8 +13,8 @@ from crdtmem.api.importing.writing import import_events
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.replica.transaction import Operation, Options
 from tests.api.facts.kernel_memory import KernelMemory, finish
-from tests.api.facts.test_verdicts import alice, in_both_layouts
 from tests.support.depth import deep
+from tests.support.fact_samples import alice, in_both_layouts
 from tests.support.kernel_node import SPACE
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import in_regions

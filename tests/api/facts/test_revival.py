@@ -15,8 +15,8 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.replica.expiry import GRACE_US
 from tests.api.facts.kernel_memory import KernelMemory, finish
-from tests.api.facts.test_verdicts import alice, in_both_layouts
 from tests.support.depth import deep
+from tests.support.fact_samples import alice, in_both_layouts
 from tests.support.kernel_node import SPACE
 from tests.support.memories import file_contents, opened
 from tests.support.regions import in_regions

@@ -9,58 +9,29 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem import ConditionFailed, InvalidValue, LimitExceeded, Policy, UnknownName, settle
+from crdtmem import ConditionFailed, InvalidValue, LimitExceeded, UnknownName, settle
 from crdtmem.api.export import record_transaction
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.features import FEATURES, unread_features
 from crdtmem.crdt.verdicts import MOST_VERDICTS, RELATIONS
+from tests.support.fact_samples import (
+    WHERE,
+    added,
+    alice,
+    conflicts,
+    in_both_layouts,
+    prompt,
+    relations,
+)
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import in_regions
 from tests.support.waiting import eventually, eventually_answered
 
 ROME, OSLO, PARIS = "Alice lives in Rome.", "Her flat is by the Oslo fjord.", "Paris is her home."
-WHERE = "Where does Alice live?"
-
-
-def in_both_layouts(body):
-    """Run a test on a memory with all facts in one table, and with a table for each user."""
-
-    @pytest.mark.parametrize("per_user", [False, True], ids=["one_table", "per_user"])
-    def test(per_user):
-        async def run():
-            async with await opened(fresh_url()) as memory:
-                if per_user:
-                    await memory.space("team").set_policy(Policy(facts_per_user=True))
-                await body(memory)
-
-        asyncio.run(run())
-
-    test.__name__ = body.__name__
-    return test
-
-
-def alice(memory, author="ada", trust=0):
-    return memory.session(author=author, trust=trust).space("team").facts.of(user="alice")
-
-
-async def added(facts, *texts):
-    return [(await facts.add(text)).id for text in texts]
-
-
-async def relations(facts, fact_id, **moment):
-    return {one.fact_id: one.relation for one in (await facts.get(fact_id, **moment)).verdicts}
-
-
-async def prompt(facts, question=WHERE, **more):
-    return (await facts.assemble(question, budget_tokens=500, **more)).text
 
 
 async def texts(facts, question=WHERE, **more):
     return [str(hit.fact) for hit in await facts.recall(question, **more)]
-
-
-async def conflicts(facts):
-    return [sorted(map(str, fact.claims)) for fact in await facts.conflicts()]
 
 
 # ------------------------------------------------------------------ recall and prompts

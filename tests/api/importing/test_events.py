@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import json
 from collections.abc import Callable, Coroutine
 from pathlib import Path
@@ -22,6 +21,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.memory import Memory
 from simulations.workloads.text_editing import ROOT, read_editing
+from tests.api.importing.event_files import write_lines
 
 SPACE = ("imported",)
 TURN = {"id": "D1:3", "session": 1, "speaker": "Ada", "text": "I went to the museum."}
@@ -32,15 +32,6 @@ MESSAGE = {
     "content": None,
     "tool_calls": [{"id": "call_1", "name": "book", "arguments": "{}"}],
 }
-
-
-def write_lines(path: Path, *lines: Any) -> Path:
-    text = "".join(f"{line if type(line) is str else json.dumps(line)}\n" for line in lines)
-    if path.suffix == ".gz":
-        path.write_bytes(gzip.compress(text.encode()))
-    else:
-        path.write_text(text, encoding="utf-8")
-    return path
 
 
 def with_memory(scenario: Callable[[Memory], Coroutine[Any, Any, None]]) -> None:

@@ -32,7 +32,7 @@ from crdtmem import (
 from crdtmem.api.streams.views import Fold, view
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import microseconds
-from tests.api.streams.test_views import Arriving, event_at
+from tests.api.streams.arriving import Arriving, event_at
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url
 

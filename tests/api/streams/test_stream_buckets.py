@@ -6,7 +6,6 @@ import asyncio
 import copy
 import pickle
 from collections import Counter
-from collections.abc import Collection
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
@@ -29,20 +28,8 @@ from tests.compatibility.released_node import ReleasedNode
 from tests.support.capabilities import needs
 from tests.support.memories import fresh_url, with_memory
 from tests.support.processes import NodeProcess
+from tests.support.stream_events import read_buckets
 from tests.support.waiting import eventually
-
-
-async def read_buckets(
-    memory: Any, buckets: Collection[int], stream: str = "s", **selected: Any
-) -> list[Event]:
-    """Return all events of some buckets of a stream in the space ``a``."""
-    events, after = [], None
-    while True:
-        page = await memory.read_events("a", stream, after=after, buckets=buckets, **selected)
-        assert len(page.events) <= selected.get("limit", 500)
-        events, after = events + page.events, page.cursor
-        if page.ended:
-            return events
 
 
 async def _divides_events_among_buckets(memory: Any) -> None:

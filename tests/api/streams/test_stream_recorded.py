@@ -14,7 +14,7 @@ from crdtmem import CountBy, LastEvents, Memory, Policy, latest_per_key, open_ca
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.streams.event import Event
 from crdtmem.runtime.streams.retention import Retention
-from tests.api.streams.test_views import recorded_runs
+from tests.api.streams.arriving import recorded_runs
 from tests.support.inside import cluster, run
 
 pytestmark = [pytest.mark.needs_data, pytest.mark.slow]

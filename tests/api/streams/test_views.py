@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
-import json
 from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import pairwise
-from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +14,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import (
-    Context,
     CountBy,
     DayWindows,
     EventTime,
@@ -35,8 +31,9 @@ from crdtmem import (
 from crdtmem.api.streams.views import Fold, view
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.entries import SEQUENCE_MASK, Dot, parse_dot, unpack_dot
-from crdtmem.crdt.streams.event import Event, EventsRead, decode_event
+from crdtmem.crdt.entries import SEQUENCE_MASK, Dot
+from crdtmem.crdt.streams.event import Event, decode_event
+from tests.api.streams.arriving import Arriving, event_at, place, recorded_runs
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url, with_memory
 
@@ -59,10 +56,6 @@ FOLDS: list[Fold[Any]] = [
     SessionWindows(3, keep=3, time=NAMED, fold=LastEvents(2)),
     TopicWindows(keep=4, time=NAMED),
 ]
-
-
-def place(event: Event) -> tuple[int, int]:
-    return event.order, parse_dot(event.dot) or 0
 
 
 def replayed(fold: Fold[Any], events: list[Event]) -> Any:
@@ -101,41 +94,6 @@ def arrivals(draw: st.DrawFn) -> list[Event]:
     return events
 
 
-class Arriving:
-    """A stream whose first ``here`` events have arrived; it counts those that were read."""
-
-    def __init__(self, events: list[Event], page: int) -> None:
-        dots = [unpack_dot(parse_dot(event.dot) or 0) for event in events]
-        self.events = [(event, *dot) for event, dot in zip(events, dots, strict=True)]
-        self.page = page
-        self.here = 0
-        self.handed_out = 0
-        self.unstable = 0
-
-    def _last_stable(self, count: int) -> EventsRead:
-        """Return the end of the canonical order, before the last ``unstable`` events."""
-        coming = min([place(one[0]) for one in self.events[self.here :]], default=(inf, 0))
-        final = [one for one in self.events[: self.here] if place(one[0]) < coming]
-        final = sorted(final, key=lambda one: place(one[0]))[: max(len(final) - self.unstable, 0)]
-        self.handed_out += len(final[-count:])
-        cursor = Context({replica: sequence for _, replica, sequence in final})
-        return EventsRead([one[0] for one in final[-count:]], cursor, ended=True, lacking=False)
-
-    async def read(
-        self, *, after: Context | None = None, limit: int = 0, last: int = 0, order: str = "arrival"
-    ) -> EventsRead:
-        if last:
-            assert order == "canonical"
-            return self._last_stable(last)
-        vector = dict(after.vector) if after else {}
-        new = [one for one in self.events[: self.here] if one[2] > vector.get(one[1], 0)]
-        size = min(limit, self.page)
-        vector.update({replica: sequence for _, replica, sequence in new[:size]})
-        self.handed_out += len(new[:size])
-        events = [event for event, _, _ in new[:size]]
-        return EventsRead(events, Context(vector), len(new) <= size, lacking=False)
-
-
 @pytest.mark.deep
 @pytest.mark.parametrize("fold", FOLDS, ids=lambda fold: getattr(fold, "__name__", None))
 @given(events=arrivals(), data=st.data())
@@ -153,12 +111,6 @@ def test_view_in_any_order_of_arrival_equals_a_replay(
             assert await view(kept, fold, stream.read) == replayed(fold, events[:here])
 
     asyncio.run(scene())
-
-
-def event_at(order: int, replica: int = 1, **more: Any) -> Event:
-    given = {"value": order, "kind": "", "key": "", "headers": {}, "answers": ""}
-    stamp = {"author": "", "region": "", "at_us": order, "order": order}
-    return Event(**{**given, **stamp, "dot": str(Dot(replica, order + 1)), **more})
 
 
 def test_view_after_a_late_event_reads_only_what_came_since() -> None:
@@ -424,15 +376,6 @@ def test_assembled_prompt_has_the_last_events_in_half_of_its_budget() -> None:
 
 
 # ------------------------------------------------------------------ recorded runs
-
-
-def recorded_runs(data: Path, count: int) -> list[list[dict[str, Any]]]:
-    runs: dict[int, list[dict[str, Any]]] = defaultdict(list)
-    with gzip.open(data / "agent_runs" / "airline.jsonl.gz", "rt", encoding="utf-8") as lines:
-        for line in lines:
-            message = json.loads(line)
-            runs[message["run"]].append(message)
-    return list(runs.values())[:count]
 
 
 async def publish_run(memory: Memory, messages: list[dict[str, Any]]) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +15,6 @@ from crdtmem import (
     LimitExceeded,
     Memory,
     SyncMemory,
-    Task,
     Unreachable,
 )  # fmt: skip
 from crdtmem.coordination.tasks import TaskHome
@@ -26,31 +23,8 @@ from crdtmem.crdt.table import State
 from crdtmem.replica.tasks import CANCELLED, new_request
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
+from tests.support.task_claims import claimed, claims_wait, connected
 from tests.support.waiting import eventually_answered
-
-
-async def claimed(memory: Memory, **options: int) -> Task:
-    """Claim the task that must be there."""
-    task = await memory.space("team").tasks.claim(**options)  # type: ignore[arg-type]
-    assert task is not None
-    return task
-
-
-@asynccontextmanager
-async def connected(regions: Regions) -> AsyncIterator[None]:
-    """Deliver all batches for as long as the block runs."""
-
-    async def deliver() -> None:
-        while True:
-            await regions.exchange()
-            await asyncio.sleep(0)
-
-    delivering = asyncio.create_task(deliver())
-    try:
-        yield
-    finally:
-        delivering.cancel()
-        await asyncio.gather(delivering, return_exceptions=True)
 
 
 def test_task_is_claimed_extended_and_done(memory: SyncMemory) -> None:
@@ -154,16 +128,6 @@ def test_worker_claims_and_finishes_task_of_another_region() -> None:
         assert (await us.space("team").tasks.list("done"))[0].id == task.id
 
     in_regions(body)
-
-
-async def claims_wait(memory: Memory, count: int = 1) -> None:
-    """Wait until some claims are written."""
-
-    async def are_written() -> bool:
-        keys = await memory.space("team", "tasks").keys()
-        return sum(key.startswith("request/") for key in keys) >= count
-
-    await eventually_answered(are_written, "requests of the claims")
 
 
 @pytest.mark.parametrize("turns", [1, 2, 3, 5, 8, 13, 100])

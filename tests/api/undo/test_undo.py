@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from copy import copy
 from typing import Any
 
-import pycrdt
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,6 +18,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.replica.transaction import Committed, Transaction
 from tests.history.past_worlds import PastWorld
+from tests.support.deeds import DEEDS, deed_of, value_of
 from tests.support.waiting import eventually_answered, wait_until
 
 
@@ -30,102 +29,7 @@ def memory() -> Iterator[SyncMemory]:
         yield opened
 
 
-Deed = Callable[[Any, int], Awaitable[Any]]
-
-
-async def _type(space: Any, n: int) -> None:
-    async with space.document("k").edit() as document:
-        text = document.get("text", type=pycrdt.Text)
-        text.insert(len(text) if n % 2 else 0, f"{'abc'[n]}\n")
-
-
-async def _cut(space: Any, n: int) -> None:
-    async with space.document("k").edit() as document:
-        text = document.get("text", type=pycrdt.Text)
-        del text[: min(2 * n + 2, len(text))]
-
-
-# By datatype: what authors do. The last ones, behind ``None``, are done by the other author only
-# before the agent, because without the agent they would do something else.
-DEEDS: dict[str, list[Deed | None]] = {
-    "register": [None, lambda s, n: s.put("k", n), lambda s, n: s.delete("k")],
-    "multi_value": [None, lambda s, n: s.multi_value("k").set(n)],
-    "flag": [None, lambda s, n: s.flag("k").enable(), lambda s, n: s.flag("k").disable()],
-    "flag_disable_wins": [
-        None,
-        lambda s, n: s.flag("k", disable_wins=True).enable(),
-        lambda s, n: s.flag("k", disable_wins=True).disable(),
-    ],
-    "counter": [
-        lambda s, n: s.counter("k").increment(n + 1),
-        lambda s, n: s.counter("k").decrement(n + 10),
-        lambda s, n: s.counter("k").reset(),
-        None,
-        lambda s, n: s.counter("k").delete(),
-    ],
-    "set": [
-        None,
-        lambda s, n: s.set("k").add(n),
-        lambda s, n: s.set("k").remove(n),
-        lambda s, n: s.set("k").clear(),
-    ],
-    "set_remove_wins": [
-        None,
-        lambda s, n: s.set("k", remove_wins=True).add(n),
-        lambda s, n: s.set("k", remove_wins=True).remove(n),
-    ],
-    "map": [
-        lambda s, n: s.map("k").apply("hits", "counter", "increment", n + 1),
-        None,
-        lambda s, n: s.map("k").set(["a", str(n)], n),
-        lambda s, n: s.map("k").apply("tags", "set", "add", n),
-        lambda s, n: s.map("k").apply("log", "log", "append", n),
-        lambda s, n: s.map("k").remove(["a", str(n)]),
-        lambda s, n: s.map("k").remove("a"),
-        lambda s, n: s.map("k").delete(),
-    ],
-    "log": [
-        lambda s, n: s.log("k").append(n),
-        None,
-        lambda s, n: s.log("k").pop(),
-        lambda s, n: s.log("k").delete(),
-    ],
-    "fact": [
-        None,
-        lambda s, n: s.facts.of(user="u").add(
-            f"Tea {n}.", key="drink", tags=[f"t{n}"], metadata={"n": n}
-        ),
-        lambda s, n: s.facts.of(user="u").add(f"Milk {n}.", key="milk"),
-        lambda s, n: s.facts.of(user="u").delete_all(),
-    ],
-    "document": [_type, None, _cut, lambda s, n: s.document("k").delete()],
-}
-
 _PLAN = st.lists(st.tuples(st.booleans(), st.integers(0, 7), st.integers(0, 2)), max_size=5)
-
-
-def _deed(datatype: str, which: int, *, any_time: bool) -> Deed | None:
-    """Return what an author does; ``None`` for nothing."""
-    deeds = DEEDS[datatype]
-    chosen = deeds[: deeds.index(None)] if any_time else [deed for deed in deeds if deed]
-    return chosen[which % len(chosen)] if chosen else None
-
-
-async def _value(memory: Memory, datatype: str) -> Any:
-    space = memory.space("s")
-    if datatype == "fact":
-        facts = [
-            (one.text, one.tags, one.metadata) for one in await space.facts.of(user="u").get_all()
-        ]
-        return sorted(facts, key=str)
-    value = await space.handle(datatype, "k").get()
-    if datatype == "document":
-        # Text that returns may stand before or behind what was typed in its place.
-        return Counter((value.get("text") or "").splitlines())
-    if datatype == "map" and "log" in value:
-        value["log"] = Counter(value["log"])
-    # What returns to a log is at its end.
-    return Counter(value) if datatype == "log" else value
 
 
 def _now(memory: Memory) -> int:
@@ -151,7 +55,7 @@ def test_undo_gives_the_state_without_the_author(
                 moments.append(_now(memory))
                 for by_agent, which, n in plan:
                     late = len(moments) > 1
-                    deed = _deed(datatype, which, any_time=wrote and not by_agent)
+                    deed = deed_of(datatype, which, any_time=wrote and not by_agent)
                     if deed is None:
                         continue
                     author = "agent" if by_agent else "ada"
@@ -161,20 +65,20 @@ def test_undo_gives_the_state_without_the_author(
                         await deed(without.session(author=author).space("s"), n)
             _now(memory)
             ops = memory.session(author="ops")
-            before = await _value(memory, datatype)
+            before = await value_of(memory, datatype)
             await ops.undo(author="agent", since=moments[1], dry_run=True)
-            assert await _value(memory, datatype) == before
+            assert await value_of(memory, datatype) == before
             # First the last writes, then those before them: as if all had been undone at once.
             await ops.undo(author="agent", since=moments[2])
             undone = await ops.undo(author="agent", since=moments[1])
             if any(one.left for one in undone):
                 assert datatype == "document"
                 return
-            assert await _value(memory, datatype) == await _value(without, datatype)
+            assert await value_of(memory, datatype) == await value_of(without, datatype)
             for since in moments[1:]:
                 again = await ops.undo(author="agent", since=since)
                 assert [one.undone for one in again if one.undone] == []
-            assert await _value(memory, datatype) == await _value(without, datatype)
+            assert await value_of(memory, datatype) == await value_of(without, datatype)
 
     asyncio.run(run())
 

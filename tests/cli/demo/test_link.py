@@ -8,7 +8,7 @@ import contextlib
 from crdtmem.cli.demo.link import Link
 from crdtmem.cli.demo.tcp_link import LinkShape
 from crdtmem.node.settings import parse_address
-from tests.cli.demo.test_udp_link import Target
+from tests.cli.demo.datagram_target import Target
 from tests.support.waiting import PATIENCE_S, eventually
 
 

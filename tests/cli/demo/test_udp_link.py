@@ -6,26 +6,16 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any
 
 import pytest
 
 from crdtmem.cli.demo.tcp_link import LinkShape
 from crdtmem.cli.demo.udp_link import DatagramRelay
 from crdtmem.errors import Closed, ConfigError
+from tests.cli.demo.datagram_target import Target
 from tests.support.waiting import eventually
 
 Send = Callable[[bytes], None]
-
-
-class Target(asyncio.DatagramProtocol):
-    """Keeps what arrives."""
-
-    def __init__(self) -> None:
-        self.received: list[bytes] = []
-
-    def datagram_received(self, data: bytes, source: tuple[Any, ...]) -> None:
-        self.received.append(data)
 
 
 @asynccontextmanager

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from claude_agent_sdk.testing import run_session_store_conformance
 
 from crdtmem import Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
+from tests.integrations.claude.stand_in import stand_in
 from tests.support.capabilities import ROOT
 from tests.support.linked import linked_nodes
 from tests.support.readme import run_page
@@ -51,18 +51,6 @@ def test_entries_that_are_sent_again_count_once(memory: Shared) -> None:
         assert await store.load(KEY) == [entry("1"), titled, entry("2"), titled]
 
     asyncio.run(run())
-
-
-def stand_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a program for ``claude``: the SDK itself runs as it does for users."""
-    source = Path(__file__).with_name("fake_claude.py").read_text(encoding="utf-8")
-    program, home = tmp_path / "claude", tmp_path / "home"
-    program.write_text(f"#!{sys.executable}\n{source}", encoding="utf-8")
-    program.chmod(0o700)
-    home.mkdir()
-    monkeypatch.setenv("HOME", str(home))
-    monkeypatch.setenv("CLAUDE_CONFIG_DIR", str(home))
-    return program
 
 
 def test_hooks_write_a_session_as_events(

@@ -11,7 +11,7 @@ from claude_agent_sdk import ClaudeAgentOptions, query
 
 from crdtmem import Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
-from tests.integrations.claude.test_session_store import stand_in
+from tests.integrations.claude.stand_in import stand_in
 from tests.integrations.erasure import SECRET, erase_alice
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from inspect import isawaitable
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Any
 from crdtmem.api.files import Files
 from crdtmem.integrations.folder.driver import Folder
 from crdtmem.memory import Memory
-from tests.support.memories import fresh_url, opened, store_of
+from tests.support.memories import fresh_url, opened, store_of, with_memory
 from tests.support.regions import Regions
 
 
@@ -212,3 +212,11 @@ def shared_memory() -> Iterator[Shared]:
             yield shared
         finally:
             runner.run(shared.memory.close())
+
+
+def play(tmp_path: Path, body: Callable[[Machine, Machine], Awaitable[None]]) -> None:
+    async def run(memory: Memory) -> None:
+        space = memory.space("notes")
+        await body(Machine(tmp_path / "one", space.files), Machine(tmp_path / "two", space.files))
+
+    with_memory(fresh_url(), run)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import unicodedata
-from collections.abc import Awaitable, Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -17,17 +16,9 @@ from crdtmem.integrations.folder import disk
 from crdtmem.integrations.folder.disk import LocalFolder
 from crdtmem.integrations.folder.driver import Folder
 from crdtmem.memory import Memory
-from tests.integrations.folder.machines import Machine, meet
+from tests.integrations.folder.machines import Machine, meet, play
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
-
-
-def play(tmp_path: Path, body: Callable[[Machine, Machine], Awaitable[None]]) -> None:
-    async def run(memory: Memory) -> None:
-        space = memory.space("notes")
-        await body(Machine(tmp_path / "one", space.files), Machine(tmp_path / "two", space.files))
-
-    with_memory(fresh_url(), run)
 
 
 def test_files_appear_on_other_machine_and_edits_merge(tmp_path: Path) -> None:

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.errors import ConditionFailed, ConfigError
-from tests.integrations.folder.machines import Machine, meet
-from tests.integrations.folder.test_mirror import play
+from tests.integrations.folder.machines import Machine, meet, play
 
 FILES = 40
 

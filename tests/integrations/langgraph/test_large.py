@@ -12,7 +12,7 @@ from langgraph.store.base import PutOp
 from crdtmem import LimitExceeded, Shared
 from crdtmem.integrations.langgraph import CrdtStore, large
 from crdtmem.integrations.langgraph.conformance import letters
-from tests.integrations.langgraph.test_regions import joined, with_regions
+from tests.integrations.langgraph.scenes import joined, with_regions
 from tests.support.linked import LinkedNodes
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -15,28 +14,10 @@ from langgraph.types import Command, interrupt
 from crdtmem import Shared
 from crdtmem.errors import NotCovered
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore, batch
-from tests.support.linked import LinkedNodes, linked_nodes
+from tests.integrations.langgraph.scenes import joined, with_regions
+from tests.support.linked import LinkedNodes
 
 _DOCS = ("team", "docs")
-
-
-async def joined(*memories: Shared) -> None:
-    """Wait until each region has joined the writes of the others."""
-    contexts = [await memory.ask(lambda held: held.joined()) for memory in memories]
-    everything = contexts[0].merge(contexts[1])
-    for memory in memories:
-        await memory.ask(lambda held: held.wait_for(everything, timeout_ms=60_000))
-
-
-def with_regions(tmp_path: Path, scene: Callable[..., Awaitable[None]]) -> None:
-    """Run a scene with two nodes and a memory of each."""
-
-    async def run() -> None:
-        async with linked_nodes(tmp_path, "ab") as pair:
-            with Shared(pair.a.url) as here, Shared(pair.b.url) as there:
-                await scene(pair, here, there)
-
-    asyncio.run(run())
 
 
 async def add(store: CrdtStore, key: str, name: str) -> None:

@@ -17,6 +17,7 @@ from langgraph.types import Command, interrupt
 
 from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.langgraph import CrdtSaver
+from tests.integrations.langgraph.scenes import config_of, keys_below
 from tests.support.processes import NodeProcess
 
 
@@ -61,20 +62,6 @@ def notes_graph(saver: CrdtSaver, text: str = "a note", **state: Any) -> Any:
     builder.add_edge(START, "write")
     builder.add_edge("write", END)
     return builder.compile(checkpointer=saver, **state)
-
-
-def config_of(thread: str) -> Any:
-    return {"configurable": {"thread_id": thread}}
-
-
-def keys_below(memory: Shared, *prefix: str) -> list[str]:
-    """Return the keys of all datatypes below a prefix."""
-
-    async def listed(held: Any) -> list[str]:
-        spaces = await held.spaces(prefix=prefix)
-        return [key for space in spaces for key in await held.space(*space).all_keys()]
-
-    return memory.run(listed)
 
 
 def test_large_channels_are_kept_and_deleted_without_a_rest() -> None:

@@ -14,8 +14,7 @@ from langgraph.graph.message import REMOVE_ALL_MESSAGES, add_messages
 
 from crdtmem import Shared
 from crdtmem.integrations.langgraph import CrdtSaver
-from tests.integrations.langgraph.test_regions import joined, with_regions
-from tests.integrations.langgraph.test_saver import config_of, keys_below
+from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
 
 
 class Chat(TypedDict, total=False):

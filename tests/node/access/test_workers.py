@@ -12,9 +12,9 @@ from crdtmem import Policy
 from crdtmem.client.client import connect
 from crdtmem.errors import Forbidden
 from crdtmem.replica.tasks import CANCELLED, new_request, new_task
-from tests.api.tasks.test_tasks import claimed, claims_wait
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
+from tests.support.task_claims import claimed, claims_wait
 from tests.support.waiting import eventually, eventually_answered
 
 _PATH = "/v1/spaces/team/tasks"

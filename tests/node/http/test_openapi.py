@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import html.parser
 import json
 from pathlib import Path
@@ -14,28 +13,23 @@ import schemathesis
 from openapi_pydantic import OpenAPI
 
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.node.http.openapi import describe, statuses_of
+from crdtmem.node.http.openapi import statuses_of
 from crdtmem.node.http.pages.docs import page_of
 from crdtmem.node.http.problems import STATUSES
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routing import Router
-from tests.support.serving import Answer, Served, run
-
-
-@functools.cache
-def _description() -> dict[str, Any]:
-    """Return the description, which takes a second to make."""
-    return describe(ROUTES)
+from tests.node.http.description import api_description, fits_description
+from tests.support.serving import Served, run
 
 
 @pytest.mark.slow
 def test_description_is_valid_openapi_3_1() -> None:
-    schemathesis.openapi.from_dict(_description()).validate()
-    assert OpenAPI.model_validate(_description()).openapi == "3.1.1"
+    schemathesis.openapi.from_dict(api_description()).validate()
+    assert OpenAPI.model_validate(api_description()).openapi == "3.1.1"
 
 
 def test_invalid_description_fails_validation() -> None:
-    broken = json.loads(json.dumps(_description()))
+    broken = json.loads(json.dumps(api_description()))
     broken["paths"]["/v1/status"]["get"]["responses"] = []
     with pytest.raises(jsonschema_rs.ValidationError):
         schemathesis.openapi.from_dict(broken).validate()
@@ -47,7 +41,7 @@ def test_every_reference_resolves_and_every_component_is_used() -> None:
     def walk(value: Any) -> None:
         if isinstance(value, dict):
             if isinstance(value.get("$ref"), str):
-                found: Any = _description()
+                found: Any = api_description()
                 for step in value["$ref"].split("/")[1:]:
                     found = found[step]
                 used.add(value["$ref"].rpartition("/")[2])
@@ -57,13 +51,15 @@ def test_every_reference_resolves_and_every_component_is_used() -> None:
             for item in value:
                 walk(item)
 
-    walk(_description())
-    assert set(_description()["components"]["schemas"]) <= used
+    walk(api_description())
+    assert set(api_description()["components"]["schemas"]) <= used
 
 
 def test_every_route_is_described_once() -> None:
     described = {
-        (method.upper(), path) for path, item in _description()["paths"].items() for method in item
+        (method.upper(), path)
+        for path, item in api_description()["paths"].items()
+        for method in item
     }
     assert described == {(route.method, route.path) for route in ROUTES}
     names = [route.name for route in ROUTES]
@@ -78,17 +74,6 @@ def test_every_error_status_is_described() -> None:
 def test_two_routes_with_one_name_are_refused() -> None:
     with pytest.raises(AssertionError, match="twice"):
         Router([*ROUTES, ROUTES[0]])
-
-
-def _fits(name: str, answer: Answer, method: str, path: str) -> None:
-    """Hold an answer against the description."""
-    operation = _description()["paths"][path][method.lower()]
-    declared = operation["responses"][str(answer.status)]
-    if "$ref" in declared:
-        declared = _description()["components"]["responses"][declared["$ref"].rpartition("/")[2]]
-    schema = declared["content"][answer.headers["content-type"]]["schema"]
-    whole = {**schema, "components": _description()["components"]}
-    jsonschema_rs.validator_for(whole).validate(answer.value)
 
 
 @pytest.mark.slow
@@ -110,13 +95,13 @@ def test_answers_match_their_description(tmp_path: Path) -> None:
                 ("POST", path, real + "/key", {"operation": "explode"}),
                 ("POST", path, real + "/key", None),
             ):
-                _fits(datatype, await served.ask(method, where, sent), method, template)
+                fits_description(datatype, await served.ask(method, where, sent), method, template)
         await served.good("PUT", "/v1/spaces/team/register/city", {"value": "Rome"}, X_Author="a")
         body = {"value": "Oslo", "observed": "o1.kA"}
         await served.good("PUT", "/v1/spaces/team/register/city", body)
         read = "/v1/spaces/team/register/city?siblings=true"
         city = "/v1/spaces/{space}/register/{key}"
-        _fits("siblings", await served.ask("GET", read), "GET", city)
+        fits_description("siblings", await served.ask("GET", read), "GET", city)
         for method, path, sent in (
             ("GET", "/v1/spaces", None),
             ("GET", "/v1/conflicts", None),
@@ -135,7 +120,7 @@ def test_answers_match_their_description(tmp_path: Path) -> None:
             ("POST", "/v1/admin/evict", {"replica": "0" * 15 + "7"}),
             ("POST", "/v1/admin/rejoin", None),
         ):
-            _fits(path, await served.ask(method, path, sent), method, path)
+            fits_description(path, await served.ask(method, path, sent), method, path)
 
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db")
 
@@ -178,7 +163,7 @@ def test_answers_about_facts_match_their_description(tmp_path: Path) -> None:
             ("GET", told, "", None),
         ):
             real = path.format(space="team", id=made["id"], name="support")
-            _fits(path, await served.ask(method, real + query, sent), method, path)
+            fits_description(path, await served.ask(method, real + query, sent), method, path)
 
     run(tmp_path, scene)
 
@@ -229,13 +214,13 @@ def test_documentation_page_lists_every_operation_without_external_resources(
 
 
 def test_documentation_page_escapes_text() -> None:
-    bad = json.loads(json.dumps(_description()))
+    bad = json.loads(json.dumps(api_description()))
     bad["info"]["description"] = "<script>alert(1)</script>"
     assert b"<script" not in page_of(bad)
 
 
 def test_documentation_page_shows_marked_words_and_the_links_of_all_pages() -> None:
-    page = page_of(_description()).decode()
+    page = page_of(api_description()).decode()
     assert "<code>Content-Type</code>" in page
     assert "**" not in page
     assert '<a href="/cluster">' in page
@@ -244,6 +229,6 @@ def test_documentation_page_shows_marked_words_and_the_links_of_all_pages() -> N
 def test_server_serves_the_description(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         answer = await served.ask("GET", "/openapi.json")
-        assert answer.value == json.loads(json.dumps(_description()))
+        assert answer.value == json.loads(json.dumps(api_description()))
 
     run(tmp_path, scene)

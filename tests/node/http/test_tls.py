@@ -6,7 +6,6 @@ import asyncio
 import json
 import socket
 import ssl
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -24,11 +23,10 @@ from crdtmem.node.health.machine import read_lifetime
 from crdtmem.node.http.tls import Certificate, missing_extension
 from crdtmem.node.settings import HttpTlsSettings
 from crdtmem.node.settings_loader import load_settings
-from tests.support.capabilities import ROOT, needs
-from tests.support.certificates import write_certificate
+from tests.support.capabilities import needs
+from tests.support.certificates import documented_certificates, write_certificate
 from tests.support.keyed import make_key
 from tests.support.processes import NodeFailed, NodeProcess, crdtmem
-from tests.support.readme import blocks, commands
 from tests.support.serving import Served, run, serving
 from tests.support.waiting import eventually_answered
 
@@ -395,17 +393,6 @@ def as_python_313(monkeypatch: pytest.MonkeyPatch) -> None:
         return context
 
     monkeypatch.setattr(ssl, "create_default_context", strict)
-
-
-def documented_certificates(folder: Path, *changes: tuple[str, str]) -> None:
-    """Make certificates by the commands of the manual, with some texts replaced."""
-    page = (ROOT / "docs" / "access.md").read_text(encoding="utf-8")
-    (shown,) = [block for block in blocks(page) if block.text.startswith("openssl")]
-    for command in commands(shown):
-        text = command.text
-        for former, new in changes:
-            text = text.replace(former, new) if former else text
-        subprocess.run(text, shell=True, check=True, capture_output=True, cwd=folder)
 
 
 @pytest.mark.slow

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem import connect
-from tests.compatibility.released_node import ReleasedNode
-from tests.compatibility.test_mixed_cluster import folder
+from tests.compatibility.released_node import ReleasedNode, folder
 from tests.node.kafka.broker import KafkaClient
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess

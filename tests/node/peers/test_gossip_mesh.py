@@ -21,16 +21,12 @@ from gossip.errors import KeyringError, UnknownMember
 from gossip.wire.keyring import Keyring, key_id
 from gossip.wire.packet_codec import KEYS_MAXIMUM
 from tests.support.cluster import free_ports
-from tests.support.inside import cluster, run, settings_of, started
+from tests.support.inside import alarms, cluster, run, settings_of, started
 from tests.support.waiting import eventually, eventually_answered
 
 
 def install(node: Node, key: bytes) -> None:
     node.meshing.command(lambda mesh, now, wall: mesh.install_key(key, now, wall))
-
-
-def alarms(node: Node, name: str) -> list[str]:
-    return [alarm.message for alarm in node.runtime.alarms if alarm.name == name]
 
 
 # ------------------------------------------------------------------ one port

@@ -15,7 +15,7 @@ from gossip.driver import steady_us
 from gossip.effects import Outlived
 from gossip.messages import State
 from gossip.pool.incarnation import SETTLING_US
-from tests.node.peers.test_gossip_mesh import alarms, cluster, run, settings_of, started
+from tests.support.inside import alarms, cluster, run, settings_of, started
 from tests.support.waiting import eventually
 
 

@@ -20,7 +20,7 @@ from crdtmem.node.settings import Settings
 from gossip.messages import State
 from gossip.wire.keyring import Keyring
 from tests.gossip.members import LiveMember
-from tests.node.peers.test_sealed_connection import Owner
+from tests.node.peers.stream_owner import Owner
 from tests.support.inside import alive, cluster, run, settings_of, started
 from tests.support.processes import crdtmem
 from tests.support.waiting import eventually, eventually_answered

@@ -2,12 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any
-
 import numpy as np
 import pytest
 from aiohttp import web
@@ -20,12 +14,9 @@ from crdtmem.recall.embedders.remote import RemoteEmbedder
 from crdtmem.recall.index_keeper import IndexKeeper
 from crdtmem.recall.vectors import cosines, inverse_lengths
 from tests.support.capabilities import needs
+from tests.support.embedding_service import lengths, service
 
 TEXTS = ["The children went swimming", "Kids in the water", "quarterly tax report"]
-
-
-def lengths(texts: list[str]) -> list[list[float]]:
-    return [[len(text), text.count(" "), 1.0] for text in texts]
 
 
 # Its library takes seconds to import.
@@ -109,36 +100,6 @@ def test_missing_model_names_package_to_install(monkeypatch: pytest.MonkeyPatch)
 
 
 # ------------------------------------------------------------------ a service
-
-
-@contextmanager
-def service(answer: Any) -> Iterator[str]:
-    """Serve ``answer(request)`` under the path of embeddings, in a thread of its own."""
-    ready = threading.Event()
-    address: list[str] = []
-    loop = asyncio.new_event_loop()
-    stop = asyncio.Event()
-
-    async def serve() -> None:
-        application = web.Application(client_max_size=1 << 24)
-        application.router.add_post("/v1/embeddings", answer)
-        runner = web.AppRunner(application)
-        await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        address.append(f"http://127.0.0.1:{runner.addresses[0][1]}/v1")
-        ready.set()
-        await stop.wait()
-        await runner.cleanup()
-
-    thread = threading.Thread(target=loop.run_until_complete, args=[serve()])
-    thread.start()
-    assert ready.wait(10)
-    try:
-        yield address[0]
-    finally:
-        loop.call_soon_threadsafe(stop.set)
-        thread.join()
-        loop.close()
 
 
 def test_remote_embedder_sends_batches_and_retries_after_429(

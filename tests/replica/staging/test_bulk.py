@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem.crdt.batch import Batch, decode_batch
-from crdtmem.crdt.datatypes import DATATYPES, NESTED
+from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.running_totals import TOTAL_LIMIT
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.transaction import CountRun, Operation, PutRun, Transaction
+from tests.replica.staged_writes import decoded, entries
 from tests.support.kernel_node import SPACE, KernelNode, puts, settle
 
 COUNTER = DATATYPES["counter"].code
@@ -25,18 +25,6 @@ def one_by_one(steps: list[Operation]) -> Transaction:
     transaction = Transaction()
     transaction.steps += steps
     return transaction
-
-
-def entries(node: KernelNode) -> dict[Any, Any]:
-    return {
-        (table.space, table.datatype, key, field, entry[0]): entry[1]
-        for table, key, field, entry in node.replica.state.entries()
-    }
-
-
-def decoded(batch: Batch) -> list[Any]:
-    again = decode_batch(batch.data, known_fields=NESTED)
-    return [delta for segment in again.segments for delta in segment.deltas()]
 
 
 @given(

@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.replica.transaction import Operation, Transaction
-from tests.replica.staging.test_put_group import content, finish, submit
+from tests.replica.staged_writes import content, finish, submit
 from tests.support.kernel_node import REGISTER, SPACE, KernelNode, operation, puts
 
 Write = Callable[[KernelNode, list[str], int], None]

@@ -17,8 +17,7 @@ from crdtmem.crdt.table import State
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.staging.member_runs import gathered, merged_results
 from crdtmem.replica.transaction import Operation, Transaction, WriteOptions
-from tests.replica.staging.test_bulk import decoded, entries
-from tests.replica.staging.test_quotas import set_policy
+from tests.replica.staged_writes import decoded, entries, set_policy
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, settle
 
 NAMES = st.sampled_from(["a", "b", "c", "é", "e\u0301", "n" * 1001, "", "x/y"])

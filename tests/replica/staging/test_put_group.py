@@ -7,15 +7,9 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem.crdt.batch import decode_batch
-from crdtmem.crdt.datatypes import NESTED
-from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
-from crdtmem.errors import CrdtmemError
-from crdtmem.replica.staging.put_group import PutGroup
-from crdtmem.replica.staging.single import Put
-from crdtmem.replica.transaction import Committed, Transaction
-from crdtmem.runtime.executor import answer
+from crdtmem.replica.transaction import Transaction
+from tests.replica.staged_writes import content, finish, put, submit
 from tests.support.kernel_node import REGISTER, SPACE, KernelNode, operation, puts, settle
 
 PLACES = st.tuples(st.sampled_from([SPACE, ("plans",)]), st.sampled_from("abcdef"))
@@ -29,63 +23,6 @@ WRITES = st.lists(
     ),
     max_size=12,
 )
-
-
-class Caller:
-    """The ticket of one write."""
-
-    def __init__(self) -> None:
-        self.outcome: Any = None
-
-    def done(self) -> bool:
-        return self.outcome is not None
-
-    def set_result(self, committed: Committed) -> None:
-        self.outcome = committed.first
-
-    def set_exception(self, error: CrdtmemError) -> None:
-        self.outcome = error.code
-
-
-def answer_all(callers: list[Caller], committed: Committed) -> None:
-    for dot, caller in enumerate(callers, committed.first):
-        caller.outcome = dot
-
-
-def submit(node: KernelNode, writes: list[Put]) -> list[Caller]:
-    """Queue writes as one group; return their tickets."""
-    group = PutGroup(answer_all, DEFAULT_LIMITS, 1_000)
-    callers = [Caller() for _ in writes]
-    for caller, write in zip(callers, writes, strict=True):
-        group.join(caller, write)
-    node.apply(node.replica.submit(group, group, node.now_us))
-    return callers
-
-
-def finish(node: KernelNode, *, fails: bool = False) -> None:
-    """Stage and commit what is queued, and answer the callers."""
-    if fails:
-        node.stage()
-        node.fail()
-    node.run()
-    for reply in node.replies.values():
-        if not isinstance(reply.ticket, int):
-            answer(reply)
-
-
-def put(key: str, value: Any, identity: bytes | None = None, space: Any = SPACE) -> Put:
-    return space, REGISTER, key, value, 20, "", 0, identity
-
-
-def content(node: KernelNode) -> list[Any]:
-    """Return all deltas that a node wrote, as other nodes read them, and their metadata."""
-    batches = [decode_batch(batch.data, known_fields=NESTED) for batch in node.written]
-    return [
-        (segment.space, delta, segment.stamp.author, segment.stamp.trust, segment.stamp.metadata)
-        for batch in batches
-        for segment in batch.segments
-        for delta in segment.deltas()
-    ]
 
 
 @given(st.lists(WRITES, max_size=3), WRITES)

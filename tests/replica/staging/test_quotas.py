@@ -8,25 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdtmem.crdt.entries import as_siblings
-from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy import Policy
 from crdtmem.errors import InvalidValue, LimitExceeded, QuotaExceeded
 from crdtmem.replica.census import entries_of, keys_of
 from crdtmem.replica.transaction import Operation, Transaction
+from tests.replica.staged_writes import figures, set_policy
 from tests.support.depth import examples
 from tests.support.kernel_node import SPACE, KernelNode, operation, puts, settle, transaction_of
-
-
-def set_policy(node: KernelNode, space: Any = SPACE, **fields: Any) -> None:
-    value = Policy(**fields).as_value()
-    node.commit(operation("register", policy_key(space), "set", value, space=SYSTEM_SPACE))
-
-
-def figures(node: KernelNode, space: Any = SPACE) -> tuple[int, int]:
-    """Count what a space holds, the slow way."""
-    tables = [table for table in node.replica.state.tables.values() if table.space == space]
-    entries = sum(len(as_siblings(slot)) for table in tables for _, _, slot in table.places())
-    return sum(len(table.slots) for table in tables), entries
 
 
 def counted(node: KernelNode, space: Any = SPACE) -> tuple[int, int]:

@@ -20,8 +20,7 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.node.handlers.single_puts import PutDecoder
 from crdtmem.replica.staging.member_runs import gather_in_slices, gathered, merged_results
 from crdtmem.replica.transaction import Operation, Transaction
-from tests.replica.staging.test_put_group import content, finish, put, submit
-from tests.replica.staging.test_quotas import set_policy
+from tests.replica.staged_writes import content, finish, put, set_policy, submit
 from tests.support.kernel_node import SPACE, KernelNode, operation, settle
 
 DOT = "0000000000000002:1"

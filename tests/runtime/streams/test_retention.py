@@ -20,6 +20,7 @@ from crdtmem.runtime.streams.retention import ANSWER_DAYS, CutSearch, Retention
 from crdtmem.store.streams.table import EventTable
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url, with_memory
+from tests.support.stream_events import published, rows_of
 from tests.support.waiting import eventually_answered
 
 _DAY_US = 24 * 3_600 * 1_000_000
@@ -29,21 +30,6 @@ _DAY_US = 24 * 3_600 * 1_000_000
 def _by_hand(monkeypatch) -> None:
     """Keep the memory's own retention from running beside that of the test."""
     monkeypatch.setattr(retention, "_SOON_US", 3_600 * 1_000_000)
-
-
-def rows_of(memory: Memory) -> int:
-    """Return how many events with data the store holds."""
-    count = "SELECT count(*) FROM event WHERE data != x''"
-    return memory.runtime.store.read_events(lambda t: t.connection.execute(count).fetchone()[0])
-
-
-async def published(stream, count: int) -> list[Context]:
-    """Publish events; return the cursor behind each."""
-    cursors = []
-    for number in range(count):
-        await stream.publish(number)
-        cursors.append(await stream.end())
-    return cursors
 
 
 def test_cut_hides_events_at_once_and_deletes_their_rows() -> None:

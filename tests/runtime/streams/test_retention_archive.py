@@ -25,12 +25,11 @@ from crdtmem.runtime.streams import retention
 from crdtmem.runtime.streams.retention import Retention
 from crdtmem.store.streams import archive
 from crdtmem.store.streams.archive import open_archive
-from tests.api.streams.test_stream_buckets import read_buckets
-from tests.runtime.streams.test_retention import published, rows_of
 from tests.support.capabilities import needs
 from tests.support.inside import cluster, run, settings_of, started
 from tests.support.memories import with_memory
 from tests.support.servers import S3
+from tests.support.stream_events import published, read_buckets, rows_of
 from tests.support.waiting import eventually_answered
 
 needs("obstore")

@@ -18,7 +18,7 @@ from crdtmem.runtime import history_expiry
 from crdtmem.runtime.subjects import scrub as subject_scrub
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.store import open_store
-from tests.store.postgres.test_store import connected
+from tests.store.postgres.sessions import connected
 from tests.support.postgres_server import REVOKE_AS_MANAGED, Postgres, rows
 from tests.support.waiting import wait_until
 

@@ -10,7 +10,6 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -19,7 +18,8 @@ from crdtmem import SyncMemory
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import ConfigError, CrdtmemError, StoreError, StoreLocked
 from crdtmem.store import open_store
-from tests.store.sqlite.test_recovery_crash import kill_in_rounds
+from tests.store.kill_rounds import kill_in_rounds
+from tests.store.postgres.sessions import connected
 from tests.support.depth import deep
 from tests.support.postgres_server import Postgres, Replica
 from tests.support.processes import NodeProcess
@@ -40,13 +40,6 @@ def url() -> str:
 def server() -> Iterator[Postgres]:
     with Postgres() as started:
         yield started
-
-
-def connected(url: str) -> Any:
-    """Return a session of the server, beside those of the stores."""
-    import psycopg
-
-    return psycopg.connect(url, autocommit=True)
 
 
 def end_sessions(url: str) -> None:

@@ -20,7 +20,7 @@ from crdtmem.store.streams import table as tables
 from crdtmem.store.streams.copies import RETRY_US
 from crdtmem.store.streams.distinct import last_page, next_originals, next_page, slice_of
 from crdtmem.store.streams.table import EventTable
-from tests.store.streams.test_table import LIMITS, SPACE, insert
+from tests.store.streams.event_rows import LIMITS, SPACE, insert
 from tests.support.memories import fresh_url
 from tests.support.store_places import A, B, Place
 

@@ -15,11 +15,9 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreCorrupt
 from crdtmem.store import open_store
 from crdtmem.store.streams.table import EventTable
+from tests.store.streams.event_rows import LIMITS, SPACE, insert
 from tests.support.memories import fresh_url
 from tests.support.store_places import A, B, Place, batch
-
-SPACE = ("team",)
-LIMITS = {"limit": 100, "limit_bytes": 1 << 20}
 
 
 def row(replica: int, sequence: int, stream: str = "calls", key: str = "") -> EventRow:
@@ -29,11 +27,6 @@ def row(replica: int, sequence: int, stream: str = "calls", key: str = "") -> Ev
 def ordered_row(replica: int, sequence: int, order: int, key: str = "") -> EventRow:
     data = pack((order, 0, "here", "ada", None, ("x", "", key)))
     return EventRow(SPACE, "calls", replica, sequence, data, key=key)
-
-
-def insert(store, *rows: EventRow) -> None:
-    store.change_events(partial(EventTable.insert, rows=rows))
-    store.sync()
 
 
 def read(store, after=None, stream="calls", **limits):

@@ -29,8 +29,8 @@ from tests.integrations.bridge.crashes import (
     node_in,
     write_while_crashing,
 )
-from tests.node.http.test_tls import documented_certificates
 from tests.support.capabilities import needs
+from tests.support.certificates import documented_certificates
 from tests.support.cluster import free_ports
 from tests.support.memories import fresh_url, with_memory
 from tests.support.servers import Redis

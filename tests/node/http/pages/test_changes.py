@@ -10,9 +10,9 @@ import pytest
 from crdtmem import Policy
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
+from tests.node.http.pages.crawler import fetcher
 from tests.node.http.pages.furnished import furnish
 from tests.node.http.pages.page_reader import Page, look, press
-from tests.node.http.pages.test_every_page import fetcher
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually, eventually_answered

@@ -3,57 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
 from pathlib import Path
-from urllib.parse import quote, unquote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 import pytest
 
 from crdtmem.client.client import connect
 from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.routing import Router
+from tests.node.http.pages.crawler import crawl, fetcher, searches
 from tests.node.http.pages.furnished import furnish
-from tests.node.http.pages.page_reader import Page, finished
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 
 _EVIL = "<i>\"'><script>alert(1)</script>&{{7*7}}"
 _ROUTER = Router(PAGE_ROUTES)
-
-
-async def crawl(fetch: Callable[[str], Awaitable[bytes]], *paths: str) -> dict[str, Page]:
-    """Return all pages that the links of some pages lead to."""
-    pages, waiting = {}, list(paths)
-    for path in waiting:
-        data = await fetch(path)
-        pages[path] = page = Page(data, scripts=data.count(b"<script>// "))
-        links = [urlsplit(href)._replace(fragment="").geturl() for href in page.hrefs]
-        waiting += [
-            link
-            for link in dict.fromkeys(links)
-            if link.startswith("/") and link not in waiting and link != "/docs"
-            if not link.startswith("/v1/") and "as_of=" not in path
-        ]
-    return pages
-
-
-def fetcher(served: Served, **headers: str) -> Callable[[str], Awaitable[bytes]]:
-    async def fetch(path: str) -> bytes:
-        answer = await finished(served, path, **headers)
-        assert answer.status == 200, (path, answer.value)
-        return answer.value
-
-    return fetch
-
-
-def searches(text: str, space: str) -> list[str]:
-    """Return the addresses that only a form leads to."""
-    words = urlencode({"words": text})
-    return [
-        f"/recall/{space}?{words}", f"/facts/{space}?{words}", f"/tasks/{space}?{words}",
-        f"/persons?{urlencode({'name': text})}", f"/spaces?{urlencode({'name': space})}",
-        f"/events/{space}?{words}&{urlencode({'stream': text})}",
-    ]  # fmt: skip
 
 
 @pytest.mark.slow

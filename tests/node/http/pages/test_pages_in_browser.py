@@ -11,7 +11,7 @@ import pytest
 from crdtmem.cli.demo.cluster import LINKS, REGIONS
 from crdtmem.client.client import connect
 from tests.node.http.browser_tab import open_tab
-from tests.node.http.pages.test_slow_reads import WORDS, held_searches
+from tests.node.http.pages.held_searches import WORDS, held_searches
 from tests.support.capabilities import needs
 from tests.support.linked import LinkedNodes, linked_nodes
 from tests.support.serving import Served, run

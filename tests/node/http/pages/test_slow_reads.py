@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import threading
 from pathlib import Path
@@ -15,43 +14,13 @@ from crdtmem.errors import NotCaughtUp
 from crdtmem.node.http import server
 from crdtmem.node.http.pages import slow_reads, subjects
 from crdtmem.replica.subjects.mentions import MentionQuery, mentions
+from tests.node.http.pages.held_searches import WORDS, Held, held_searches
 from tests.node.http.pages.page_reader import Page, finished, look, press
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 
-WORDS = "/persons?words=miller"
 PREVIEW = "/persons/erase?name=alice&words=miller"
-
-
-class Held:
-    """Holds back the results of a coroutine method until ``free`` is set, and counts its calls."""
-
-    def __init__(self, owner: Any, name: str) -> None:
-        self.free = asyncio.Event()
-        self.calls = self.waiting = 0
-        self.error: Exception | None = None
-        self._method = getattr(owner, name)
-        setattr(owner, name, self._call)
-
-    async def _call(self, *given: Any) -> Any:
-        self.calls += 1
-        result = await self._method(*given)
-        self.waiting += 1
-        try:
-            await self.free.wait()
-        finally:
-            self.waiting -= 1
-        if self.error is not None:
-            raise self.error
-        return result
-
-
-async def held_searches(served: Served, count: int = 1) -> Held:
-    """Store entries with the words, and hold back all searches."""
-    team = served.node.memory.session(about="bob").space("team")
-    await team.put_many({f"t{number:03}": "Miller called" for number in range(count)})
-    return Held(served.node.memory.local_reads, "mentions_among")
 
 
 async def _unfinished(served: Served, path: str, **headers: str) -> Page:

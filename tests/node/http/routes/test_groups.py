@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem.node.http import consumers
-from tests.node.http.test_openapi import _fits
+from tests.node.http.description import fits_description
 from tests.support.serving import Answer, Served, run
 from tests.support.waiting import every
 
@@ -28,7 +28,9 @@ class Caller:
 
     async def ask(self, action: str, **body: Any) -> Answer:
         answer = await self.served.ask("POST", f"{self.path}/{action}", body, self.headers)
-        _fits(action, answer, "POST", f"{_TEMPLATE}/{{group}}/consumers/{{consumer}}/{action}")
+        fits_description(
+            action, answer, "POST", f"{_TEMPLATE}/{{group}}/consumers/{{consumer}}/{action}"
+        )
         return answer
 
     async def take(self, **body: Any) -> tuple[str, list[Any]]:
@@ -59,7 +61,7 @@ def test_take_without_a_commit_returns_the_same_events_and_voids_their_batch(
         assert (await one.take())[1] == [2]
         assert (await one.ask("commit", batch=batch)).value == {"repeated": True}
         listed = await served.ask("GET", _GROUPS)
-        _fits("groups", listed, "GET", _TEMPLATE)
+        fits_description("groups", listed, "GET", _TEMPLATE)
         (group,) = listed.value["groups"]
         assert (group["behind"], group["consumers"][0]["buckets"]) == (1, list(range(32)))
         assert await served.good("GET", f"{_GROUPS}?after=billing") == {"groups": []}

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from crdtmem.errors import ConfigError
-from tests.recall.embedders.test_embedders import lengths, service
+from tests.support.embedding_service import lengths, service
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 

@@ -22,7 +22,7 @@ from crdtmem.node.kafka.wire.codec import Malformed, Unsupported, read_request
 from crdtmem.node.kafka.wire.codes import Refusal
 from crdtmem.node.kafka.wire.records import write_batches
 from tests.node.kafka.raw_client import mutated, mutated_requests
-from tests.node.kafka.wire.test_records import COMPRESSIONS, HEAD_BYTES, RECORDS, read, sealed
+from tests.node.kafka.wire.sample_batches import COMPRESSIONS, HEAD_BYTES, RECORDS, read, sealed
 
 SPARE_BYTES = 128 << 20
 
