@@ -14,7 +14,7 @@ from crdtmem.client.client import Client, connect
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, Unreachable
 from crdtmem.replica.changes import Change, Part
-from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.linked import LinkedNodes, play_pair
 from tests.support.processes import NodeProcess
 from tests.support.relays import Gate, hurried
 from tests.support.waiting import Scenario, eventually
@@ -33,16 +33,6 @@ def play(folder: Path, scenario: Callable[[NodeProcess], Awaitable[None]]) -> No
                 await scenario(node)
         finally:
             await asyncio.to_thread(node.kill)
-
-    asyncio.run(run())
-
-
-def play_two(folder: Path, scenario: Callable[[LinkedNodes], Awaitable[None]]) -> None:
-    """Play a scenario with two nodes."""
-
-    async def run() -> None:
-        async with linked_nodes(folder, "ab") as pair, asyncio.timeout(Scenario.limit_s):
-            await scenario(pair)
 
     asyncio.run(run())
 
@@ -114,7 +104,7 @@ def test_feed_continues_at_another_node(tmp_path: Path) -> None:
             check_once_each_in_order(changes)
             assert len(changes) == 160
 
-    play_two(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 def test_transaction_interrupted_between_pieces_is_delivered_once(tmp_path: Path) -> None:
@@ -205,7 +195,7 @@ def test_change_of_feed_can_be_read_after_failover(tmp_path: Path) -> None:
             assert await reading == "told"
         await gate.shut()
 
-    play_two(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 def test_feed_without_nodes_raises_unreachable_and_continues_later(tmp_path: Path) -> None:

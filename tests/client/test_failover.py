@@ -16,21 +16,11 @@ from crdtmem.client.client import Client, connect
 from crdtmem.client.failover import Nodes
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, NotCovered, Unreachable
-from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.linked import LinkedNodes, play_pair
 from tests.support.relays import Gate, hurried
-from tests.support.waiting import Scenario, eventually, eventually_answered
+from tests.support.waiting import eventually, eventually_answered
 
 SPACE = ("fleet",)
-
-
-def play(folder: Path, scenario: Callable[[LinkedNodes], Awaitable[None]]) -> None:
-    """Play a scenario with two nodes."""
-
-    async def run() -> None:
-        async with linked_nodes(folder, "ab") as pair, asyncio.timeout(Scenario.limit_s):
-            await scenario(pair)
-
-    asyncio.run(run())
 
 
 async def count_at(url: str, key: str) -> int:
@@ -106,7 +96,7 @@ def test_client_uses_first_reachable_node(tmp_path: Path) -> None:
         with pytest.raises(Unreachable, match=r"nobody.*no one"):
             await connect(nowhere, f"unix://{tmp_path}/no one.sock", timeout_ms=1_000)
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -138,7 +128,7 @@ def test_calls_continue_after_node_is_killed(tmp_path: Path) -> None:
             assert client.seen >= session.context
         await settled(pair, "exact", 4 * each)
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -166,7 +156,7 @@ def test_facts_added_during_node_crash_exist_once(tmp_path: Path) -> None:
                 assert sorted(fact.id for fact in held) == sorted(done)
                 assert {(fact.authors, fact.contested) for fact in held} == {(("ann",), False)}
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -186,7 +176,7 @@ def test_own_writes_are_read_after_failover(tmp_path: Path) -> None:
             await client.space(*SPACE).put("key", 50)
             assert client.region == "b"
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 async def write_beyond(pair: LinkedNodes, client: Client) -> None:
@@ -221,7 +211,7 @@ def test_node_behind_seen_context_is_not_used_until_it_catches_up(tmp_path: Path
                 await other.wait_for(client.seen)
             assert await client.space(*SPACE).get("key") == "new"
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -264,7 +254,7 @@ def test_reads_stay_monotonic_after_failover(tmp_path: Path) -> None:
         assert await unmoved.space(*SPACE).get("new") is None
         await unmoved.close()
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -279,7 +269,7 @@ def test_forget_seen_allows_older_node(tmp_path: Path) -> None:
             await client.space(*SPACE).put("key", "other")
             assert await client.space(*SPACE).get("key") == "other"
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -296,7 +286,7 @@ def test_seen_context_can_be_passed_to_another_client(tmp_path: Path) -> None:
         async with await connecting as client:
             assert await client.space(*SPACE).get("key") == "new"
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("known", [pytest.param(True, marks=pytest.mark.slow), False])
@@ -339,7 +329,7 @@ def test_increment_with_lost_answer_counts_once(tmp_path: Path, known: bool) -> 
             pair.join()
             await settled(pair, "lost", 12)
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -366,7 +356,7 @@ def test_client_leaves_hung_node(tmp_path: Path, idle: bool) -> None:
             finally:
                 pair.a.signal(signal.SIGCONT)
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -379,7 +369,7 @@ def test_client_keeps_idle_node(tmp_path: Path) -> None:
                 await client.wait_for(Context({5: 5}), timeout_ms=6_000)
             assert client.region == "a"
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -403,7 +393,7 @@ def test_client_leaves_stopping_node(tmp_path: Path) -> None:
             assert client.region == "b"
             assert [await space.get(f"{number}") for number in range(4)] == [99] * 4
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)
 
 
 @pytest.mark.slow
@@ -426,4 +416,4 @@ def test_calls_fail_by_deadline_without_nodes_and_work_after_restart(
         with pytest.raises(Closed):
             await client.space(*SPACE).get("key")
 
-    play(tmp_path, scenario)
+    play_pair(tmp_path, scenario)

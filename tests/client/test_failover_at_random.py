@@ -10,9 +10,9 @@ import pytest
 
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import NotCovered, Unreachable
-from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.linked import LinkedNodes, play_pair
 from tests.support.relays import hurried
-from tests.support.waiting import Scenario, eventually, eventually_answered
+from tests.support.waiting import eventually, eventually_answered
 
 SPACE = ("chaos",)
 
@@ -107,11 +107,7 @@ def test_random_failures_break_no_session_guarantee(tmp_path: Path, seed: int) -
         assert len(logged) == len(set(logged)) == count
         assert witness.counted > 50, "too little was written"
 
-    async def run() -> None:
-        async with linked_nodes(tmp_path, "ab") as pair, asyncio.timeout(Scenario.limit_s):
-            await scenario(pair)
-
-    asyncio.run(run())
+    play_pair(tmp_path, scenario)
 
 
 async def agreed(pair: LinkedNodes) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 
 from crdtmem.client.client import Client, connect
 from crdtmem.node.peers.keyring import create_ring
-from tests.support.cluster import free_ports
+from tests.support.cluster import free_ports, member_in
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until
 
@@ -23,22 +23,12 @@ def node_in(
     folder: Path, region: str, name: str, ring: Path, *joins: str, listen: str = "127.0.0.1:0"
 ) -> NodeProcess:
     """Return a node, not started, with its own copy of the key ring."""
-    place = folder / name
-    place.mkdir()
-    own = place / "ring"
+    own = folder / name / "ring"
+    flags = f"--node-name={name}", f"--keyring={own}", *(f"--join={address}" for address in joins)
+    node = member_in(own.parent, region, *flags, listen=listen, sealed=True)
     shutil.copyfile(ring, own)
     own.chmod(0o600)
-    return NodeProcess(
-        place,
-        f"--region={region}",
-        f"--node-name={name}",
-        f"--keyring={own}",
-        *(f"--join={address}" for address in joins),
-        "--set=reconnect.minimum_ms=20",
-        "--set=reconnect.maximum_ms=200",
-        listen=listen,
-        sealed=True,
-    )
+    return node
 
 
 @contextlib.contextmanager

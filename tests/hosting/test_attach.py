@@ -8,7 +8,6 @@ import socket
 import stat
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
@@ -35,16 +34,9 @@ from crdtmem.hosting.candidate import CANDIDATES
 from crdtmem.hosting.host import Host
 from crdtmem.store import Store, open_store
 from tests.hosting.workers import SPACE, host_of, working
+from tests.support.inside import run as play
 from tests.support.processes import NodeProcess
-from tests.support.waiting import Scenario, wait_until
-
-
-def play(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def run() -> None:
-        async with asyncio.timeout(Scenario.limit_s):
-            await scenario()
-
-    asyncio.run(run())
+from tests.support.waiting import wait_until
 
 
 def test_memories_of_one_process_share_a_host(tmp_path: Path) -> None:

@@ -20,13 +20,11 @@ from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.version_vector import Context
-from crdtmem.node.http import faces_of
-from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 from crdtmem.synchronous.shell import LoopThread
 from tests.node.kafka.broker import service_of
-from tests.support.inside import settings_of
+from tests.support.inside import settings_of, start
 from tests.support.postgres_server import Postgres
 from tests.support.waiting import PATIENCE_S, eventually
 
@@ -78,7 +76,7 @@ class Cluster:
         home.mkdir()
         given = {"region": REGIONS[0], "control_socket": f"{home}/{REGIONS[0]}/store.sock"}
         settings = settings_of(home, REGIONS[0], **given, **self._of_shard(1, REGIONS[0]))
-        self.others.append(self.run(lambda: Node.start(settings, tune_gc=False, faces=[KafkaFace])))
+        self.others.append(self.run(lambda: start(settings)))
 
     def _of_shard(self, number: int, region: str) -> dict[str, Any]:
         kafka = {at: f"127.0.0.1:{one.getsockname()[1]}" for at, one in self._ports.items()}
@@ -139,8 +137,7 @@ class Cluster:
             **self._of_shard(self.shard, region),
             **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )
-        faces = [*faces_of(settings), KafkaFace]
-        node = self.run(lambda: Node.start(settings, tune_gc=False, faces=faces))
+        node = self.run(lambda: start(settings))
         self.nodes[region], self._addresses[region] = node, node.peers.address
         engine = node.memory.engine
         self.wait(lambda: node.memory.engine.epoch.is_member, f"admission of {region}")

@@ -13,8 +13,8 @@ from pathlib import Path
 from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.memory import Memory
 from crdtmem.node.node import Node
-from crdtmem.node.settings_loader import load_settings
 from tests.support.cluster import free_ports
+from tests.support.inside import settings_of, start
 from tests.support.waiting import eventually
 
 
@@ -33,20 +33,19 @@ class Home:
 
     def __init__(self, folder: Path, name: str, listen: str, peers: Iterable[str]) -> None:
         self.folder = folder / name
-        self.folder.mkdir()
         self.store = self.folder / "store.db"
-        flags = {
-            "region": name,
-            "store": f"sqlite:///{self.store}",
-            "listen": listen,
-            "peers": tuple(peers),
-            "control_socket": str(self.folder / "s"),
-            "reconnect.minimum_ms": 10,
-            "reconnect.maximum_ms": 50,
-        }
-        # Else one key ring would have to be handed from home to home.
-        flags["mesh.plain_text"] = True
-        self.settings = load_settings(None, {}, flags)
+        self.settings = settings_of(
+            folder,
+            name,
+            region=name,
+            node_name="node-1",
+            listen=listen,
+            peers=tuple(peers),
+            reconnect__minimum_ms=10,
+            reconnect__maximum_ms=50,
+            # Else one key ring would have to be handed from home to home.
+            mesh__plain_text=True,
+        )
         self.node: Node | None = None
 
     @property
@@ -56,7 +55,7 @@ class Home:
 
     async def start(self) -> Memory:
         """Begin a life."""
-        self.node = await Node.start(self.settings, tune_gc=False)
+        self.node = await start(self.settings)
         return self.node.memory
 
     async def stop(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.client.client import Client, connect
 from crdtmem.node.peers.keyring import create_ring
@@ -55,6 +55,13 @@ def _is_free(port: int) -> bool:
     return True
 
 
+def member_in(folder: Path, region: str, *arguments: str, **options: Any) -> NodeProcess:
+    """Return a node that is not started, has a new folder, and dials lost peers again at once."""
+    folder.mkdir()
+    quick = ("--set=reconnect.minimum_ms=20", "--set=reconnect.maximum_ms=200")
+    return NodeProcess(folder, f"--region={region}", *quick, *arguments, **options)
+
+
 def make_cluster(
     folder: Path,
     regions: Sequence[str],
@@ -69,25 +76,13 @@ def make_cluster(
     addresses = [f"127.0.0.1:{port}" for port in free_ports(len(regions))]
     nodes = []
     for index, region in enumerate(regions):
-        place = folder / region
-        place.mkdir()
         peers = [
             f"--peer={address}"
             for other, address in enumerate(addresses)
             if other != index and (dialling == "all" or other > index)
         ]
-        quick = ("--set=reconnect.minimum_ms=20", "--set=reconnect.maximum_ms=200")
-        nodes.append(
-            NodeProcess(
-                place,
-                f"--region={region}",
-                *peers,
-                *quick,
-                *arguments,
-                listen=addresses[index],
-                sealed=sealed,
-            )
-        )
+        options = {"listen": addresses[index], "sealed": sealed}
+        nodes.append(member_in(folder / region, region, *peers, *arguments, **options))
     return nodes
 
 

@@ -1,4 +1,7 @@
-"""Runs nodes in the test's own process, so that their parts can be inspected."""
+"""Runs nodes in the test's own process, so that their parts can be inspected.
+
+``serving`` adds an HTTP client to such a node, and ``shard_fleet`` runs those of several shards.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from crdtmem.node.http import faces_of
+from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.node import Node
 from crdtmem.node.settings import Settings
 from crdtmem.node.settings_loader import load_settings
@@ -17,7 +22,7 @@ from gossip.messages import State
 from tests.support.waiting import Scenario, eventually
 
 
-def settings_of(folder: Path, name: str, **given: Any) -> Settings:
+def settings_of(folder: Path, name: str, /, **given: Any) -> Settings:
     place = folder / name
     place.mkdir(exist_ok=True)
     return load_settings(
@@ -34,9 +39,15 @@ def settings_of(folder: Path, name: str, **given: Any) -> Settings:
     )
 
 
+async def start(settings: Settings) -> Node:
+    """Start a node with the listeners for HTTP and Kafka that its settings ask for."""
+    faces = [*faces_of(settings), *([KafkaFace] if settings.kafka.listen else [])]
+    return await Node.start(settings, tune_gc=False, faces=faces)
+
+
 @asynccontextmanager
 async def started(settings: Settings) -> AsyncIterator[Node]:
-    node = await Node.start(settings, tune_gc=False)
+    node = await start(settings)
     try:
         yield node
     finally:
@@ -71,6 +82,8 @@ def alive(node: Node) -> int:
 
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
+    """Run a scenario on a new event loop, within the test's time limit."""
+
     async def bounded() -> None:
         async with asyncio.timeout(Scenario.limit_s):
             await scenario()

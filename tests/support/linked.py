@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
 from crdtmem.cli.demo.link import Link
 from crdtmem.cli.demo.tcp_link import LinkShape
 from crdtmem.client.client import connect
+from tests.support.cluster import member_in
 from tests.support.processes import NodeProcess
-from tests.support.waiting import eventually_answered
+from tests.support.waiting import Scenario, eventually_answered
 
 _PORT: Final = 7420
 
@@ -71,20 +72,17 @@ async def linked_nodes(
         for link in links.values():
             await link.start()
         for region in (first, *later):
-            (folder / region).mkdir()
             routes = [
                 f"{there}.test:{_PORT}={link.address}"
                 for (here, there), link in links.items()
                 if here == region
             ]
-            nodes[region] = NodeProcess(
+            nodes[region] = member_in(
                 folder / region,
-                f"--region={region}",
+                region,
                 f"--set=node_name={region}-1",
                 f"--advertise={region}.test:{_PORT}",
                 f"--set=mesh.routes={','.join(routes)}",
-                "--set=reconnect.minimum_ms=20",
-                "--set=reconnect.maximum_ms=200",
                 *([] if region == first else [f"--join={first}.test:{_PORT}"]),
                 *arguments,
             )
@@ -100,6 +98,16 @@ async def linked_nodes(
             await asyncio.to_thread(node.kill)
         for link in links.values():
             await link.close()
+
+
+def play_pair(folder: Path, scenario: Callable[[LinkedNodes], Awaitable[None]]) -> None:
+    """Play a scenario with two nodes, within the test's time limit."""
+
+    async def run() -> None:
+        async with linked_nodes(folder, "ab") as pair, asyncio.timeout(Scenario.limit_s):
+            await scenario(pair)
+
+    asyncio.run(run())
 
 
 def _port_of(node: NodeProcess) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import gc
 import warnings
@@ -12,8 +11,8 @@ from typing import Any
 
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import Handler
+from tests.support.inside import run
 from tests.support.relays import serve, service_of
-from tests.support.waiting import Scenario
 
 
 class Served:
@@ -41,16 +40,12 @@ async def served(
 def play(scenario: Callable[[], Awaitable[None]]) -> None:
     """Play a scenario; nothing is left behind that would be warned of."""
 
-    async def run() -> None:
-        async with asyncio.timeout(Scenario.limit_s):
-            await scenario()
-
     # The collection then walks only the scenario's objects, and not all tests of this process.
     gc.freeze()
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("error")
-            asyncio.run(run())
+            run(scenario)
             gc.collect()
     finally:
         gc.unfreeze()

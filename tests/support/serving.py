@@ -15,10 +15,10 @@ import aiohttp
 from yarl import URL
 
 from crdtmem.api.export import from_json
-from crdtmem.node.http import HttpFace, faces_of
+from crdtmem.node.http import HttpFace
 from crdtmem.node.node import Node
 from crdtmem.node.settings_loader import load_settings
-from tests.support.waiting import Scenario
+from tests.support import inside
 
 _JSON = ("application/json", "application/problem+json")
 
@@ -134,22 +134,18 @@ async def serving(folder: Path, **flags: Any) -> AsyncIterator[Served]:
             **given,
         },
     )
-    node = await Node.start(settings, tune_gc=False, faces=faces_of(settings))
-    try:
-        async with aiohttp.ClientSession() as session:
-            yield Served(node, session)
-    finally:
-        await node.stop()
+    async with inside.started(settings) as node, aiohttp.ClientSession() as session:
+        yield Served(node, session)
 
 
 def run(folder: Path, scene: Callable[[Served], Awaitable[None]], **flags: Any) -> None:
     """Play a scene with a node of its own."""
 
     async def play() -> None:
-        async with asyncio.timeout(Scenario.limit_s), serving(folder, **flags) as served:
+        async with serving(folder, **flags) as served:
             await scene(served)
 
-    asyncio.run(play())
+    inside.run(play)
 
 
 async def events_of(stream: aiohttp.StreamReader) -> AsyncIterator[dict[str, Any]]:

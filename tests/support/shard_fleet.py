@@ -15,11 +15,9 @@ from crdtmem import Client, connect
 from crdtmem.cli.shards.split import SplitRun
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
-from crdtmem.node.http import faces_of
-from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
-from tests.support.inside import settings_of
+from tests.support.inside import settings_of, start
 from tests.support.waiting import PATIENCE_S, eventually
 
 PATIENCE_MS = int(PATIENCE_S * 1_000)
@@ -71,8 +69,7 @@ class Fleet:
         if self.file.exists():
             settings |= {"shards__file": str(self.file), "shards__number": shard}
         made = settings_of(self.folder, name, **settings | self._settings | given)
-        faces = [*faces_of(made), *([KafkaFace] if made.kafka.listen else [])]
-        self.nodes[shard, region] = node = await Node.start(made, tune_gc=False, faces=faces)
+        self.nodes[shard, region] = node = await start(made)
         self._addresses[shard, region] = node.peers.address
         return node
 

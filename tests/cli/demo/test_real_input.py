@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -15,8 +15,8 @@ from crdtmem.api.importing.writing import import_events
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.memory import Memory
 from crdtmem.node.node import Node
-from crdtmem.node.settings_loader import load_settings
 from simulations.workloads.text_editing import ROOT, read_editing, replay
+from tests.support.inside import settings_of, started
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.needs_data, pytest.mark.slow]
@@ -29,26 +29,19 @@ SPACE = ("imported",)
 async def three_regions(folder: Path) -> AsyncIterator[list[Memory]]:
     """Yield three nodes in this process, with real stores and sockets."""
     nodes: list[Node] = []
-    try:
+    async with AsyncExitStack() as stack:
         for region in REGIONS:
-            flags = {
-                "region": region,
-                "store": f"sqlite:///{folder / region}.db",
-                "control_socket": str(folder / region),
-                "listen": "127.0.0.1:0",
-                "peers": ",".join(node.peers.address for node in nodes),
-                "mesh": {"plain_text": True},
-            }
-            nodes.append(await Node.start(load_settings(None, {}, flags), tune_gc=False))
+            peers = ",".join(node.peers.address for node in nodes)
+            settings = settings_of(
+                folder, region, region=region, peers=peers, mesh__plain_text=True
+            )
+            nodes.append(await stack.enter_async_context(started(settings)))
             await eventually(
                 lambda: all(len(node.memory.engine.epoch.members) == len(nodes) for node in nodes),
                 "membership of all that have started",
             )
         yield [node.memory for node in nodes]
         assert [list(node.runtime.alarms) for node in nodes] == [[], [], []]
-    finally:
-        for node in nodes:
-            await node.stop()
 
 
 async def agree(memories: list[Memory]) -> None:

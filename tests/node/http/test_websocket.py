@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiohttp import WSMsgType, web
+from aiohttp import WSMsgType
 
 from crdtmem.api.wire.framing import (
     CONTROL_VERSION,
@@ -25,11 +25,10 @@ from crdtmem.api.wire.framing import (
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.http import websocket
-from crdtmem.node.http.connection import HttpConnections
-from crdtmem.node.http.websocket import serve_socket
 from crdtmem.node.rpc.connection import UNREAD_BYTES, ControlService
 from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
 from tests.support.processes import NodeProcess
+from tests.support.relays import serve
 from tests.support.waiting import eventually
 
 _FRAME_BYTES = 64 * 1024
@@ -91,32 +90,10 @@ def scenario(play: Callable[[Served], Coroutine[Any, Any, None]]) -> None:
                 frame_bytes=_FRAME_BYTES,
                 quick=quick_verbs(memory),
             )
-
-            async def serve(request: web.BaseRequest) -> web.StreamResponse:
-                return await serve_socket(service, request)
-
-            runner = web.ServerRunner(
-                HttpConnections(
-                    serve,
-                    admission=service.admission,
-                    most_connections=64,
-                    receive_s=30.0,
-                    stalled_s=30.0,
-                ),
-                access_log=None,
-            )
-            await runner.setup()
-            site = web.TCPSite(runner, "127.0.0.1", 0)
-            await site.start()
-            host, port = runner.addresses[0][:2]
-            served = Served(memory, service, f"http://{host}:{port}/v1/socket")
-            try:
-                async with asyncio.timeout(30):
+            async with serve(service, "websocket", Path()) as url:
+                served = Served(memory, service, f"{url}/v1/socket")
+                async with served.session, asyncio.timeout(30):
                     await play(served)
-            finally:
-                await served.session.close()
-                await service.close()
-                await runner.cleanup()
 
     asyncio.run(run())
 
