@@ -22,7 +22,7 @@ TESTS: Final[Mapping[str, str]] = {
     "numpy": "tests/recall/test_vectors.py",
     "openapi-pydantic": "tests/node/http/test_openapi.py",
     "pathspec": "tests/cli/test_folder.py",
-    "prometheus-client": "tests/cli/test_probes.py",
+    "prometheus-client": "tests/cli/test_status_and_probes.py",
     "pycrdt": "tests/crdt/datatypes/test_yjs_updates.py",
     "pydantic": "tests/node/http/test_problems.py",
     "rich": "tests/cli/test_tables.py",
