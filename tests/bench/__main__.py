@@ -47,11 +47,8 @@ def measure(given: argparse.Namespace) -> tuple[list[Row], dict[str, Any]]:
         suite.Plan.whole() if given.whole else suite.Plan.quick() if given.quick else suite.Plan()
     )
     known = {item.name for item in fields(plan)}
-    asked = {
-        name: getattr(given, name)
-        for name in ("directory", "part", "plot", "rounds", "against", "instructions", "only")
-    }
-    chosen = {name: value for name, value in asked.items() if value and name in known}
+    names = "directory", "part", "plot", "rounds", "against", "instructions", "only", "congestion"
+    chosen = {name: value for name in names if name in known and (value := getattr(given, name))}
     rows, about = suite.run(replace(plan, **chosen))
     return rows, about | interpreter()
 
@@ -71,6 +68,7 @@ def main() -> int:
         choices=("beside", "turns"),
         help="one part of the suite service alone",
     )
+    parser.add_argument("--congestion", default="", help="TCP's congestion control, for wan")
     parser.add_argument("--against", default="", help="a release's wheel, for kernel, tenants, wan")
     parser.add_argument(
         "--instructions", action="store_true", help="kernel --against counts them, with valgrind"

@@ -3,7 +3,8 @@
 Three nodes with default settings run in network namespaces of their own
 (``tests.support.networks``), so it needs root. Two have fast links; the third has the link of each
 row. The peer is one TCP connection that carries as many random bytes as the values have, from its
-first packet to its last byte. ``--against WHEEL`` runs the nodes of that release instead.
+first packet to its last byte. ``--against WHEEL`` runs the nodes of that release instead, and ``--congestion reno`` gives all
+connections that congestion control of TCP in place of the machine's.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from tests.support.waiting import every, wait_until
 REGIONS = ("eu", "us", "ap")
 _THIN = 2
 _QUIET_BYTES = 20_000
+_CONGESTION = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 _PORT, _COPY_PORT = 7420, 7499
 _NEAR_MS, _FAR_MS = 20, 85
 """The delays of the links: the third region is 210 ms from the others, there and back."""
@@ -58,6 +60,7 @@ class Plan:
     transaction_bytes: int = 4_000_000
     against: str = ""
     only: str = ""
+    congestion: str = ""
 
     @classmethod
     def quick(cls) -> Plan:
@@ -160,6 +163,9 @@ def regions(plan: Plan, link: Link, *settings: str, running: int = 3) -> Iterato
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory()))
         network = stack.enter_context(Internet(near, near, link._replace(delay_ms=_FAR_MS)))
+        for place in network.places if plan.congestion else ():
+            chosen = [*place.prefix, "tee", str(_CONGESTION)]
+            subprocess.check_output(chosen, input=plan.congestion, text=True)
         nodes = Regions(network, folder, plan.against, *settings)
         stack.callback(lambda: [nodes.stop(at) for at in [*nodes.clients]])
         for at in range(running):
@@ -219,14 +225,14 @@ def _transaction(name: str, link: Link) -> Callable[[Plan], Iterator[Row]]:
 
 
 def compression(plan: Plan) -> Iterator[Row]:
-    """A backlog of English sentences crosses 2 Mbit/s, with and without compression."""
+    """A node joins a memory of English sentences at 2 Mbit/s, with and without compression."""
     texts, took_s = sentences(plan.backlog_bytes // 400), []
     for setting in () if plan.against else ("true", "false"):
-        with regions(
-            plan, Link(2_000_000, 2_000_000), f"--set=streams.compress={setting}"
-        ) as nodes:
-            began_s = time.monotonic()
-            took_s.append(nodes.await_arrival(nodes.write(texts, 1_000), 600) - began_s)
+        option = f"--set=streams.compress={setting}"
+        with regions(plan, Link(2_000_000, 2_000_000), option, running=2) as nodes:
+            written = nodes.write(texts, 1_000)
+            began_s = nodes.start(_THIN)
+            took_s.append(nodes.await_arrival(written, 600) - began_s)
     if took_s:
         yield Row("sentences at 2 Mbit/s", took_s[0], "s", "not compressed", took_s[1])
 
@@ -248,5 +254,5 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     for name in plan.only.split(",") if plan.only else PARTS:
         show_progress(name)
         rows += PARTS[name](plan)
-    control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+    control = plan.congestion or _CONGESTION.read_text().strip()
     return rows, {"load": round(os.getloadavg()[0], 2), "congestion control": control}
