@@ -20,7 +20,7 @@ from crdtmem import SyncMemory
 from tests.integrations.bridge.postgres.random_migrations import WAYS
 from tests.support.postgres_server import DECODING, Postgres
 
-_SECONDS, _TURNS = 15, 3
+_SECONDS, _TURNS = 15, 2
 
 
 def rate(server: Postgres, database: str) -> int:
@@ -54,6 +54,7 @@ def main() -> None:
                 found[f"{way}, bridge running"].append(rate(server, way))
                 running.terminate()
             subprocess.run([*bridge, "--verify"], check=True)
+            print(dict(found), file=sys.stderr)
     for name, values in found.items():
         print(f"{name}: {values}")
 
