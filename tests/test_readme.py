@@ -63,6 +63,16 @@ def test_type_checker_accepts_the_examples(tmp_path: Path) -> None:
     assert checked.stdout.startswith("Success"), checked.stdout + checked.stderr
 
 
+@pytest.mark.parametrize("page", [README, *PAGES], ids=lambda page: page.stem)
+def test_shown_output_has_no_wildcard_within_a_line(page: Path) -> None:
+    for block in blocks(page.read_text(encoding="utf-8")):
+        shown = [block.text] if "output" in block.marks else []
+        if block.language == "console":
+            shown = [command.shown for command in commands(block)]
+        lines = [line for text in shown for line in text.splitlines() if line != "..."]
+        assert [line for line in lines if "..." in line or "…" in line] == []
+
+
 def test_ci_runs_the_set_up_lines_of_the_readme() -> None:
     needs("readme")
     shown = [

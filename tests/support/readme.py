@@ -82,7 +82,8 @@ _VARYING = {
     "id": r"\b(?:[0-9a-f]{12,}|[0-9a-f]{8})\b",
     "port": r"(?<=127\.0\.0\.1:)\d+",
     "version": r"(?<![.\d])\d\.\d+\.\d+(?![.\d])",
-    "measurement": r"[+-]?\b\d[\d,.]* (?:[mµ]?s|[KMG]iB|bytes)\b",
+    "measurement": r"[+-]?\b\d[\d,.]* (?:[mµ]?s|[KMG]iB|bytes|records|settings)\b",
+    "folder": r"(?<![\w/])/(?:[\w.-]+/)+(?=[\w-]+\.db\b)",
 }
 """What differs between two runs of a page, by its kind."""
 
