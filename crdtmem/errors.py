@@ -295,7 +295,7 @@ class ForkDetected(RemoteError):
     """Two stores wrote under one replica id, because one is a copy or was restored from a backup.
 
     The copy takes a new id by itself. The writes that it made under the old id are quarantined
-    until an operator writes them again: see ``docs/operation.md#rescue``.
+    until an operator writes them again: see ``docs/recovery.md#rescue``.
     """
 
     code = "fork_detected"
@@ -335,7 +335,7 @@ class StoreFull(StoreError):
 class StoreCorrupt(StoreError):
     """Stored content fails its checksum. ``crdtmem verify`` shows which.
 
-    Restore a backup (``docs/operation.md#back-up-and-restore``), or start with an empty store and
+    Restore a backup (``docs/recovery.md#back-up-and-restore``), or start with an empty store and
     ``--join``, so that the other members send the data again.
     """
 
@@ -378,7 +378,7 @@ class ReplicaHalted(CrdtmemError):
     """The node was evicted, or its store is a copy. It serves reads, and refuses writes.
 
     It takes writes again once it has a new replica id, unless it was excluded. Then check for
-    quarantined writes: see ``docs/operation.md#rescue``.
+    quarantined writes: see ``docs/recovery.md#rescue``.
     """
 
     code = "replica_halted"

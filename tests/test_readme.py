@@ -22,7 +22,8 @@ README = ROOT / "README.md"
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.glob("*.md"))
 # The page of an integration runs in the environment of its tests: see tests/integrations.
-PAGES_RUN_HERE = [page for page in PAGES if page.stem not in ENVIRONMENT_FOLDERS]
+RUN_ELSEWHERE = {*ENVIRONMENT_FOLDERS, "kafka-bridge", "claude-memory-tool", "claude-agent-sdk"}
+PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
 
 

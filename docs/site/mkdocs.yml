@@ -69,15 +69,17 @@ nav:
   - Tasks:
       - Remember:
           - facts.md
+          - recall.md
           - verdicts.md
           - users.md
           - conversations.md
           - datatypes.md
-          - search.md
+          - select.md
           - past.md
           - import.md
       - Work together:
-          - workers.md
+          - tasks.md
+          - processes.md
           - fleets.md
           - budgets.md
       - Record events:
@@ -91,8 +93,8 @@ nav:
           - mcp.md
           - folder.md
           - sessions.md
-          - anthropic.md
-          - claude.md
+          - claude-memory-tool.md
+          - claude-agent-sdk.md
           - langgraph.md
           - openai.md
           - mem0.md
@@ -101,9 +103,12 @@ nav:
           - postgres.md
           - postgres-take.md
           - redis.md
-          - kafka.md
+          - kafka-bridge.md
   - Operation:
       - operation.md
+      - settings.md
+      - memory-use.md
+      - recovery.md
       - networks.md
       - console.md
       - access.md
@@ -134,7 +139,5 @@ nav:
   - Design:
       - architecture.md
       - benchmarks.md
-      - desk.md
-      - simulator.md
-      - model.md
+      - testing.md
       - contributing.md

@@ -51,7 +51,7 @@ class Shape:
 
 
 class Fault(ABC):
-    """One kind of fault. ``kind`` groups faults, as in docs/simulator.md."""
+    """One kind of fault. ``kind`` groups faults, as in docs/testing.md."""
 
     name: str
     kind: str

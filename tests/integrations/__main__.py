@@ -2,7 +2,7 @@
 
 ``environments`` finds the folder of each integration. Its ``requirements.txt`` lists what its tests
 need beyond its extra, such as the framework's own conformance suite. The environments lie in
-``.integrations/`` and are kept; ``--fresh`` makes them anew. A page ``docs/NAME.md`` is run there
+``.integrations/`` and are kept; ``--fresh`` makes them anew. Its page of the manual is run there
 too. Ends with a table of what ran, with versions; the status is 1 if anything failed. Other
 options go to pytest.
 """

@@ -19,6 +19,7 @@ import crdtmem
 from crdtmem import Assembled, Context, Event, Fact, Policy, Task, Unreachable, Verdict
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import VersionVector
+from simulations import desk
 from simulations.desk import app
 from simulations.desk.accidents import NODE_ACCIDENTS, PLANTED_COUNT
 from simulations.desk.checks import judge, packing
@@ -536,8 +537,9 @@ def test_application_imports_only_the_public_api() -> None:
 
 
 def test_manual_has_the_tables_of_errors_and_checks() -> None:
-    page = (ROOT / "docs" / "desk.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
     rows = dict(re.findall(r"^\| `([\w ]+)` \|(.*)\|$", page, re.MULTILINE))
+    rows |= dict(re.findall(r"^- ``(\w+)``:(.*)$", desk.__doc__ or "", re.MULTILINE))
     assert EXPLAINED.keys() == {*NODE_ACCIDENTS, "split"}
     for name, codes in {**EXPLAINED, **REFUSALS}.items():
         assert set(re.findall(r"`(\w+)`", rows[name].rpartition("|")[2])) == codes, name

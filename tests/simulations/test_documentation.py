@@ -1,4 +1,4 @@
-"""Compares ``docs/simulator.md`` with the simulator: tables, commands, file names, example."""
+"""Compares ``docs/testing.md`` with the simulator: tables, commands, file names, example."""
 
 from __future__ import annotations
 
@@ -28,20 +28,21 @@ pytestmark = pytest.mark.smoke
 
 assert simulations.__file__ is not None
 FOLDER = Path(simulations.__file__).parent
-PAGE = (ROOT / "docs" / "simulator.md").read_text(encoding="utf-8")
+TESTING = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+PAGE = TESTING.partition("\n## Simulator\n")[2].partition("\n## ")[0]
 
 
 def rows_of(heading: str) -> Iterator[list[str]]:
     """Yield the rows of the first table below a heading, without its head."""
-    section = PAGE.partition(f"\n{heading}\n")[2].split("\n## ", 1)[0]
-    assert section, f"docs/simulator.md has no section {heading!r}"
+    section = PAGE.partition(f"\n{heading}\n")[2].split("\n### ", 1)[0]
+    assert section, f"docs/testing.md has no section {heading!r}"
     table = section[section.index("\n|") + 1 :].split("\n\n", 1)[0]
     for line in table.splitlines()[2:]:
         yield [cell.strip().strip("`") for cell in line.strip("|").split(" | ")]
 
 
 def test_safety_axioms_name_existing_checkers() -> None:
-    rows = list(rows_of("## Consistency model"))
+    rows = list(rows_of("### Consistency model"))
     assert len(rows) == 14
     for *_, checkers in rows:
         named = set(re.findall(r"\w+", checkers))
@@ -64,7 +65,10 @@ def test_shown_commands_and_options_exist() -> None:
 
 def test_exit_code_table_lists_the_codes_of_all_errors() -> None:
     kinds = (BadPlan, SafetyViolation, LivenessViolation, MachineFailed, NeverReached, TimedOut)
-    assert [int(row[0]) for row in rows_of("## Run it")] == [0, *(kind.exit_code for kind in kinds)]
+    assert [int(row[0]) for row in rows_of("### Run it")] == [
+        0,
+        *(kind.exit_code for kind in kinds),
+    ]
 
 
 def test_named_files_exist() -> None:

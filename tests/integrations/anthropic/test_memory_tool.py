@@ -163,4 +163,4 @@ def test_anything_but_files_is_refused_at_once() -> None:
 
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
-    assert run_page((ROOT / "docs" / "anthropic.md").read_text(encoding="utf-8"), tmp_path)
+    assert run_page((ROOT / "docs" / "claude-memory-tool.md").read_text(encoding="utf-8"), tmp_path)

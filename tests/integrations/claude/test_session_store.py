@@ -111,4 +111,6 @@ def test_session_is_resumed_in_another_region(
 
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
-    assert run_page((ROOT / "docs" / "claude.md").read_text(encoding="utf-8"), tmp_path) > 0
+    assert (
+        run_page((ROOT / "docs" / "claude-agent-sdk.md").read_text(encoding="utf-8"), tmp_path) > 0
+    )

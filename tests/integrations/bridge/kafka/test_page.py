@@ -14,7 +14,7 @@ from tests.support.servers import Kafka
 @pytest.mark.smoke
 @pytest.mark.timeout(300)  # It may have to start the broker.
 def test_page_runs(server: Kafka, tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "kafka.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "kafka-bridge.md").read_text(encoding="utf-8")
     # Other tests share the broker, so this one has a prefix of its own.
     page = page.replace("--space team", "--space team --into page")
     page = page.replace("crdtmem.team.runs", "page.team.runs")
