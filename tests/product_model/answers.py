@@ -57,18 +57,14 @@ def check_plain_data(answer: Any) -> None:
             check_plain_data(item)
 
 
-def types_in(value: Any, path: str = "") -> dict[str, str]:
-    """Return the type of each list, tuple and dict in an answer, by its path without positions."""
+def types_in(value: Any, path: str = "") -> set[tuple[str, str]]:
+    """Return the lists and tuples in an answer, each as its path without positions and its type."""
     if type(value) is dict:
-        inner = [(f"{path}.{name}", item) for name, item in value.items()]
-    elif type(value) in (list, tuple):
-        inner = [(f"{path}[]", item) for item in value]
-    else:
-        return {}
-    found = {path: type(value).__name__}
-    for where, item in inner:
-        found |= types_in(item, where)
-    return found
+        return {one for name, item in value.items() for one in types_in(item, f"{path}.{name}")}
+    if type(value) in (list, tuple):
+        inner = {one for item in value for one in types_in(item, f"{path}[]")}
+        return inner | {(path, type(value).__name__)}
+    return set()
 
 
 def outline(value: Any) -> Any:

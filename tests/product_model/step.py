@@ -263,6 +263,6 @@ def _disagreements(reference: Any, answer: Answer, view: Callable[[Any], Any]) -
         if answer.expected is plain:
             # Also in the parts that the view leaves out.
             here, there = types_in(plain(reference)), types_in(answer.value)
-            for path in sorted(here.keys() & there.keys()):
-                if here[path] != there[path]:
-                    yield f"answer{path} is a {there[path]}, not a {here[path]}"
+            for path, kind in sorted(there - here):
+                if (path, other := "list" if kind == "tuple" else "tuple") in here - there:
+                    yield f"answer{path} is a {kind}, not a {other}"
