@@ -196,8 +196,15 @@ BEGIN
             RAISE insufficient_privilege;
         END IF;
     EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
-        RAISE WARNING 'crdtmem cannot record this change, so drop the trigger %: %',
-            TG_NAME, SQLERRM;
+        BEGIN
+            PERFORM {schema}.crdtmem_gap(taker, 'a trigger could not write to the outbox');
+            RAISE WARNING 'crdtmem cannot record this change: its outbox is dropped or closed'
+            USING HINT = 'The bridge compares the table once it has the outbox again.';
+        EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+            RAISE WARNING 'crdtmem cannot record this change: %', SQLERRM
+            USING HINT = format('Give the bridge its tables back, and run it with --verify; '
+                'or drop the trigger %s.', TG_NAME);
+        END;
         RETURN NULL;
     END;
     IF state.is_full THEN

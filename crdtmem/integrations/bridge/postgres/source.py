@@ -386,7 +386,9 @@ class PostgresSource:
         async with self._take.transaction_with_lease(renew=False) as work:
             await work.all(LOCK_TABLES)
             for table in ("outbox", "ledger", "gaps"):
-                await work.all(f"DELETE FROM {{schema}}.crdtmem_{table} WHERE take = %(take)s")
+                name = f"{{schema}}.crdtmem_{table}"
+                if (await work.one(f"SELECT to_regclass('{name}')"))[0]:
+                    await work.all(f"DELETE FROM {name} WHERE take = %(take)s")
             await work.all("DELETE FROM {schema}.crdtmem_takes WHERE name = %(take)s")
             removed.append(f"the outbox and the ledger of {self._table}")
             removed += await drop_unused_tables(work.cursor, work.schema)

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from crdtmem.errors import LeaseLost
+from crdtmem.errors import ConfigError, LeaseLost
 from crdtmem.integrations.bridge.postgres.server import Server
 from crdtmem.integrations.bridge.running import LEASE_S
 
@@ -145,9 +145,28 @@ class Take:
 
         The transaction has written nothing yet, as creating a replication slot requires.
         """
+        from psycopg import errors
+
         async with self.server.transaction(migrate=migrate) as cursor:
             await cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-            yield TakeTransaction(cursor, self.server.schema, self.name)
+            try:
+                yield TakeTransaction(cursor, self.server.schema, self.name)
+            except (errors.UndefinedTable, errors.UndefinedObject) as error:
+                if "crdtmem_" not in str(error.diag.message_primary):
+                    raise
+                raise ConfigError(
+                    f"a table of the bridge was dropped: {error.diag.message_primary}",
+                    hint="end each take of this schema with --remove, then take the table under "
+                    "another --name",
+                ) from None
+            except errors.DataError as error:
+                if not self.name:
+                    raise
+                raise ConfigError(
+                    f"a row of the taken table cannot be read: {error.diag.message_primary}",
+                    hint="a virtual generated column may fail for it, and then SELECT * does too; "
+                    "correct the row or the column, and start the bridge again",
+                ) from None
 
     @asynccontextmanager
     async def transaction_with_lease(self, *, renew: bool = True) -> AsyncIterator[TakeTransaction]:

@@ -123,7 +123,8 @@ async def drop_triggers(work: TakeTransaction, *, but: int = 0) -> list[str]:
             dropped.append(f"the trigger {one.name} on {one.table}")
         else:
             _logger.warning(
-                "if this trigger stays, the owner of the table has to run: %s", statement
+                "unless the bridge's functions are dropped too, the table's owner has to run: %s",
+                statement,
             )
     return dropped
 

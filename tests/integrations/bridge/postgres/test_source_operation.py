@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from crdtmem import ConfigError, Memory
+from crdtmem import ConfigError, Memory, SyncMemory
 from crdtmem.integrations.bridge.postgres import slot
 from crdtmem.integrations.bridge.postgres.source import PostgresSource
 from crdtmem.integrations.bridge.sink import Sink
@@ -106,6 +106,56 @@ def test_triggers_warn_and_let_writes_pass_without_their_outbox(
     admin.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
     admin.execute(f"UPDATE tickets SET title = 'before'; {harm}; UPDATE tickets SET title = 'new'")
     assert [one[:33] for one in warnings] == ["crdtmem cannot record this change"]
+
+
+def test_change_that_missed_a_closed_outbox_is_found_once_that_opens(
+    own: Postgres, admin: Any
+) -> None:
+    async def body(memory: Memory) -> None:
+        await titles_after_take(memory, own, decode=False)
+        admin.execute("""REVOKE ALL ON crdtmem.crdtmem_outbox FROM bridge;
+            UPDATE tickets SET title = 'new'; GRANT ALL ON crdtmem.crdtmem_outbox TO bridge""")
+        assert await titles_after_take(memory, own, decode=False) == ["old", "new"]
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("decode", [True, False])
+@pytest.mark.parametrize("table", ["outbox", "ledger", "gaps"])
+def test_take_that_has_lost_a_table_says_so_and_can_be_removed(
+    own: Postgres, admin: Any, decode: bool, table: str, tmp_path: Path
+) -> None:
+    def bridge(option: str) -> subprocess.CompletedProcess[str]:
+        given = own.url_of("bridge", "postgres"), "--take=tickets", "--as=values", "--space=shop"
+        command = [sys.executable, "-m", "crdtmem", "bridge", *given, f"--node={store}", option]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    SyncMemory.open(store := f"sqlite:///{tmp_path}/memory.db").close()
+    admin.execute(f"ALTER ROLE bridge {'' if decode else 'NO'}REPLICATION")
+    assert bridge("--once").returncode == 0
+    admin.execute(f"DROP TABLE crdtmem.crdtmem_{table}; UPDATE tickets SET title = 'new'")
+    assert "--remove" in bridge("--once").stderr
+    assert (removed := bridge("--remove")).returncode == 0, removed
+    assert (
+        rows(admin, f"{SLOTS} UNION SELECT tgname FROM pg_trigger WHERE tgname ~ 'crdtmem'") == []
+    )
+    assert rows(admin, "SELECT to_regnamespace('crdtmem')") == [None]
+
+
+@pytest.mark.parametrize("decode", [True, False])
+def test_row_whose_virtual_column_fails_stops_the_take_until_it_is_corrected(
+    own: Postgres, admin: Any, decode: bool
+) -> None:
+    async def body(memory: Memory) -> None:
+        await titles_after_take(memory, own, decode=decode)
+        admin.execute("ALTER TABLE tickets ADD share int GENERATED ALWAYS AS (9 / id) VIRTUAL")
+        admin.execute("INSERT INTO tickets VALUES (0, 'zero')")
+        with pytest.raises(ConfigError, match=r"cannot be read: division by zero.*virtual"):
+            await titles_after_take(memory, own, decode=decode)
+        admin.execute("UPDATE tickets SET id = 3 WHERE id = 0")
+        assert "zero" in await titles_after_take(memory, own, decode=decode)
+
+    with_memory(fresh_url(), body)
 
 
 def test_trigger_function_records_nothing_for_another_table(own: Postgres, admin: Any) -> None:
