@@ -3,8 +3,8 @@
 Three nodes with default settings run in network namespaces of their own
 (``tests.support.networks``), so it needs root. Two have fast links; the third has the link of each
 row. The peer is one TCP connection that carries as many random bytes as the values have, from its
-first packet to its last byte. ``--against WHEEL`` runs the nodes of that release instead, and ``--congestion reno`` gives all
-connections that congestion control of TCP in place of the machine's.
+first packet to its last byte. ``--against WHEEL`` runs the nodes of that release instead, and
+``--congestion reno`` gives all connections that congestion control in place of the machine's.
 """
 
 from __future__ import annotations
