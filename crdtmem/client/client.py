@@ -230,11 +230,14 @@ class Client(ClusterClient):
             except WrongShard:
                 if self.nodes.shard is None:
                     raise
-        return await self._shards.answer(verb, values)
+        return await self._shards.route(verb, values, lambda one: one.answer(verb, *values))
 
     async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
         plain = super()._items
-        return await self._either(lambda: plain(verb, *values), lambda to: to.items(verb, values))
+        return await self._either(
+            lambda: plain(verb, *values),
+            lambda to: to.route(verb, values, lambda one: one.items(verb, *values)),
+        )
 
     async def call(self, verb: str, body: Any, *, wait_ms: int = 0, again: bool = True) -> Any:
         """Internal: send one request, and return the answer as plain values: see ``Calls.call``."""
@@ -267,7 +270,9 @@ class Client(ClusterClient):
             when: dict[str, Any] = {"at_least": at_least, "timeout_ms": timeout_ms}
             return ClusterClient.get_many(client, name, wanted, **when)
 
-        return await self._either(lambda: get(self), lambda to: to.get_many(name, get))
+        return await self._either(
+            lambda: get(self), lambda to: to.route("get", (name, wanted), get)
+        )
 
     async def _select(self, query: Query) -> Selected:
         plain = super()._select
@@ -321,7 +326,9 @@ class Client(ClusterClient):
         def move(client: ClusterClient) -> Awaitable[MovedFacts]:
             return ClusterClient.move_facts(client, name, dry_run=dry_run, progress=progress)
 
-        return await self._either(lambda: move(self), lambda to: to.at(name, move))
+        return await self._either(
+            lambda: move(self), lambda to: to.route("move_facts", (name, dry_run), move)
+        )
 
     async def export(
         self, space: AnySpace | None = None, *, about: str = "", history: bool = False

@@ -1,21 +1,21 @@
-"""Decides for each call which shards it needs, and merges what they answer.
+"""Sends each call to the shards that its verb's declaration names, and merges what they answer.
 
-A verb whose body begins with a space goes to that space's shard. Listings go to all shards that may
-have something to list, and erasures and API keys to all. A verb about a node or its cluster, such
-as ``status``, goes to the node that the user has named.
+``api.wire.verbs`` gives each verb a ``Routing`` to one shard, or a ``Merge`` of all. This module
+has the code of each. A verb with a ``Merge`` is never answered by one shard in place of all: a
+request whose answers cannot be merged in the form that it asks for is refused.
 """
 
 from __future__ import annotations
 
 import asyncio
+import heapq
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from heapq import merge
 from itertools import chain
-from operator import methodcaller
-from typing import TYPE_CHECKING, Any
+from operator import attrgetter, methodcaller
+from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.shards.answers import (
@@ -25,7 +25,7 @@ from crdtmem.api.shards.answers import (
     merged_receipt,
     own_parts,
 )
-from crdtmem.api.wire.verbs import NAMING_A_SPACE, VERBS, Access
+from crdtmem.api.wire.verbs import VERBS, Access, Merge
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
 from crdtmem.client.router import Choice, Router, Work
@@ -43,6 +43,7 @@ from crdtmem.errors import (
     NotCovered,
     UnknownName,
     Unreachable,
+    WrongShard,
 )
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.shard import require_one_tenant, written_spaces
@@ -54,6 +55,14 @@ if TYPE_CHECKING:
     from crdtmem.replica.select.selection import Query
 
 
+_IN_PARTS: Final = frozenset({Merge.CONFLICTS, Merge.MENTIONS, Merge.WRITTEN_KEYS})
+"""The merges of decoded items, which a plain ``call`` does not return."""
+
+
+Items = tuple[list[Any], Any]
+"""The items of an answer in parts, and the result at its end."""
+
+
 def _all(known: ShardMap) -> Iterable[int]:
     return known.sites
 
@@ -61,11 +70,25 @@ def _all(known: ShardMap) -> Iterable[int]:
 def named_space(verb: str, body: Any) -> SpaceName | None:
     """Return the space with which the body of a verb begins, if it names a well-formed one."""
     declared = VERBS.get(verb)
-    if declared is None or not (declared.access in NAMING_A_SPACE or verb == "move_facts"):
+    if declared is None or not declared.names_space:
         return None
     labels = body[0] if isinstance(body, tuple | list) and body else None
     is_name = isinstance(labels, tuple | list) and all(isinstance(one, str) for one in labels)
     return tuple(labels) if is_name and labels else None
+
+
+def _merge_of_all(verb: str, space: SpaceName | None) -> Merge | None:
+    """Return the merge of a request that concerns all shards; ``None`` if one shard answers it."""
+    routing = VERBS[verb].routing if space is None and verb in VERBS else None
+    return routing if isinstance(routing, Merge) else None
+
+
+def _not_mergeable() -> WrongShard:
+    """Return the refusal of a plain request; a method of ``Client`` then takes the routed way."""
+    return WrongShard(
+        "this request concerns all shards, and one of them would answer only a part",
+        hint="call the client's method for it, such as select, export or changes",
+    )
 
 
 class RoutedCalls(Router):
@@ -93,8 +116,13 @@ class RoutedCalls(Router):
         return [self.client(at) for at in await self.each(self._every(), ShardClient.connected)]
 
     async def client_for(self, verb: str, body: Any) -> ShardClient:
-        """Return the client of the shard whose space a request names, else the first shard's."""
+        """Return the client of the shard whose space a request names, else the first shard's.
+
+        Raises ``WrongShard`` for a request that concerns all shards.
+        """
         space = named_space(verb, body)
+        if _merge_of_all(verb, space) is not None:
+            raise _not_mergeable()
         is_own = space is None or space in HIDDEN_SPACES
         return self.client(self.first_shard) if is_own else await self.owner(space or ())
 
@@ -144,40 +172,21 @@ class RoutedCalls(Router):
 
     # ------------------------------------------------------------------ by the table of verbs
 
-    async def answer(self, verb: str, values: tuple[Any, ...]) -> Any:
-        """Return the decoded answer to a verb: see ``VerbReads``."""
-        space = named_space(verb, values)
-
-        def ask(client: ShardClient) -> Awaitable[Any]:
-            return client.answer(verb, *values)
-
-        if space in HIDDEN_SPACES:
-            return await self._own_record(verb, values, ask)
-        if space is not None:
-            return await self.at(space, ask)
-        merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_answer_{verb}", None)
-        return await (self._at_first_shard(ask) if merged is None else merged(*values))
-
-    async def items(self, verb: str, values: tuple[Any, ...]) -> tuple[list[Any], Any]:
-        """Return the items of an answer in parts, and the result at its end."""
-        space = named_space(verb, values)
-
-        def ask(client: ShardClient) -> Awaitable[tuple[list[Any], Any]]:
-            return client.items(verb, *values)
-
+    async def route(self, verb: str, values: tuple[Any, ...], ask: Work[Any]) -> Any:
+        """Return the decoded answer to a verb; ``ask`` returns that of one shard."""
+        declared, space = VERBS[verb], named_space(verb, values)
         if space is not None and space not in HIDDEN_SPACES:
             return await self.at(space, ask)
-        answers = await self.each(self._every() if verb == "mentions" else self.below(()), ask)
-        lists = [items for items, _ in answers.values()]
-        if verb == "keys":
-            _, _, _, limit, _, reverse = values
-            return sorted(set(chain(*lists)), reverse=reverse)[:limit], None
-        if verb == "written_keys":
-            return [*chain(*lists)], None
-        # Each shard's order stays. The entries of a search come before its events.
-        is_search = verb == "mentions"
-        found = merge(*lists, key=lambda one: (is_search and one.datatype == "stream", one.space))
-        return list(found), None
+        if space == SYSTEM_SPACE and declared.access is Access.PLACE and type(values[2]) is str:
+            # A policy is read at the shard of the space that it governs.
+            governed = policy_space(values[2])
+            return await (
+                self.at(governed, ask, closed=True) if governed else self._at_first_shard(ask)
+            )
+        merge = _merge_of_all(verb, None) or (declared.own_spaces if space else None)
+        return await (
+            self._at_first_shard(ask) if merge is None else self._merger(merge)(ask, *values)
+        )
 
     async def call(self, verb: str, body: Any, **more: Any) -> Any:
         """Return the plain answer to a request: see ``Calls.call``."""
@@ -186,36 +195,79 @@ class RoutedCalls(Router):
         def ask(client: ShardClient) -> Awaitable[Any]:
             return client.call(verb, body, **more)
 
-        if space is not None and space not in HIDDEN_SPACES:
-            return await self.at(space, ask)
-        merged: Callable[..., Awaitable[Any]] | None = getattr(self, f"_call_{verb}", None)
-        return await (self._at_first_shard(ask) if merged is None else merged(ask, *body))
+        merge = _merge_of_all(verb, space)
+        if merge is None:
+            is_own = space is None or space in HIDDEN_SPACES
+            return await (self._at_first_shard(ask) if is_own else self.at(space or (), ask))
+        if merge in _IN_PARTS:
+            raise _not_mergeable()
+        declared = VERBS[verb]
+        values = body if declared.whole else declared.unpack(tuple(body))
+        answer = await self._merger(merge)(ask, *values)
+        return answer if declared.form.encode is None else declared.form.encode(answer)
+
+    def _merger(self, merge: Merge) -> Callable[..., Awaitable[Any]]:
+        """Return the method of a merge. It takes ``ask``, and then the parts of the body.
+
+        The type checker reports a ``Merge`` that has no case here.
+        """
+        match merge:
+            case Merge.SPACES:
+                return self._spaces
+            case Merge.CONFLICTS:
+                return self._conflicts
+            case Merge.MENTIONS:
+                return self._mentions
+            case Merge.WRITTEN_KEYS:
+                return self._written_keys
+            case Merge.CONTEXT:
+                return self._context
+            case Merge.MOMENT:
+                return self._moment
+            case Merge.WAIT:
+                return self._wait
+            case Merge.ERASE:
+                return self._erase
+            case Merge.RECEIPT:
+                return self._receipt
+            case Merge.ERASURES:
+                return self._erasures
+            case Merge.DIGEST:
+                return self._digest
+            case Merge.API_KEYS:
+                return self._api_keys
+            case Merge.CREATE_API_KEY:
+                return self._create_api_key
+            case Merge.REVOKE_API_KEY:
+                return self._revoke_api_key
+            case Merge.AUDIT:
+                return self._audit
+            case Merge.LATEST:
+                return self._latest
+            case Merge.FIRST_VALUES:
+                return self._first_values
+            case Merge.KEYS:
+                return self._keys
+            case Merge.SELECTION | Merge.COUNT | Merge.FEED | Merge.EXPORT:
+                # ``select``, ``count``, ``changes`` and ``export`` merge these, by their arguments.
+                raise _not_mergeable()
 
     # ------------------------------------------------------------------ crdtmem's own spaces
 
-    async def _own_record(self, verb: str, values: tuple[Any, ...], ask: Work[Any]) -> Any:
-        """Read a policy at the shard of its space, and any other record where it is the latest."""
-        key = values[2] if VERBS[verb].access is Access.PLACE else None
-        if values[0] == SYSTEM_SPACE and type(key) is str:
-            governed = policy_space(key)
-            return await (
-                self.at(governed, ask, closed=True) if governed else self._at_first_shard(ask)
-            )
-        if verb != "read":
-            return await self._at_first_shard(ask)
-        readings: dict[int, Reading] = await self.each(self.below(()), ask)
+    async def _latest(self, ask: Work[Reading], *_: Any) -> Reading:
         return max(
-            readings.values(),
+            (await self.each(self.below(()), ask)).values(),
             key=lambda one: max([stamp.order for _, _, stamp in one.entries], default=0),
         )
 
-    async def get_many(self, space: SpaceName, ask: Work[list[Any]]) -> list[Any]:
-        """Return the values of registers; of crdtmem's own, the first that any shard has."""
-        if space not in HIDDEN_SPACES:
-            return await self.at(space, ask)
-        answers = await self.each(self.below(()), ask)
-        columns = zip(*answers.values(), strict=True)
+    async def _first_values(self, ask: Work[list[Any]], *_: Any) -> list[Any]:
+        columns = zip(*(await self.each(self.below(()), ask)).values(), strict=True)
         return [next((one for one in column if one is not None), None) for column in columns]
+
+    async def _keys(self, ask: Work[Items], *values: Any) -> Items:
+        _, _, _, limit, _, reverse = values
+        keys = set(chain(*await self._lists(self.below(()), ask)))
+        return sorted(keys, reverse=reverse)[:limit], None
 
     # ------------------------------------------------------------------ listings
 
@@ -249,7 +301,21 @@ class RoutedCalls(Router):
             raise
         return feed
 
-    async def _call_spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
+    async def _lists(self, choose: Choice, ask: Work[Items]) -> list[list[Any]]:
+        return [items for items, _ in (await self.each(choose, ask)).values()]
+
+    async def _conflicts(self, ask: Work[Items], *_: Any) -> Items:
+        lists = await self._lists(self.below(()), ask)
+        return [*heapq.merge(*lists, key=attrgetter("space"))], None
+
+    async def _mentions(self, ask: Work[Items], *_: Any) -> Items:
+        lists = await self._lists(self._every(), ask)
+        return [*heapq.merge(*lists, key=lambda one: (one.datatype == "stream", one.space))], None
+
+    async def _written_keys(self, ask: Work[Items], *_: Any) -> Items:
+        return [*chain(*await self._lists(self.below(()), ask))], None
+
+    async def _spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
         if len(body) == 1:
             return [held for name in body[0] for held in await self._held(tuple(name))]
         listed = await self.each(self.below(tuple(body[0]) if len(body) == 3 else ()), ask)
@@ -294,14 +360,14 @@ class RoutedCalls(Router):
 
     # ------------------------------------------------------------------ contexts
 
-    async def _answer_context(self) -> Context:
+    async def _context(self, *_: Any) -> Context:
         return own_parts(await self.each(self.below(()), ShardClient.joined))
 
-    async def _answer_wait(self, wanted: Any, timeout_ms: int) -> Context:
+    async def _wait(self, _: Work[Any], wanted: Any, timeout_ms: int) -> Context:
         context = Context.of(wanted)
         named = set(map(shard_of_replica, context.vector))
         if not named <= (await self.current_map()).sites.keys():
-            await self._answer_context()  # It fetches the newest map.
+            await self._context()  # It fetches the newest map.
         known = await self.current_map()
         if unknown := named - known.sites.keys():
             words = f"the context is of a shard {min(unknown)}, which this memory does not have"
@@ -314,7 +380,9 @@ class RoutedCalls(Router):
             context = context.merge(joined)
         return context
 
-    async def _answer_moment(self, at_us: int | None, region: str | None, dot: Any) -> Context:
+    async def _moment(
+        self, _: Work[Any], at_us: int | None, region: str | None, dot: Any
+    ) -> Context:
         async def moment(client: ShardClient) -> Context:
             assert self.map is not None
             runs_there = region in self.map.sites[client.nodes.shard or 0].nodes
@@ -327,22 +395,21 @@ class RoutedCalls(Router):
             return own_parts(await self.each(self.below(()), moment))
         number = shard_of_replica((parse_dot(dot) or 1 << SEQUENCE_BITS) >> SEQUENCE_BITS)
         if number not in (await self.current_map()).sites:
-            await self._answer_context()
+            await self._context()
         known = number in (await self.current_map()).sites
         return await self.on(number if known else self.first_shard, moment)
 
     # ------------------------------------------------------------------ erasures
 
-    async def _answer_erasures_digest(self) -> int:
+    async def _digest(self, *_: Any) -> int:
         digests = await self.each(self.below(()), ShardClient.erasures_digest)
         return NO_ERASURES | sum(digests.values()) % NO_ERASURES
 
-    async def _answer_erasures(self) -> list[dict[str, Any]]:
+    async def _erasures(self, *_: Any) -> list[dict[str, Any]]:
         return merged_erasures(await self.each(_all, ShardClient.erasures))
 
-    async def _answer_receipt(self, identity: str, subject: str) -> dict[str, Any]:
-        asked = methodcaller("receipt", identity, subject=subject)
-        return merged_receipt(await self._where_known(asked))
+    async def _receipt(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
+        return merged_receipt(await self._where_known(ask))
 
     async def _where_known(self, ask: Work[Any]) -> list[Any]:
         """Return the answers of all shards that know a name; raise ``UnknownName`` if none does."""
@@ -359,7 +426,7 @@ class RoutedCalls(Router):
             return answers
         raise unknown[0]
 
-    async def _answer_erase(self, subject: str, *values: Any) -> str:
+    async def _erase(self, _: Work[Any], subject: str, *values: Any) -> str:
         """Erase at every shard that answers, and finish earlier erasures of the same person."""
         identity = new_erasure_id(now_us(), secrets.randbits(32))
         try:
@@ -370,35 +437,37 @@ class RoutedCalls(Router):
                 hint="erase the person again once all shards are back",
                 **error.details,
             ) from error
-        for earlier in await self._answer_erasures():
+        for earlier in await self._erasures():
+            receipt = methodcaller("receipt", earlier["id"], subject=subject)
             with suppress(UnknownName):  # It is that of another person.
-                if LACKING in earlier and await self._answer_receipt(earlier["id"], subject):
+                if LACKING in earlier and await self._where_known(receipt):
                     said = earlier["reason"], earlier["requested_by"]
                     await self._erase_everywhere(earlier["id"], subject, *said, [], False, ())
         return identity
 
     async def _erase_everywhere(self, identity: str, subject: str, *values: Any) -> None:
         reason, by, places, derived, replaced = values
+        names = tuple(replaced)
 
         def erase(client: ShardClient) -> Awaitable[Any]:
             assert self.map is not None
             owner = self.map.placement.owner
             own = [place for place in places if owner(tuple(place[0])) == client.nodes.shard]
-            return client.answer("erase", subject, reason, by, own, derived, replaced, identity)
+            return client.answer("erase", subject, reason, by, own, derived, names, identity)
 
         await self.each(_all, erase)
 
     # ------------------------------------------------------------------ API keys and the audit log
 
-    async def _call_api_keys(self, ask: Work[Any], *_: Any) -> list[dict[str, Any]]:
+    async def _api_keys(self, ask: Work[Any], *_: Any) -> list[dict[str, Any]]:
         return merged_keys((await self.each(_all, ask)).values())
 
-    async def _call_audit(self, ask: Work[Any], limit: int, *_: Any) -> list[dict[str, Any]]:
+    async def _audit(self, ask: Work[Any], limit: int, *_: Any) -> list[dict[str, Any]]:
         listed = await self.each(self.below(()), ask)
         rows = [{**row, "shard": number} for number, some in listed.items() for row in some]
         return sorted(rows, key=lambda row: -row["time_us"])[:limit]
 
-    async def _call_create_api_key(self, ask: Work[Any], wanted: Any) -> dict[str, Any]:
+    async def _create_api_key(self, ask: Work[Any], wanted: Any, *_: Any) -> dict[str, Any]:
         """Create a key at all shards, but those in regions that may not store its spaces' names."""
         given = wanted.get("spaces") if isinstance(wanted, dict) else None
         try:
@@ -419,7 +488,7 @@ class RoutedCalls(Router):
             raise
         return made
 
-    async def _call_revoke_api_key(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
+    async def _revoke_api_key(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
         try:
             revoked = await self._where_known(ask)
         except Unreachable as error:

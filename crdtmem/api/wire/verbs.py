@@ -1,9 +1,10 @@
-"""Declares the verbs of the client protocol: their parts, their answers, and who may call them.
+"""Declares the verbs of the client protocol: their parts, answers, access, routing and HTTP routes.
 
-Everything else follows from ``VERBS``: clients pack bodies by it, nodes unpack them
-(``node.handlers.request``) and check API keys (``node.access.rules``), and it makes the HTTP routes
-of administration (``node.http.routes.node``) and the table in ``docs/formats.md``. A new verb takes
-a declaration here, a method of its name among the handlers, and one in ``VerbReads``.
+Clients pack bodies by ``VERBS`` and choose shards by it (``client.routed_calls``). Nodes unpack
+bodies (``node.handlers.request``), check API keys (``node.access.rules``) and refuse the spaces of
+other shards (``node.handlers.shard_guard``) by it. It also makes the HTTP routes of administration
+(``node.http.routes.node``) and the table in ``docs/formats.md``. ``docs/contributing.md`` lists
+what a new verb needs beside its declaration.
 
 A body is an array of its parts. Parts that came with a later version stand at the end, and a client
 leaves them out where they have their defaults: so older nodes understand it, and it them.
@@ -58,8 +59,69 @@ class Access(Enum):
     """The role admin, for all spaces."""
 
 
-NAMING_A_SPACE: Final = (Access.PLACE, Access.SPACE, Access.LISTING, Access.INDEX)
-"""The verbs with such an access have a space, or nil for all, at the beginning of their bodies."""
+class Routing(Enum):
+    """The one shard that answers a verb. A verb that all shards answer has a ``Merge`` instead."""
+
+    NODE = auto()
+    """The node that the caller has named: the verb is about that node, or about its shard."""
+    SPACE = auto()
+    """The shard that owns the space with which the body begins."""
+    SPACE_OR_NODE = auto()
+    """As ``SPACE``; but with nil for the space, the node answers for its own shard alone."""
+    TENANT = auto()
+    """The shard of the transaction's tenant; a policy also goes to the shards that it governs."""
+
+
+class Merge(Enum):
+    """How the answers of all shards become one; ``client.routed_calls`` has the code of each.
+
+    If the body begins with a space, only the shard that owns the space is asked.
+    """
+
+    SPACES = auto()
+    """The sorted names of all shards, up to the limit."""
+    SELECTION = auto()
+    """The page that one cluster would have given: see ``client.routed_select``."""
+    COUNT = auto()
+    """The sum."""
+    CONFLICTS = auto()
+    """The items in the order of their spaces."""
+    MENTIONS = auto()
+    """As ``CONFLICTS``, entries before events; refused if a shard is closed to the caller."""
+    WRITTEN_KEYS = auto()
+    """All items, without a context: each shard has a history of its own."""
+    FEED = auto()
+    """One feed of all shards: see ``client.routed_feed``."""
+    EXPORT = auto()
+    """The records of one shard after the other."""
+    CONTEXT = auto()
+    """Of each shard's context, the writes of that shard's replicas."""
+    MOMENT = auto()
+    """As ``CONTEXT``; a dot is looked up at the shard of its replica."""
+    WAIT = auto()
+    """Each shard that the context names waits for its part."""
+    ERASE = auto()
+    """Every shard erases under the same id."""
+    RECEIPT = auto()
+    """One receipt that holds the receipt of each shard."""
+    ERASURES = auto()
+    """A row for each erasure, which is incomplete while a shard lacks it."""
+    DIGEST = auto()
+    """A number that changes with that of any shard."""
+    API_KEYS = auto()
+    """A row for each key, with its latest use at any shard."""
+    CREATE_API_KEY = auto()
+    """One shard draws the secret, and the others are given it."""
+    REVOKE_API_KEY = auto()
+    """Every shard that knows the key revokes it."""
+    AUDIT = auto()
+    """The newest records, each with its shard."""
+    LATEST = auto()
+    """The reading with the latest write."""
+    FIRST_VALUES = auto()
+    """For each key, the first value that any shard has."""
+    KEYS = auto()
+    """The sorted keys of all shards, up to the limit."""
 
 
 class Form(NamedTuple):
@@ -217,38 +279,55 @@ class Arg(NamedTuple):
 class Verb:
     """The definition of one request type of the client protocol.
 
+    - ``routing``: the one shard that answers, or the merge of all shards' answers.
+    - ``own_spaces``: the merge for crdtmem's own spaces, of which every shard has a part. Without
+      one, the node that the caller has named answers for them.
     - ``answer``: a description of the answer, for the manual.
     - ``form``: the encoding of the answer, or of each item if the answer is streamed in parts.
     - ``lengths``: the allowed numbers of arguments, if some are optional.
     - ``whole``: the handler and the callers convert the whole body themselves, not by argument.
-    - ``route``: the method and the path below ``/v1`` of the HTTP route generated for the verb.
-    - ``about``: the summary of that route.
     - ``context_at``: the position of the context in the final message of a streamed answer.
+
+    A verb has exactly one of these three, which say how HTTP offers it:
+
+    - ``route``: the method and the path below ``/v1`` of a generated route, whose summary is
+      ``about``.
+    - ``asked_by``: the name of a route that is written by hand, and asks the verb.
+    - ``no_route``: the reason why the HTTP API does without the verb.
     """
 
     __slots__ = (
-        "_decoders", "_defaults", "_encoders", "about", "access", "answer", "awaits", "context_at",
-        "form", "lengths", "name", "parts", "route", "timeout_at", "whole",
+        "_decoders", "_defaults", "_encoders", "about", "access", "answer", "asked_by", "awaits",
+        "context_at", "form", "lengths", "name", "names_space", "no_route", "own_spaces", "parts",
+        "route", "routing", "timeout_at", "whole",
     )  # fmt: skip
 
     def __init__(
         self,
         name: str,
         access: Access,
+        routing: Routing | Merge,
         *parts: Arg,
         answer: str,
         form: Form = PLAIN,
         lengths: tuple[int, ...] = (),
         whole: bool = False,
+        context_at: int | None = None,
+        own_spaces: Merge | None = None,
         route: str = "",
         about: str = "",
-        context_at: int | None = None,
+        asked_by: str = "",
+        no_route: str = "",
     ) -> None:
         self.name, self.access, self.parts, self.answer = name, access, parts, answer
         self.form, self.whole, self.route, self.about = form, whole, route, about
+        self.routing, self.own_spaces = routing, own_spaces
+        self.asked_by, self.no_route = asked_by, no_route
         self.lengths = lengths or (len(parts),)
         self.context_at = context_at
         forms = [part.form for part in parts]
+        # Whether the body begins with a space, or with nil for all.
+        self.names_space = bool(forms) and forms[0] in (SPACE, SPACE_OR_ALL)
         self.awaits = tuple([at for at, one in enumerate(forms) if one is AWAITED])
         self.timeout_at = forms.index(TIMEOUT) if TIMEOUT in forms else None
         self._decoders = [one.decode for one in forms]
@@ -292,198 +371,236 @@ def _named(names: str) -> list[Arg]:
 
 
 _SELECTION: Final = _named("prefix datatype where after limit newest near metric resolver")
-_FACTS: Final = _named("space scopes where after limit ended")
-_QUESTION: Final = _named("space question scopes where count least weights")
+_FACTS: Final = _SPACE, *_named("scopes where after limit ended")
+_QUESTION: Final = _SPACE, *_named("question scopes where count least weights")
+_CONSOLE: Final = "only the console needs it"
 
 _DECLARED: Final = (
-    Verb("commit", Access.COMMIT, Arg("options"), Arg("transaction"), Arg("traceparent"),
-         lengths=(2, 3), whole=True, answer="outcome"),
-    Verb("read", Access.PLACE, *_PLACE, _AT_LEAST, _TIMEOUT, _AS_OF, lengths=(5, 6),
-         form=READING, answer="reading"),
-    Verb("member", Access.PLACE, *_PLACE, Arg("member"), _AT_LEAST, _AS_OF, _TIMEOUT,
-         form=READING, answer="reading of that member or element"),
-    Verb("updates", Access.SPACE, _SPACE, _KEY, Arg("after", CONTEXT), _AT_LEAST, _TIMEOUT,
-         form=READING,
-         answer="reading of the updates since `after`; its value is the number of all"),
-    Verb("log", Access.SPACE, _SPACE, _KEY, Arg("last"), Arg("before"), _AT_LEAST, _AS_OF,
-         _TIMEOUT, form=Form(decode_log_page, encode_log_page),
-         answer="[reading of the last entries, cursor of older ones or nil]"),
-    Verb("events", Access.SPACE, _SPACE, Arg("stream", TEXT), Arg("after", CONTEXT),
+    Verb("commit", Access.COMMIT, Routing.TENANT, Arg("options"), Arg("transaction"),
+         Arg("traceparent"), lengths=(2, 3), whole=True, answer="outcome", asked_by="transact"),
+    Verb("read", Access.PLACE, Routing.SPACE, *_PLACE, _AT_LEAST, _TIMEOUT, _AS_OF, lengths=(5, 6),
+         form=READING, answer="reading", own_spaces=Merge.LATEST, asked_by="read_register"),
+    Verb("member", Access.PLACE, Routing.SPACE, *_PLACE, Arg("member"), _AT_LEAST, _AS_OF, _TIMEOUT,
+         form=READING, answer="reading of that member or element", asked_by="read_map"),
+    Verb("updates", Access.SPACE, Routing.SPACE, _SPACE, _KEY, Arg("after", CONTEXT), _AT_LEAST,
+         _TIMEOUT, form=READING,
+         answer="reading of the updates since `after`; its value is the number of all",
+         no_route="a document's siblings are its updates"),
+    Verb("log", Access.SPACE, Routing.SPACE, _SPACE, _KEY, Arg("last"), Arg("before"), _AT_LEAST,
+         _AS_OF, _TIMEOUT, form=Form(decode_log_page, encode_log_page),
+         answer="[reading of the last entries, cursor of older ones or nil]", asked_by="read_log"),
+    Verb("events", Access.SPACE, Routing.SPACE, _SPACE, Arg("stream", TEXT), Arg("after", CONTEXT),
          Arg("last", NUMBER_OR_NIL), Arg("limit", _number("the limit of a page", 1, 1_000)),
          _TIMEOUT, Arg("key", TEXT, ""), Arg("order", TEXT, "arrival"), lengths=(6, 8),
          form=Form(_decode_events, _encode_events),
-         answer="[[[replica, sequence, `data`], …], cursor, whether all came, whether some lack]"),
-    Verb("bucket_events", Access.SPACE, _SPACE, Arg("stream", TEXT), Arg("after", CONTEXT),
-         Arg("limit", _number("the limit of a page", 1, 1_000)), _TIMEOUT, Arg("key", TEXT),
-         Arg("order", TEXT), Arg("buckets", _type_checked_form("a list of buckets", tuple)),
-         form=Form(_decode_events, _encode_events), answer="as `events`, of these buckets"),
-    Verb("streams_with_key", Access.SPACE, _SPACE, _KEY,
-         answer="[stream, …] that may have events with this key"),
-    Verb("get", Access.SPACE, _SPACE, Arg("keys"), _AT_LEAST, _TIMEOUT, lengths=(2, 4),
-         whole=True, answer="[value or nil, …] of registers"),
-    Verb("keys", Access.SPACE, _SPACE, Arg("datatype", DATATYPE), Arg("after", TEXT, ""),
-         Arg("limit", NUMBER_OR_NIL, None), Arg("prefix", TEXT, ""),
+         answer="[[[replica, sequence, `data`], …], cursor, whether all came, whether some lack]",
+         asked_by="read_events"),
+    Verb("bucket_events", Access.SPACE, Routing.SPACE, _SPACE, Arg("stream", TEXT),
+         Arg("after", CONTEXT), Arg("limit", _number("the limit of a page", 1, 1_000)), _TIMEOUT,
+         Arg("key", TEXT), Arg("order", TEXT),
+         Arg("buckets", _type_checked_form("a list of buckets", tuple)),
+         form=Form(_decode_events, _encode_events), answer="as `events`, of these buckets",
+         no_route="only consumer groups in Python need it"),
+    Verb("streams_with_key", Access.SPACE, Routing.SPACE, _SPACE, _KEY,
+         answer="[stream, …] that may have events with this key",
+         no_route="only audits in Python need it"),
+    Verb("get", Access.SPACE, Routing.SPACE, _SPACE, Arg("keys"), _AT_LEAST, _TIMEOUT,
+         lengths=(2, 4), whole=True, answer="[value or nil, …] of registers",
+         own_spaces=Merge.FIRST_VALUES, no_route="POST /v1/reads tells the same values"),
+    Verb("keys", Access.SPACE, Routing.SPACE, _SPACE, Arg("datatype", DATATYPE),
+         Arg("after", TEXT, ""), Arg("limit", NUMBER_OR_NIL, None), Arg("prefix", TEXT, ""),
          Arg("reverse", FLAG, False), lengths=(2, 4, 6),
-         answer="events [key, …], then their number"),
-    Verb("spaces", Access.ANY, Arg("selection"), Arg("limit"), Arg("nil"), lengths=(0, 1, 2, 3),
-         whole=True,
+         answer="events [key, …], then their number", own_spaces=Merge.KEYS, asked_by="list_keys"),
+    Verb("spaces", Access.ANY, Merge.SPACES, Arg("selection"), Arg("limit"), Arg("nil"),
+         lengths=(0, 1, 2, 3), whole=True,
          answer="[space, …]; the selection is a list of names, the space after which a page "
-         "begins, or, with two nils, a prefix"),
-    Verb("select", Access.PREFIX, *_SELECTION, whole=True,
-         answer="[[[space, key, reading, score or nil], …], cursor or nil, context]"),
-    Verb("count", Access.PREFIX, *_SELECTION, whole=True, answer="[number, context]"),
-    Verb("tasks", Access.SPACE, _SPACE, Arg("state", TEXT), Arg("after", TEXT),
+         "begins, or, with two nils, a prefix", asked_by="list_spaces"),
+    Verb("select", Access.PREFIX, Merge.SELECTION, *_SELECTION, whole=True,
+         answer="[[[space, key, reading, score or nil], …], cursor or nil, context]",
+         asked_by="select_items"),
+    Verb("count", Access.PREFIX, Merge.COUNT, *_SELECTION, whole=True, answer="[number, context]",
+         asked_by="count_items"),
+    Verb("tasks", Access.SPACE, Routing.SPACE, _SPACE, Arg("state", TEXT), Arg("after", TEXT),
          Arg("limit", _number("the limit of a page", 1, 1_000)),
-         answer="[[[[key, task], …], the next page's `after` or nil], context]"),
-    Verb("task_counts", Access.SPACE, _SPACE,
-         answer="[a map: tasks per state, `delayed` and `oldest_ms`; context]"),
-    Verb("task_home", Access.SPACE, _SPACE,
-         answer="[the oldest member, context]; refused unless all members have `task-scheduling`"),
-    Verb("await_task", Access.SPACE, _SPACE, _KEY, _TIMEOUT,
+         answer="[[[[key, task], …], the next page's `after` or nil], context]",
+         asked_by="tasks_list"),
+    Verb("task_counts", Access.SPACE, Routing.SPACE, _SPACE,
+         answer="[a map: tasks per state, `delayed` and `oldest_ms`; context]",
+         asked_by="tasks_counts"),
+    Verb("task_home", Access.SPACE, Routing.SPACE, _SPACE,
+         answer="[the oldest member, context]; refused unless all members have `task-scheduling`",
+         asked_by="tasks_change"),
+    Verb("await_task", Access.SPACE, Routing.SPACE, _SPACE, _KEY, _TIMEOUT,
          answer="[[the task once it has ended or the request once it is answered, the task that "
-         "it was granted or nil], context]"),
-    Verb("usage", Access.SPACE, _SPACE, answer="a map: keys and entries, each with its quota",
+         "it was granted or nil], context]", asked_by="tasks_claim"),
+    Verb("usage", Access.SPACE, Routing.SPACE, _SPACE,
+         answer="a map: keys and entries, each with its quota",
          route="GET spaces/{space}/usage", about="Show what a space holds, and its quotas."),
-    Verb("contents", Access.SPACE, _SPACE, answer="a map: the number of keys of each datatype"),
-    Verb("queues", Access.LISTING, _ALL,
+    Verb("contents", Access.SPACE, Routing.SPACE, _SPACE,
+         answer="a map: the number of keys of each datatype", no_route=_CONSOLE),
+    Verb("queues", Access.LISTING, Routing.SPACE_OR_NODE, _ALL,
          answer="[[[space, counts], …] of the task queues that need attention most, the number "
-         "of all queues]"),
-    Verb("activity", Access.LISTING, _ALL, Arg("before", NUMBER), Arg("until_us", NUMBER),
+         "of all queues]", no_route=_CONSOLE),
+    Verb("activity", Access.LISTING, Routing.SPACE_OR_NODE, _ALL, Arg("before", NUMBER),
+         Arg("until_us", NUMBER),
          answer="a map: `rows` of what authors did, `older` with the next page's arguments or nil, "
-         "`omitted` and `gap_us`; the first page has 0 for both"),
-    Verb("conflicts", Access.LISTING, _ALL, Arg("after", PLAIN, None),
+         "`omitted` and `gap_us`; the first page has 0 for both", no_route=_CONSOLE),
+    Verb("conflicts", Access.LISTING, Merge.CONFLICTS, _ALL, Arg("after", PLAIN, None),
          Arg("limit", _number("the limit of a page", 1, 1_000), None), lengths=(1, 3),
          form=Form(decode_conflict),
-         answer="events [conflict, …], then their number, or the position of the next page"),
-    Verb("mentions", Access.LISTING, _ALL, Arg("about", TEXT), Arg("author", TEXT),
+         answer="events [conflict, …], then their number, or the position of the next page",
+         asked_by="list_conflicts"),
+    Verb("mentions", Access.LISTING, Merge.MENTIONS, _ALL, Arg("about", TEXT), Arg("author", TEXT),
          Arg("words", TEXT), Arg("since_us", NUMBER), Arg("sources", NAMES),
-         form=Form(_decode_mention),
-         answer="events [mention, …], then their number"),
-    Verb("history", Access.PLACE, *_PLACE, Arg("after", TEXT_OR_NIL), Arg("limit", NUMBER),
-         form=Form(_decode_history, _encode_history), answer="history"),
-    Verb("written_keys", Access.LISTING, _ALL, Arg("author", TEXT), Arg("since_us", NUMBER),
-         Arg("after", JOINED), Arg("limit", _number("the limit of keys", 1, _MOST_KEYS)),
-         form=Form(_decode_key),
+         form=Form(_decode_mention), answer="events [mention, …], then their number",
+         asked_by="find_mentions"),
+    Verb("history", Access.PLACE, Routing.SPACE, *_PLACE, Arg("after", TEXT_OR_NIL),
+         Arg("limit", NUMBER), form=Form(_decode_history, _encode_history), answer="history",
+         asked_by="history_register"),
+    Verb("written_keys", Access.LISTING, Merge.WRITTEN_KEYS, _ALL, Arg("author", TEXT),
+         Arg("since_us", NUMBER), Arg("after", JOINED),
+         Arg("limit", _number("the limit of keys", 1, _MOST_KEYS)), form=Form(_decode_key),
          answer="events [[space, key, datatype], …], then the context up to which they are "
-         "complete, or nil if only a feed can tell"),
-    Verb("moment", Access.ANY, Arg("at_us", NUMBER_OR_NIL), Arg("region", TEXT_OR_NIL),
-         Arg("dot", TEXT_OR_NIL), form=JOINED, answer="context"),
-    Verb("context", Access.ANY, form=JOINED, answer="context"),
-    Verb("erasures_digest", Access.ANY, answer="a number that changes with each erasure"),
-    Verb("wait", Access.ANY, Arg("context", AWAITED), _TIMEOUT, form=JOINED, answer="context"),
-    Verb("subscribe", Access.LISTING, _ALL,
+         "complete, or nil if only a feed can tell", no_route="the change feed tells the same"),
+    Verb("moment", Access.ANY, Merge.MOMENT, Arg("at_us", NUMBER_OR_NIL),
+         Arg("region", TEXT_OR_NIL), Arg("dot", TEXT_OR_NIL), form=JOINED, answer="context",
+         asked_by="find_moment"),
+    Verb("context", Access.ANY, Merge.CONTEXT, form=JOINED, answer="context",
+         asked_by="read_context"),
+    Verb("erasures_digest", Access.ANY, Merge.DIGEST,
+         answer="a number that changes with each erasure", no_route="only views in Python need it"),
+    Verb("wait", Access.ANY, Merge.WAIT, Arg("context", AWAITED), _TIMEOUT, form=JOINED,
+         answer="context", asked_by="read_context"),
+    Verb("subscribe", Access.LISTING, Merge.FEED, _ALL,
          Arg("limit", _number("the limit of a feed", 1, 100_000)), Arg("after", CONTEXT),
-         Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False),
-         Arg("map_version", NUMBER, 0), lengths=(3, 4, 5, 6),
-         answer="events: parts of a feed; refused if the shard was split after that version"),
-    Verb("export", Access.LISTING, _ALL, Arg("about", TEXT, ""), Arg("history", FLAG, False),
-         lengths=(1, 3), answer="events [record, …], then their number"),
-    Verb("facts", Access.SPACE, *_FACTS, whole=True, form=Form(_decode_fact),
-         answer="events [fact, …], then the position of the next page"),
-    Verb("count_facts", Access.SPACE, *_FACTS, whole=True,
-         answer="the number of all facts that match"),
-    Verb("recall", Access.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT, whole=True,
+         Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False), Arg("map_version", NUMBER, 0),
+         lengths=(3, 4, 5, 6),
+         answer="events: parts of a feed; refused if the shard was split after that version",
+         asked_by="changes"),
+    Verb("export", Access.LISTING, Merge.EXPORT, _ALL, Arg("about", TEXT, ""),
+         Arg("history", FLAG, False), lengths=(1, 3),
+         answer="events [record, …], then their number", asked_by="export"),
+    Verb("facts", Access.SPACE, Routing.SPACE, *_FACTS, whole=True, form=Form(_decode_fact),
+         answer="events [fact, …], then the position of the next page", asked_by="facts_list"),
+    Verb("count_facts", Access.SPACE, Routing.SPACE, *_FACTS, whole=True,
+         answer="the number of all facts that match", asked_by="facts_count"),
+    Verb("recall", Access.SPACE, Routing.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT, whole=True,
          context_at=3,
          answer="events [hit, …], then [context of the index, facts behind, model, context, "
          "a map from hits to the facts that they replace by a verdict, a map with `guessed`, "
-         "`degraded`, `filtered` and `trusted`]"),
-    Verb("index", Access.INDEX, _ALL, Arg("action", TEXT),
+         "`degraded`, `filtered` and `trusted`]", asked_by="facts_recall"),
+    Verb("index", Access.INDEX, Routing.SPACE_OR_NODE, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
-         "`rebuild`"),
-    Verb("status", Access.ADMIN,
+         "`rebuild`", asked_by="indexes"),
+    Verb("status", Access.ADMIN, Routing.NODE,
          Arg("brief", FLAG, False, "Leave out the digests of spaces, and all but 100 quotas."),
          lengths=(0, 1), answer="a map",
          route="GET status", about="Show the state of the node."),
-    Verb("health", Access.ANY, answer="a map",
+    Verb("health", Access.ANY, Routing.NODE, answer="a map",
          route="GET health", about="Show readiness and alarms of the node."),
-    Verb("members", Access.ADMIN, answer="a list of maps",
+    Verb("members", Access.ADMIN, Routing.NODE, answer="a list of maps",
          route="GET members", about="List the members, this node first."),
-    Verb("member_changes", Access.ADMIN, answer="events: lists of membership changes"),
-    Verb("peers", Access.ADMIN, answer="a list of maps",
+    Verb("member_changes", Access.ADMIN, Routing.NODE, answer="events: lists of membership changes",
+         asked_by="member_changes"),
+    Verb("peers", Access.ADMIN, Routing.NODE, answer="a list of maps",
          route="GET peers", about="List the connections to other nodes."),
-    Verb("links", Access.ADMIN, answer="a list of maps",
+    Verb("links", Access.ADMIN, Routing.NODE, answer="a list of maps",
          route="GET links", about="Try the link to each member, and name what is wrong with it."),
-    Verb("keyring", Access.OPERATOR, answer="a map",
+    Verb("keyring", Access.OPERATOR, Routing.NODE, answer="a map",
          route="GET admin/keyring", about="List the keys of the ring by id."),
-    Verb("rescue_list", Access.OPERATOR, answer="events [quarantined write, …], then their number"),
-    Verb("backup", Access.OPERATOR,
+    Verb("rescue_list", Access.OPERATOR, Routing.NODE,
+         answer="events [quarantined write, …], then their number", asked_by="lost_writes"),
+    Verb("backup", Access.OPERATOR, Routing.NODE,
          Arg("path", PATH, about="An absolute path on the node's machine."),
          answer="events [done, total], then a map with path and size",
          route="POST admin/backup", about="Copy the store."),
-    Verb("verify", Access.OPERATOR,
+    Verb("verify", Access.OPERATOR, Routing.NODE,
          Arg("deep", FLAG, False, "Also derive the state from the store, and compare it."),
          answer="events [done, total], then a map with the problems found",
          route="POST admin/verify", about="Verify the store."),
-    Verb("checkpoint", Access.OPERATOR, answer="a map",
+    Verb("checkpoint", Access.OPERATOR, Routing.NODE, answer="a map",
          route="POST admin/checkpoint", about="Write a checkpoint."),
-    Verb("rescue", Access.OPERATOR,
+    Verb("rescue", Access.OPERATOR, Routing.NODE,
          Arg("dots", DOTS, None, "The dots of the writes; by default all that are lost."),
          answer="a map: written, already written, failed",
          route="POST admin/rescue", about="Write quarantined writes again."),
-    Verb("move_facts", Access.OPERATOR, Arg("space", SPACE, about="The space of the facts."),
+    Verb("move_facts", Access.OPERATOR, Routing.SPACE,
+         Arg("space", SPACE, about="The space of the facts."),
          Arg("dry_run", FLAG, False, "Only count what would be moved."),
          answer="events [moved, total or nil, members that delay it], then a map of counts",
          route="POST admin/move-facts", about="Move facts to a space for each user."),
-    Verb("stranded", Access.OPERATOR, answer="a map: the sum, and a row per budget and holder",
+    Verb("stranded", Access.OPERATOR, Routing.NODE,
+         answer="a map: the sum, and a row per budget and holder",
          route="GET admin/stranded", about="List the stranded rights of budgets."),
-    Verb("reclaim", Access.OPERATOR,
+    Verb("reclaim", Access.OPERATOR, Routing.NODE,
          Arg("spent", SPENT, about="How many of them were spent; null counts all as spent."),
          Arg("space", SPACE_OR_ALL, None, "Only those of this space."),
          Arg("key", TEXT, "", "Only those of this key."),
-         Arg("replica", REPLICA_OR_NIL, None, "Only those that this former member held."),
-         _TIMEOUT, answer="a map: returned, spent, and a row per budget and holder",
+         Arg("replica", REPLICA_OR_NIL, None, "Only those that this former member held."), _TIMEOUT,
+         answer="a map: returned, spent, and a row per budget and holder",
          route="POST admin/reclaim", about="Take stranded rights of budgets back."),
-    Verb("evict", Access.OPERATOR, _REPLICA,
+    Verb("evict", Access.OPERATOR, Routing.NODE, _REPLICA,
          Arg("forced", FLAG, False, "Do not count it in majorities: it never comes back."),
          answer="true: the eviction is proposed",
          route="POST admin/evict", about="Propose to evict a member."),
-    Verb("exclude", Access.OPERATOR, _REPLICA, _TIMEOUT,
+    Verb("exclude", Access.OPERATOR, Routing.NODE, _REPLICA, _TIMEOUT,
          answer="the key ring, and the id of the fresh key",
          route="POST admin/exclude", about="Exclude a member, and exchange all keys."),
-    Verb("leave", Access.OPERATOR,
+    Verb("leave", Access.OPERATOR, Routing.NODE,
          Arg("forced", FLAG, False, "Leave even if other members lack changes of this node."),
          _TIMEOUT, answer="a map with the replicas that hold its data",
          route="POST admin/leave", about="Leave the cluster for good."),
-    Verb("rejoin", Access.OPERATOR, answer="true",
+    Verb("rejoin", Access.OPERATOR, Routing.NODE, answer="true",
          route="POST admin/rejoin", about="Join the other side of a divided cluster."),
-    Verb("stop", Access.OPERATOR, answer="true",
+    Verb("stop", Access.OPERATOR, Routing.NODE, answer="true",
          route="POST admin/stop", about="Stop the node."),
-    Verb("invite", Access.OPERATOR,
+    Verb("invite", Access.OPERATOR, Routing.NODE,
          Arg("addresses", ADDRESSES, (), "Other addresses of this node, as HOST:PORT."),
          Arg("valid_ms", LIFETIME, 3_600_000, "How long the invitation is valid."),
          answer="a map; its `line` is for `crdtmem join`",
          route="POST admin/invite", about="Invite a machine to join the cluster."),
-    Verb("rotate", Access.OPERATOR, Arg("action", TEXT), Arg("key"), _TIMEOUT,
+    Verb("rotate", Access.OPERATOR, Routing.NODE, Arg("action", TEXT), Arg("key"), _TIMEOUT,
          answer="the key ring, and the id of the key; the action is `install` (a key or nil), "
-         "`use`, `remove`, `remove_compromised`, `revoke` (a key's id) or `exchange` (nil)"),
-    Verb("shards", Access.ANY, Arg("known", NUMBER),
-         answer="the map of shards; nil without shards, or unless it is newer than `known`"),
-    Verb("hand_over", Access.OPERATOR, Arg("map"), Arg("shard", NUMBER), Arg("heir", TEXT),
-         Arg("copy", TEXT, ""), Arg("offset", NUMBER, 0), lengths=(3, 5),
+         "`use`, `remove`, `remove_compromised`, `revoke` (a key's id) or `exchange` (nil)",
+         asked_by="install_key"),
+    Verb("shards", Access.ANY, Routing.NODE, Arg("known", NUMBER),
+         answer="the map of shards; nil without shards, or unless it is newer than `known`",
+         no_route="only the router of a client needs it"),
+    Verb("hand_over", Access.OPERATOR, Routing.NODE, Arg("map"), Arg("shard", NUMBER),
+         Arg("heir", TEXT), Arg("copy", TEXT, ""), Arg("offset", NUMBER, 0), lengths=(3, 5),
          answer="events: [id of the copy, offset, size], and the bytes of a store for a new shard "
-         "from that offset on; then the size. The offset is 0 unless the node still has `copy`"),
-    Verb("release", Access.OPERATOR, Arg("map_version", NUMBER),
-         answer="nil; the shard drops the tenants that its split has given away"),
-    Verb("load", Access.OPERATOR,
-         answer="[[time_us, changes written here and received per second, lag_us, memory], …]"),
-    Verb("api_keys", Access.OPERATOR, Arg("used", FLAG, False), lengths=(0, 1),
-         answer="a list of maps, with `used_us` if that is asked for"),
-    Verb("create_api_key", Access.OPERATOR, Arg("key"), Arg("secret", TEXT, ""), lengths=(1, 2),
-         answer="a map; its `key` is the secret, which further shards are given"),
-    Verb("revoke_api_key", Access.OPERATOR, Arg("id", TEXT), Arg("descendants", FLAG, False),
-         lengths=(1, 2),
-         answer="a map; `descendants` has the keys that were created with it"),
-    Verb("erase", Access.OPERATOR, Arg("subject", TEXT), Arg("reason", TEXT),
-         Arg("requested_by", TEXT), Arg("places"), Arg("derived", FLAG),
-         Arg("replace", NAMES), Arg("id", TEXT, ""), lengths=(6, 7),
-         answer="the id of the erasure, which is the same on all shards"),
-    Verb("receipt", Access.OPERATOR, Arg("id", TEXT), Arg("subject", TEXT),
-         answer="a map: what the members signed"),
-    Verb("erasures", Access.OPERATOR, answer="a list of maps, the newest erasure first"),
-    Verb("audit", Access.OPERATOR, Arg("limit", NUMBER), Arg("action", TEXT, ""), lengths=(1, 2),
-         answer="a list of maps, the newest record first"),
-    Verb("record", Access.OPERATOR, Arg("action", TEXT), Arg("details", TEXT), Arg("result", TEXT),
-         answer="nil; the audit log notes a change that `crdtmem console` has made"),
+         "from that offset on; then the size. The offset is 0 unless the node still has `copy`",
+         no_route="only the first node of a new shard needs it"),
+    Verb("release", Access.OPERATOR, Routing.NODE, Arg("map_version", NUMBER),
+         answer="nil; the shard drops the tenants that its split has given away",
+         no_route="only `crdtmem shards split` needs it"),
+    Verb("load", Access.OPERATOR, Routing.NODE,
+         answer="[[time_us, changes written here and received per second, lag_us, memory], …]",
+         no_route=_CONSOLE),
+    Verb("api_keys", Access.OPERATOR, Merge.API_KEYS, Arg("used", FLAG, False), lengths=(0, 1),
+         answer="a list of maps, with `used_us` if that is asked for", asked_by="api_keys"),
+    Verb("create_api_key", Access.OPERATOR, Merge.CREATE_API_KEY, Arg("key"),
+         Arg("secret", TEXT, ""), lengths=(1, 2),
+         answer="a map; its `key` is the secret, which further shards are given",
+         asked_by="create_api_key"),
+    Verb("revoke_api_key", Access.OPERATOR, Merge.REVOKE_API_KEY, Arg("id", TEXT),
+         Arg("descendants", FLAG, False), lengths=(1, 2),
+         answer="a map; `descendants` has the keys that were created with it",
+         asked_by="revoke_api_key"),
+    Verb("erase", Access.OPERATOR, Merge.ERASE, Arg("subject", TEXT), Arg("reason", TEXT),
+         Arg("requested_by", TEXT), Arg("places"), Arg("derived", FLAG), Arg("replace", NAMES),
+         Arg("id", TEXT, ""), lengths=(6, 7),
+         answer="the id of the erasure, which is the same on all shards", asked_by="erase"),
+    Verb("receipt", Access.OPERATOR, Merge.RECEIPT, Arg("id", TEXT), Arg("subject", TEXT),
+         answer="a map: what the members signed", asked_by="receipt"),
+    Verb("erasures", Access.OPERATOR, Merge.ERASURES,
+         answer="a list of maps, the newest erasure first", asked_by="erasures"),
+    Verb("audit", Access.OPERATOR, Merge.AUDIT, Arg("limit", NUMBER), Arg("action", TEXT, ""),
+         lengths=(1, 2), answer="a list of maps, the newest record first", asked_by="audit"),
+    Verb("record", Access.OPERATOR, Routing.NODE, Arg("action", TEXT), Arg("details", TEXT),
+         Arg("result", TEXT),
+         answer="nil; the audit log notes a change that `crdtmem console` has made",
+         no_route=_CONSOLE),
 )  # fmt: skip
 
 VERBS: Final[Mapping[str, Verb]] = {verb.name: verb for verb in _DECLARED}

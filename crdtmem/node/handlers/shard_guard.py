@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.wire.values import decode_space
-from crdtmem.api.wire.verbs import NAMING_A_SPACE, VERBS
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.memory import Memory
@@ -19,7 +19,10 @@ from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.request import Handler, Quick, VerbRequest
 from crdtmem.replica.shard import Shard
 
-_LONG_POLLS: Final = frozenset({"events", "bucket_events", "await_task"})
+_LONG_POLLS: Final = frozenset(
+    [name for name, verb in VERBS.items() if verb.timeout_at is not None and not verb.awaits]
+)
+"""The verbs that wait for something else than a context, such as the next event."""
 _LEAST_SWEPT: Final = 1_000
 
 
@@ -56,7 +59,7 @@ class ShardGuard:
         checked = {
             name: partial(self._handle, handler, name in _LONG_POLLS)
             for name, handler in handlers.items()
-            if VERBS[name].access in NAMING_A_SPACE
+            if VERBS[name].names_space
         }
         return {**handlers, **checked}, {
             name: partial(self._answer, answer) for name, answer in quick.items()

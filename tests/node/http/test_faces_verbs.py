@@ -31,6 +31,7 @@ from crdtmem.api.wire.values import (
     encode_transaction,
     encode_write_options,
 )
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.client.client import connect
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.streams.event import decode_event
@@ -57,22 +58,10 @@ _DOT_AT: Final = [field.name for field in fields(Version)].index("dot")
 _ALL_BUCKETS: Final = "", "arrival", tuple(range(32))
 
 _NO_ROUTE: Final = {
-    "bucket_events": "only consumer groups in Python need it",
-    "get": "POST /v1/reads tells the same values, with all that a reading tells",
-    "erasures_digest": "only views in Python need it",
-    "streams_with_key": "only audits in Python need it",
-    "written_keys": "the change feed tells the same",
-    "tasks": "the routes of tasks ask it, and have tests of their own",
-    "task_counts": "as `tasks`",
-    "task_home": "as `tasks`",
-    "await_task": "as `tasks`",
-    "updates": "a document's siblings are its updates",
-    **dict.fromkeys(("activity", "contents", "load", "queues", "record"), "the console asks it"),
-    "shards": "only the router of a client needs it",
-    "hand_over": "only the first node of a new shard needs it",
-    "release": "only `crdtmem shards split` needs it",
+    *[verb.name for verb in VERBS.values() if verb.no_route],
+    *[verb.name for verb in VERBS.values() if verb.asked_by.startswith("tasks_")],
 }
-"""Verbs that HTTP has no route of, and why."""
+"""The verbs that HTTP has no route of, and those of tasks, whose routes have tests of their own."""
 
 _TWO_SHARDS: Final = {
     "version": 2,

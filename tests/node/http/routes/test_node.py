@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from pathlib import Path
 
-from crdtmem.api.wire import verb_reads
 from crdtmem.api.wire.verbs import VERBS
-from crdtmem.node.http import backend, exchange
-from crdtmem.node.http import server_sent_events as event_stream
-from crdtmem.node.http.routes import access as routes_access
-from crdtmem.node.http.routes import bulk as routes_bulk
-from crdtmem.node.http.routes import facts as routes_facts
-from crdtmem.node.http.routes import node as routes_node
-from crdtmem.node.http.routes import recall as routes_recall
-from crdtmem.node.http.routes import subjects as routes_subjects
-from crdtmem.node.http.routes import values as routes_values
+from crdtmem.node.http.route_table import ROUTES
 from crdtmem.store import open_store
 from tests.support.serving import Served, run
 
@@ -80,34 +70,16 @@ def test_stop_and_leave_end_node(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
-def test_every_verb_has_a_route(tmp_path: Path) -> None:
-    modules = (
-        verb_reads,
-        backend,
-        exchange,
-        event_stream,
-        routes_access,
-        routes_bulk,
-        routes_facts,
-        routes_node,
-        routes_recall,
-        routes_subjects,
-        routes_values,
-    )
-    source = "\n".join(map(inspect.getsource, modules))
+def test_every_verb_declares_its_route_or_why_it_has_none() -> None:
+    names = {route.name for route in ROUTES}
+    for verb in VERBS.values():
+        given = [one for one in (verb.route, verb.asked_by, verb.no_route) if one]
+        assert len(given) == 1, f"give {verb.name} one of route, asked_by and no_route"
+        assert verb.no_route or (verb.asked_by or verb.name) in names, f"{verb.name} has no route"
 
+
+def test_node_has_a_handler_for_every_verb(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
-        # ``get`` is the quick form of reads, for those who pipeline.
-        verbs = {verb for verb in served.face.handlers if not VERBS[verb].route} - {"get"}
-        # Views and undos run in Python, which alone needs these.
-        verbs -= {"erasures_digest", "written_keys", "streams_with_key"}
-        # The routes of tasks ask these through ``space.tasks``.
-        verbs -= {"await_task", "task_counts", "task_home", "tasks"}
-        # Only the router of a client, and the node of a new shard, ask these.
-        verbs -= {"shards", "hand_over", "release"}
-        # The pages of the console ask these.
-        verbs -= {"activity", "contents", "load", "queues", "record"}
-        assert verbs
-        assert {verb for verb in verbs if f'"{verb}", ' not in source} == set()
+        assert served.face.handlers.keys() == VERBS.keys()
 
     run(tmp_path, scene)
