@@ -134,7 +134,7 @@ class AgentStep:
         self._commit = commit
         self._wait = wait
         self._ended = ended
-        # ``Facts`` and ``Stream`` use only these methods of a backend: see ``handles.Backend``.
+        # ``Facts`` and ``Stream`` use only these methods of a backend: see ``api.backend``.
         backend: Any = self
         write: Any = _request
         arguments = call.step.arguments
@@ -195,6 +195,10 @@ class AgentStep:
     ) -> EventsRead:
         """Read the next events of a stream."""
         return await event_reader(self._machine).read(space, stream, after, **options)
+
+    async def _shard_clients(self, _space: SpaceName | None) -> list[AgentStep]:
+        """Return this backend: a simulated cluster has no shards."""
+        return [self]
 
     async def erasures_digest(self) -> int:
         """Return a number that changes with each erasure that the machine joins."""

@@ -3,10 +3,13 @@
 The embedded memory, the client of a node and the HTTP API inherit it, so all share one set of
 handles. Each read is documented here, and only here: ``MemoryProtocol`` shows these methods to
 users, and an implementation has a docstring only where it behaves differently.
+
+``InternalBackend`` adds what the API needs of every memory, and does not show to users.
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -22,9 +25,11 @@ from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.versions import KeyHistory
+    from crdtmem.crdt.placement import Placement
     from crdtmem.replica.changes import Change, Lagging, Part
     from crdtmem.replica.facts.index import FactPage, FactQuery
     from crdtmem.replica.subjects.mentions import Mention
+    from crdtmem.replica.tasks import Awaited, TaskPage
 
 CommitSteps = Callable[..., Awaitable[Committed]]
 """Commits operations as one transaction of a session.
@@ -392,3 +397,61 @@ class Backend(Protocol):
 
     async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
         """Return a page of a space's facts, newest first; ``Facts.get_all`` is simpler."""
+
+
+class TaskReads(Protocol):
+    """Reads of the space that holds the registers of tasks."""
+
+    async def require_tasks(self, space: SpaceName, /) -> None:
+        """Raise ``ConditionFailed`` if the node is too old to decide about tasks."""
+
+    async def oldest_home(self, space: SpaceName, /) -> int:
+        """Return the oldest member; raises ``ConditionFailed`` if one lacks ``TASK_SCHEDULING``."""
+
+    async def counts(self, space: SpaceName) -> dict[str, int]:
+        """Return the fields of ``TaskCounts``."""
+
+    async def page(self, space: SpaceName, state: str, after: str, limit: int) -> TaskPage:
+        """Return at most ``limit`` tasks behind the key ``after``, in a ``state`` or in any."""
+
+    async def settled(self, space: SpaceName, key: str, timeout_ms: int) -> Awaited:
+        """Wait until a request is answered or a task has ended, but at most ``timeout_ms``."""
+
+
+class InternalBackend(Backend, Protocol):
+    """A ``Backend`` with the reads that only the API's own code makes.
+
+    The API calls these without asking whether a memory has them. ``api.wire.verb_reads`` answers
+    them also where a node of an earlier version lacks their verbs.
+    """
+
+    task_reads: TaskReads
+    """Internal: the reads on which ``Tasks`` is built."""
+
+    @property
+    def _placement(self) -> Placement | None:
+        """The shard of each tenant; ``None`` without shards."""
+        return None
+
+    async def _shard_clients(self, space: SpaceName | None) -> Sequence[InternalBackend]:
+        """Return the backend of a space's shard, or of all shards: see ``api.shards.tenants``."""
+        return [self]
+
+    @abstractmethod
+    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
+        """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""
+
+    @abstractmethod
+    async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
+        """Return the streams that may have events with a key."""
+
+    @abstractmethod
+    async def written_keys(
+        self, space: SpaceName | None, author: str, since_us: int, after: Context, limit: int
+    ) -> tuple[list[tuple[SpaceName, str, int]], Context | None]:
+        """Return the keys that an author has written after ``after`` and since ``since_us``.
+
+        Also returns the context up to which the list is complete. It is ``None`` if there are more
+        than ``limit`` keys, the history has a gap, or a node cannot or may not list the keys. The
+        caller must then read a change feed instead.
+        """

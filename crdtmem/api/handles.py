@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
@@ -81,7 +81,7 @@ class Handle(Generic[R]):
     __slots__ = ("_backend", "_code", "_space", "_write", "key")
 
     def __init__(
-        self, backend: Backend, space: SpaceName, key: str, write: Write[R], code: int
+        self, backend: InternalBackend, space: SpaceName, key: str, write: Write[R], code: int
     ) -> None:
         self._backend = backend
         self._space = space
@@ -744,7 +744,7 @@ class Document(Handle[R]):
     __slots__ = ("_kept",)
 
     def __init__(
-        self, backend: Backend, space: SpaceName, key: str, write: Write[R], code: int
+        self, backend: InternalBackend, space: SpaceName, key: str, write: Write[R], code: int
     ) -> None:
         super().__init__(backend, space, key, write, code)
         self._kept: OpenDocument | None = None

@@ -12,7 +12,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Forbidden, HistoryGap
 
 if TYPE_CHECKING:
-    from crdtmem.api.backend import Backend
+    from crdtmem.api.backend import InternalBackend
 
 _MEMBERS_SHOWN: Final = 3
 
@@ -30,7 +30,7 @@ def members_hint(holders: Sequence[Mapping[str, Any]], otherwise: str) -> str:
 
 
 async def _members_with_history(
-    backend: Backend, space: SpaceName, missing: Sequence[Sequence[int]]
+    backend: InternalBackend, space: SpaceName, missing: Sequence[Sequence[int]]
 ) -> list[dict[str, Any]] | None:
     """Return the members that hold the ``missing`` ranges of deltas, which this node lacks.
 
@@ -52,7 +52,7 @@ async def _members_with_history(
 
 
 async def missing_versions_note(
-    backend: Backend, space: SpaceName, missing: Sequence[Sequence[int]]
+    backend: InternalBackend, space: SpaceName, missing: Sequence[Sequence[int]]
 ) -> str:
     """Return the note to show beside an incomplete list of versions; empty for a complete one."""
     if not missing:

@@ -15,15 +15,13 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.space_names import LAST_CHARACTER
-from crdtmem.errors import InvalidValue, MalformedFrame
+from crdtmem.errors import InvalidValue
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import Backend
 
 _FIRST_PAGE: Final = 100
 _LARGEST_PAGE: Final = 10_000
-_NEWER_DATATYPES: Final = frozenset({"stream"})
-"""Datatypes that nodes of earlier versions do not know, and so have no keys of."""
 
 
 async def keys_of(
@@ -89,16 +87,7 @@ async def keys_by_datatype(
     """Return the sorted keys of a space, at most ``limit``, each with its datatypes' names."""
     names = list(datatypes)
     page: dict[str, Any] = {"prefix": prefix, "after": after, "limit": limit, "reverse": reverse}
-
-    async def listed(datatype: str) -> list[str]:
-        try:
-            return await keys_of(backend, space, datatype, **page)
-        except MalformedFrame:
-            if datatype not in _NEWER_DATATYPES:
-                raise
-            return []
-
-    lists = await asyncio.gather(*map(listed, names))
+    lists = await asyncio.gather(*[keys_of(backend, space, name, **page) for name in names])
     held: dict[str, list[str]] = {}
     for name, keys in zip(names, lists, strict=True):
         for key in keys:

@@ -15,10 +15,12 @@ from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy, policy_key
 from crdtmem.replica.read_results import Reading
 
 if TYPE_CHECKING:
-    from crdtmem.api.backend import Backend
+    from crdtmem.api.backend import InternalBackend
 
 
-async def find_policy(backend: Backend, space: SpaceName, **when: Any) -> tuple[Policy, Reading]:
+async def find_policy(
+    backend: InternalBackend, space: SpaceName, **when: Any
+) -> tuple[Policy, Reading]:
     """Return the policy that applies to a space, and the reading of the space's own record.
 
     ``when`` are arguments of ``Backend.read``, such as ``at_least``.

@@ -35,7 +35,7 @@ from typing import (
     runtime_checkable,
 )
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import Backend, InternalBackend
 from crdtmem.api.places import AnyDatatype, AnySpace, code_of, space_name, warn_of_slash
 from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
@@ -112,7 +112,7 @@ class OpenTransaction:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         transaction: Transaction,
         commit: Callable[[Transaction], Awaitable[Committed]],
     ) -> None:
@@ -267,7 +267,7 @@ class Session:
     options: WriteOptions
     """The author, trust, durability and time-out of this session's writes."""
 
-    def __init__(self, backend: Backend, options: WriteOptions) -> None:
+    def __init__(self, backend: InternalBackend, options: WriteOptions) -> None:
         self._backend = backend
         self.options = options
         self.context = Context()
@@ -579,7 +579,7 @@ class MemoryProtocol(Backend, Protocol):
         """Close the memory; later calls raise ``Closed``. Closing it again does nothing."""
 
 
-class MemoryBase(Session, MemoryProtocol):
+class MemoryBase(Session, MemoryProtocol, InternalBackend):
     """The common base of ``Memory`` and ``Client``: each is also a session on itself.
 
     ``commit`` without ``options`` uses those of the memory and extends its context. A session

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 
-from crdtmem.api.backend import Backend, CommitSteps
+from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.handles import (
     BoundedCounter,
     Counter,
@@ -97,7 +97,7 @@ class Space(Generic[R]):
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         name: Iterable[str],
         write: Write[R],
         put: Callable[[SpaceName, str, Any], R],

@@ -186,7 +186,6 @@ class Client(ClusterClient):
         return None if known is None else known.placement
 
     async def _shard_clients(self, space: SpaceName | None) -> Sequence[ClusterClient]:
-        """Return the clients of a space's shard, or of all shards: see ``api.shards.tenants``."""
         if self.nodes.shard is None:
             return [self]
         return await self._shards.connected_clients(space)

@@ -18,7 +18,7 @@ from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts import Fact, FactsRead, Instructions
 from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
 from crdtmem.crdt.batch import Batch, SpaceName
@@ -51,7 +51,7 @@ _MOST_LATE: Final = 100_000
 
 
 async def recall_past(
-    memory: Backend, recalling: RecallIndexer, space: SpaceName, query: RecallQuery
+    memory: InternalBackend, recalling: RecallIndexer, space: SpaceName, query: RecallQuery
 ) -> RecallPage:
     """Answer a question from the facts at ``query.as_of``.
 
@@ -103,7 +103,7 @@ def _search_once(keeper: IndexKeeper, new: list[SearchDocument], query: RecallQu
 
 
 async def _recall_past_of_users(
-    memory: Backend,
+    memory: InternalBackend,
     recalling: RecallIndexer,
     main_space: SpaceName,
     query: RecallQuery,
@@ -158,7 +158,7 @@ class _PastSpaces:
 
     def __init__(
         self,
-        memory: Backend,
+        memory: InternalBackend,
         recalling: RecallIndexer,
         main_space: SpaceName,
         query: RecallQuery,

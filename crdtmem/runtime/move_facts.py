@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.moved_facts import MovedFacts
 from crdtmem.api.policies import find_policy
 from crdtmem.crdt.batch import SpaceName
@@ -62,7 +62,7 @@ class MoveRun:
         survey = await self._turns.run(self._move.survey())
         return MovedFacts(survey.movable, len(survey.ids), survey.without_user, survey.movable)
 
-    async def run(self, backend: Backend, report: Report) -> MovedFacts:
+    async def run(self, backend: InternalBackend, report: Report) -> MovedFacts:
         """Turn the policy on through ``backend``, and move the facts."""
         await self._turn_policy_on(backend)
         move, answer = self._move, None
@@ -78,7 +78,7 @@ class MoveRun:
                 answer = await self._commit(step)
             await report(move.moved, move.total, ())
 
-    async def _turn_policy_on(self, backend: Backend) -> None:
+    async def _turn_policy_on(self, backend: InternalBackend) -> None:
         while True:
             policy, reading = await find_policy(backend, self._main_space)
             if policy.facts_per_user:

@@ -36,7 +36,7 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
 class LocalTaskReads:
-    """The reads of ``api.tasks.reads.TaskReads`` at a replica in this process."""
+    """The reads of ``api.backend.TaskReads`` at a replica in this process."""
 
     def __init__(self, runtime: Runtime, turns: Turns) -> None:
         self._runtime = runtime

@@ -60,7 +60,7 @@ from crdtmem.replica.facts.index import Position, check_scopes
 from crdtmem.replica.transaction import Committed, Operation, Options
 
 if TYPE_CHECKING:
-    from crdtmem.api.backend import Backend, CommitSteps
+    from crdtmem.api.backend import CommitSteps, InternalBackend
     from crdtmem.replica.read_results import Reading
 
 Judge = Callable[[Fact], Awaitable[Said | None]]
@@ -140,7 +140,7 @@ class Facts(FactsRead):
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         write: Write,
         instructions: Instructions,

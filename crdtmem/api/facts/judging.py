@@ -24,7 +24,7 @@ from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPL
 from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, LimitExceeded, UnknownName
 
 if TYPE_CHECKING:
-    from crdtmem.api.backend import Backend
+    from crdtmem.api.backend import InternalBackend
 
 PairJudge = Callable[[Fact, Fact], Awaitable[str] | str]
 """Returns the relation of the second, later fact to the first."""
@@ -117,7 +117,7 @@ class Judging:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         facts_in: Callable[[SpaceName], JudgedFacts],
         judge: PairJudge,

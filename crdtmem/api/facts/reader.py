@@ -9,12 +9,11 @@ through that scope only.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Final, Protocol, overload, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, overload
 
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
@@ -39,12 +38,12 @@ from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import microseconds
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded, UnknownName
+from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.replica.changes import Lagging
-from crdtmem.replica.facts.index import FOUND_AT_MOST, FactQuery, Position, check_scopes, look_up
+from crdtmem.replica.facts.index import FactQuery, Position, check_scopes, look_up
 
 if TYPE_CHECKING:
-    from crdtmem.api.backend import Backend
+    from crdtmem.api.backend import InternalBackend
     from crdtmem.api.versions import KeyHistory
     from crdtmem.replica.read_results import Reading
 
@@ -87,22 +86,6 @@ class Found:
         return listing("Found", [fact.describe() for fact in self.facts])
 
 
-@runtime_checkable
-class _NodeClient(Protocol):
-    """A backend that sends requests to a node."""
-
-    async def call(self, verb: str, body: Any) -> Any:
-        """Send a request, and return the answer as plain values."""
-
-
-@runtime_checkable
-class _CountsFacts(Protocol):
-    """A backend that counts the facts of a query at once."""
-
-    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
-        """Return the number of facts on all pages of a query."""
-
-
 class FactsRead:
     """The reading methods of ``Facts``."""
 
@@ -113,7 +96,7 @@ class FactsRead:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         instructions: Instructions,
         scopes: Mapping[str, str],
@@ -289,21 +272,7 @@ class FactsRead:
     ) -> int:
         """Return the number of facts that ``get_all`` finds on all its pages."""
         query = FactQuery(self._scopes(everybody), _filter(where), ended=ended)
-        if isinstance(self._backend, _CountsFacts):
-            return await self._backend.count_facts(self._space, query)
-        if isinstance(self._backend, _NodeClient):
-            body = (self._space, query.scopes, dict(query.where), None, query.limit, ended)
-            # An older node has no such verb, or does not open it to API keys.
-            with suppress(Forbidden, UnknownName):
-                return int(await self._backend.call("count_facts", body))
-        total, after = 0, None
-        while True:
-            found = await self.get_all(
-                where=where, after=after, limit=FOUND_AT_MOST, everybody=everybody, ended=ended
-            )
-            total += len(found.facts)
-            if (after := found.after) is None:
-                return total
+        return await self._backend.count_facts(self._space, query)
 
     # ------------------------------------------------------------------ recall
 

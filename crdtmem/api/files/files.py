@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from crdtmem.api.backend import Backend, CommitSteps
+from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.files.merge_anew import correct_merge
 from crdtmem.api.files.paths import clean_path, file_path, is_below
 from crdtmem.api.files.reader import FileReader, StoredRecord
@@ -86,7 +86,7 @@ class Files:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         commit: CommitSteps | None,
         *,

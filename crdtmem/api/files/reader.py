@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import reduce
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.files.paths import is_below
 from crdtmem.api.files.records import (
     FileRecord,
@@ -82,7 +82,9 @@ class ConcurrentTexts(NamedTuple):
 class FileReader:
     """Reads the files of one space: as they are now, or ``as_of`` a context."""
 
-    def __init__(self, backend: Backend, space: SpaceName, as_of: AnyContext | None) -> None:
+    def __init__(
+        self, backend: InternalBackend, space: SpaceName, as_of: AnyContext | None
+    ) -> None:
         self._backend = backend
         self._space = space
         self._as_of = as_of

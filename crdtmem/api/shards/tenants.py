@@ -1,30 +1,30 @@
-"""Lets code that works on any ``Backend`` respect shards; without shards it changes nothing."""
+"""Lets code that works on any memory respect shards; without shards it changes nothing."""
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from collections.abc import Sequence
 
+from crdtmem.api.backend import InternalBackend
 from crdtmem.crdt.batch import SpaceName
 
-B = TypeVar("B")
 
-
-def tenant_of(backend: Any, space: SpaceName) -> SpaceName:
+def tenant_of(backend: InternalBackend, space: SpaceName) -> SpaceName:
     """Return the tenant of a space: a transaction may write to the spaces of only one."""
-    placement = getattr(backend, "_placement", None)
+    placement = backend._placement
     return () if placement is None else placement.place(space)[0]
 
 
-async def backends_of(backend: B, space: SpaceName | None) -> list[B]:
+async def backends_of(
+    backend: InternalBackend, space: SpaceName | None
+) -> Sequence[InternalBackend]:
     """Return the backend of the shard that has a space now, or for ``None`` that of each shard.
 
     It answers what names no space, such as ``replica_id`` or ``joined``, for its shard alone, and
     also while other shards are away. Do not keep it: it does not follow a split.
     """
-    find = getattr(backend, "_shard_clients", None)
-    return [backend] if find is None else await find(space)
+    return await backend._shard_clients(space)
 
 
-async def backend_of(backend: B, space: SpaceName) -> B:
+async def backend_of(backend: InternalBackend, space: SpaceName) -> InternalBackend:
     """Return the only result of ``backends_of`` for a space."""
-    return (await backends_of(backend, space))[0]
+    return (await backend._shard_clients(space))[0]

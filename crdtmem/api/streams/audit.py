@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.listing import keys_of
@@ -15,18 +14,11 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp, UnknownName
-
-
-@runtime_checkable
-class _KeyIndex(Protocol):
-    """A backend that finds the streams with a key, as ``Memory`` and ``Client`` do."""
-
-    async def streams_with_key(self, space: SpaceName, key: str) -> list[str]: ...
+from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp
 
 
 async def audit(
-    backend: Backend, space: SpaceName, correlation: str, last: int | None = None
+    backend: InternalBackend, space: SpaceName, correlation: str, last: int | None = None
 ) -> list[dict[str, Any]]:
     """Return the events with a key, and answers that have none: see ``Space.audit``.
 
@@ -77,7 +69,7 @@ def _said(event: Event) -> str:
 
 
 async def _events(
-    backend: Backend, space: SpaceName, stream: str, dots: set[str], based: Event
+    backend: InternalBackend, space: SpaceName, stream: str, dots: set[str], based: Event
 ) -> dict[str, str]:
     """Return by their dots those events of a basis that one page of a stream has.
 
@@ -103,16 +95,14 @@ def _listed(basis: Any, name: str) -> list[str]:
     return [str(one) for one in found] if type(found) is list else []
 
 
-async def _streams_to_read(backend: Backend, space: SpaceName, key: str) -> list[str]:
+async def _streams_to_read(backend: InternalBackend, space: SpaceName, key: str) -> list[str]:
     """Return the streams that may have events with a key."""
-    if key and isinstance(backend, _KeyIndex):
-        # A node of an earlier version has no such request.
-        with suppress(UnknownName):
-            return await backend.streams_with_key(space, key)
-    return await keys_of(backend, space, "stream")
+    return await (
+        backend.streams_with_key(space, key) if key else keys_of(backend, space, "stream")
+    )
 
 
-async def _fact(backend: Backend, space: SpaceName, fact: str, context: str) -> str:
+async def _fact(backend: InternalBackend, space: SpaceName, fact: str, context: str) -> str:
     """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
     try:
         found = await FactsRead(backend, space, Instructions(None), {}).get(fact, as_of=context)

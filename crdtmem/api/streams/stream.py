@@ -15,7 +15,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
-from crdtmem.api.backend import Backend, CommitSteps
+from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.handles import R, Write
 from crdtmem.api.places import page_size
 from crdtmem.api.streams.groups import Group, StreamPlace, count_events, describe_group
@@ -57,7 +57,7 @@ class Stream(Generic[R]):
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         name: str,
         write: Write[R],

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.places import page_size
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.streams.groups import StreamPlace, count_events
@@ -56,7 +56,7 @@ class Subscription:
         group: str,
         cursor: Context | None,
         max_lag: int | None = None,
-        backend: Backend | None = None,
+        backend: InternalBackend | None = None,
         place: StreamPlace | None = None,
         stored: Context | None = None,
     ) -> None:

@@ -10,8 +10,8 @@ import asyncio
 from contextlib import suppress
 from typing import Any, Final
 
+from crdtmem.api.backend import TaskReads
 from crdtmem.api.handles import Register
-from crdtmem.api.tasks.reads import TaskReads
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import ConditionFailed, CrdtmemError, Unreachable, error_from_code
 from crdtmem.replica.tasks import (

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Generic
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.handles import R, Register, Write
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.api.tasks.reads import LARGEST_PAGE, task_reads_of
+from crdtmem.api.tasks.reads import LARGEST_PAGE
 from crdtmem.api.tasks.requests import TaskRequest, await_settled
 from crdtmem.api.tasks.worker import StopFlag, TaskWorker
 from crdtmem.crdt.batch import SpaceName
@@ -185,7 +185,7 @@ class Tasks(Generic[R]):
 
     def __init__(
         self,
-        backend: Backend,
+        backend: InternalBackend,
         space: SpaceName,
         write: Write[R],
         *,
@@ -193,7 +193,7 @@ class Tasks(Generic[R]):
         in_transaction: bool,
     ) -> None:
         self._backend = backend
-        self._reads = task_reads_of(backend)
+        self._reads = backend.task_reads
         self._space = (*space, SPACE_LABEL)
         self._write = write
         self._author = author

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.holders import members_hint
 from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
@@ -53,22 +53,8 @@ class AuthorKeys:
     cut: dict[SpaceName, None] = field(default_factory=dict)
 
 
-class UndoBackend(Backend, Protocol):
-    """A backend that can list the keys of an author, as an undo needs it."""
-
-    async def written_keys(
-        self, space: SpaceName | None, author: str, since_us: int, after: Context, limit: int
-    ) -> tuple[list[Key], Context | None]:
-        """Return the keys that an author has written after ``after`` and since ``since_us``.
-
-        Also returns the context up to which the list is complete. It is ``None`` if there are more
-        than ``limit`` keys, or the history has a gap; the caller must then read a change feed
-        instead.
-        """
-
-
 async def find_keys(
-    memory: UndoBackend, writes: AuthorWrites, space: SpaceName | None, report: Progress
+    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, report: Progress
 ) -> AuthorKeys:
     """Return the keys that the author has written since the moment.
 
@@ -137,7 +123,7 @@ def _refusal(gap: HistoryGap, writes: AuthorWrites) -> HistoryGap:
 
 
 async def _find_policies(
-    memory: UndoBackend, writes: AuthorWrites, space: SpaceName | None, found: AuthorKeys
+    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, found: AuthorKeys
 ) -> None:
     """Find the policies that the author has set, and the spaces whose history has expired.
 
@@ -179,7 +165,7 @@ def _add(keys: list[Key], writes: AuthorWrites, found: dict[Key, None]) -> None:
 
 
 async def _add_live_keys(
-    memory: UndoBackend,
+    memory: InternalBackend,
     writes: AuthorWrites,
     space: SpaceName | None,
     gap: HistoryGap,

@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Protocol
 
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.bridge_records import BRIDGES, is_record
 from crdtmem.api.files.records import is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backends_of, tenant_of
-from crdtmem.api.undo.find import AuthorKeys, Key, Progress, UndoBackend, find_keys
+from crdtmem.api.undo.find import AuthorKeys, Key, Progress, find_keys
 from crdtmem.api.undo.keys import KeyPlanner
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
@@ -100,7 +101,7 @@ class Undone:
 
 
 async def undo(
-    memory: UndoBackend,
+    memory: InternalBackend,
     session: UndoSession,
     *,
     author: str,
@@ -172,7 +173,7 @@ class _Run:
     """One undo: the writes to take back, and the session that does it."""
 
     def __init__(
-        self, memory: UndoBackend, session: UndoSession, writes: AuthorWrites, *, dry_run: bool
+        self, memory: InternalBackend, session: UndoSession, writes: AuthorWrites, *, dry_run: bool
     ) -> None:
         self.writes = writes
         self._memory = memory

@@ -1,10 +1,10 @@
-"""Implements the reads of ``Backend`` by the verbs of a node: one method per verb.
+"""Implements the reads of ``InternalBackend`` by the verbs of a node: one method per verb.
 
 ``Client`` sends the verbs over a socket. The backend of an HTTP request (``node.http.backend``)
 passes them to the handlers of its own node. Each of the two defines how a request is sent.
 
 If a node of an earlier version lacks a verb, the method gets the same answer from verbs that it
-has.
+has. These fallbacks are all here, so that the rest of the API need not know the node's version.
 """
 
 # Methods without a docstring inherit that of the protocol.
@@ -12,33 +12,64 @@ has.
 
 from __future__ import annotations
 
+import asyncio
 from abc import abstractmethod
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend, TaskReads
 from crdtmem.api.conflicts import open_conflicts
 from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, require_query, space_name
 from crdtmem.api.span_summary import READS
 from crdtmem.api.wire.values import decode_context
+from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, LOG
 from crdtmem.crdt.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import Forbidden, MalformedFrame, UnknownName
+from crdtmem.errors import ConditionFailed, Forbidden, MalformedFrame, NotCaughtUp, UnknownName
 from crdtmem.replica.read_results import Conflict, Reading, late_updates
 from crdtmem.telemetry import traces_reads
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
-    from crdtmem.api.tasks.reads import TaskReads
     from crdtmem.api.versions import KeyHistory
     from crdtmem.crdt.streams.event import EventsRead
     from crdtmem.replica.facts.index import FactPage, FactQuery
     from crdtmem.replica.subjects.mentions import Mention
+    from crdtmem.replica.tasks import Awaited, TaskPage
+
+_STREAM: Final = code_of("stream")
+
+_MOST_WAITS: Final = 512
+"""The most waits that a client leaves at its node; further callers poll until there is room.
+
+A node stops reading a connection at 1,024 unanswered requests. If waits took all of these, the
+writes that end them could not be sent.
+"""
+
+_FIRST_PAUSE_S: Final = 0.005
+_LONGEST_PAUSE_S: Final = 2.0
+
+
+class _UnlessVerbIsUnknown:
+    """Ends a ``with`` block quietly if the node lacks its verb; the fallback follows the block."""
+
+    def __enter__(self) -> None:
+        """Do nothing."""
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        # To an API key, a node refuses a verb that it does not know with ``Forbidden``.
+        is_closed = isinstance(error, Forbidden) and "is not open to API keys" in error.message
+        return is_closed or isinstance(error, UnknownName)
+
+
+_UNLESS_UNKNOWN: Final = _UnlessVerbIsUnknown()
 
 
 def _node_wait_ms(timeout_ms: int, *contexts: AnyContext | None) -> int:
@@ -46,11 +77,10 @@ def _node_wait_ms(timeout_ms: int, *contexts: AnyContext | None) -> int:
     return timeout_ms if any(contexts) else 0
 
 
-class VerbReads(Backend):
+class VerbReads(InternalBackend):
     """Implements the read methods of a memory as requests (*verbs*) to a node."""
 
     traces: bool
-    _task_reads: TaskReads | None = None
 
     @abstractmethod
     async def _answer(self, verb: str, *values: Any) -> Any:
@@ -71,14 +101,9 @@ class VerbReads(Backend):
         """Note the encoded context of an answer; only a client, which may fail over, needs it."""
         return None
 
-    @property
+    @cached_property
     def task_reads(self) -> TaskReads:
-        """Internal: the reads on which ``Tasks`` is built."""
-        if self._task_reads is None:
-            from crdtmem.api.tasks.reads import VerbTaskReads
-
-            self._task_reads = VerbTaskReads(self, self._answer, self._saw)
-        return self._task_reads
+        return _VerbTaskReads(self)
 
     @traces_reads(*READS["read"])
     async def read(
@@ -113,15 +138,13 @@ class VerbReads(Backend):
         space, datatype = space_name(space), code_of(datatype)
         member = check_member(datatype, member)
         when = at_least, as_of, _node_wait_ms(timeout_ms, at_least, as_of)
-        try:
+        with _UNLESS_UNKNOWN:
             reading: Reading = await self._answer("member", space, datatype, key, member, *when)
-        except UnknownName:
-            # An older node has no such request: read the whole value.
-            whole = await self.read(
-                space, datatype, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
-            )
-            return member_of(whole, datatype, member)
-        return reading
+            return reading
+        whole = await self.read(
+            space, datatype, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
+        )
+        return member_of(whole, datatype, member)
 
     @traces_reads(*READS["read_updates"])
     async def read_updates(
@@ -135,15 +158,11 @@ class VerbReads(Backend):
     ) -> Reading:
         space = space_name(space)
         when = after, at_least, _node_wait_ms(timeout_ms, at_least)
-        try:
+        with _UNLESS_UNKNOWN:
             reading: Reading = await self._answer("updates", space, key, *when)
-        except UnknownName:
-            # An older node has no such request: read the value and all entries.
-            reading = await self.read(
-                space, DOCUMENT, key, at_least=at_least, timeout_ms=timeout_ms
-            )
-            return late_updates(reading, after)
-        return reading
+            return reading
+        whole = await self.read(space, DOCUMENT, key, at_least=at_least, timeout_ms=timeout_ms)
+        return late_updates(whole, after)
 
     @traces_reads(*READS["read_log"])
     async def read_log(
@@ -162,15 +181,13 @@ class VerbReads(Backend):
         space = space_name(space)
         position = check_page(last, before)
         when = at_least, as_of, _node_wait_ms(timeout_ms, at_least, as_of)
-        try:
+        with _UNLESS_UNKNOWN:
             reading: Reading = await self._answer("log", space, key, last, before, *when)
-        except UnknownName:
-            # An older node has no such request: read the whole log.
-            whole = await self.read(
-                space, LOG, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
-            )
-            return page_of(whole, last, position)
-        return reading
+            return reading
+        whole = await self.read(
+            space, LOG, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
+        )
+        return page_of(whole, last, position)
 
     async def read_events(
         self,
@@ -192,7 +209,7 @@ class VerbReads(Backend):
         selected = None if buckets is None else checked_buckets(buckets, last)
         read: EventsRead
         if selected is not None:
-            with suppress(UnknownName):  # An older node has no such request: read all buckets.
+            with _UNLESS_UNKNOWN:  # Otherwise all buckets are read, and filtered here.
                 given = limit, wait_ms, key, order, tuple(selected)
                 read = await self._answer("bucket_events", *place, *given)
                 return read
@@ -223,11 +240,6 @@ class VerbReads(Backend):
     async def written_keys(
         self, space: SpaceName | None, author: str, since_us: int, after: Context, limit: int
     ) -> tuple[list[tuple[SpaceName, str, int]], Context | None]:
-        """Return the keys that an author has written after ``after`` and since ``since_us``.
-
-        Also returns the context up to which the list is complete. It is ``None`` if the node cannot
-        or may not list the keys; ``undo`` then reads a change feed instead.
-        """
         try:
             keys, end = await self._items("written_keys", space, author, since_us, after, limit)
         except (Forbidden, UnknownName):
@@ -259,12 +271,22 @@ class VerbReads(Backend):
         try:
             return (await self._items("keys", space, datatype, after, limit, prefix, reverse))[0]
         except MalformedFrame:
+            if datatype == _STREAM and not await self._knows_streams(space):
+                return []
             if not reverse:
                 raise
             # An older node lists keys from the first one on only.
             from crdtmem.replica.key_order import last_of
 
             return last_of(await self.keys(space, datatype), prefix, after, limit)
+
+    async def _knows_streams(self, space: SpaceName) -> bool:
+        """Return whether the node is of 0.3.0 or later. Every API key may ask this of its space."""
+        try:
+            await self._items("keys", space, _STREAM, "", 1, "", False)
+        except MalformedFrame:
+            return False
+        return True
 
     async def conflicts(
         self, space: AnySpace | None = None, *, merged: bool = False
@@ -328,6 +350,20 @@ class VerbReads(Backend):
         facts, after = await self._items("facts", *encode_fact_query(space_name(space), query))
         return FactPage(facts, decode_position(after))
 
+    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
+        from crdtmem.api.wire.queries import encode_fact_query
+        from crdtmem.replica.facts.index import FOUND_AT_MOST
+
+        with _UNLESS_UNKNOWN:
+            return int(await self._answer("count_facts", *encode_fact_query(space, query)))
+        total, query = 0, replace(query, after=None, limit=FOUND_AT_MOST)
+        while True:
+            page = await self.find_facts(space, query)
+            total += len(page.facts)
+            if page.after is None:
+                return total
+            query = replace(query, after=page.after)
+
     @traces_reads(*READS["recall"])
     async def recall(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int | None = None
@@ -343,14 +379,14 @@ class VerbReads(Backend):
         )
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
-        """Return the streams that may have events with a key. Internal: audits call it."""
-        return list(await self._answer("streams_with_key", space, key))
+        with _UNLESS_UNKNOWN:
+            return list(await self._answer("streams_with_key", space, key))
+        return await self.keys(space, _STREAM)
 
     async def erasures_digest(self) -> int:
-        try:
+        with _UNLESS_UNKNOWN:
             return int(await self._answer("erasures_digest"))
-        except UnknownName:
-            return 0
+        return 0
 
     async def joined(self) -> Context:
         joined: Context = await self._answer("context")
@@ -359,3 +395,66 @@ class VerbReads(Backend):
     async def wait_for(self, context: AnyContext, *, timeout_ms: int = 10_000) -> Context:
         joined: Context = await self._answer("wait", context, timeout_ms)
         return joined
+
+
+class _VerbTaskReads(TaskReads):
+    """Reads tasks by the verbs of a node, and as registers if the node lacks these."""
+
+    def __init__(self, backend: VerbReads) -> None:
+        from crdtmem.api.tasks.reads import RegisterTaskReads
+
+        self._backend = backend
+        self._older = RegisterTaskReads(backend)
+        # The replica that is known to decide about tasks. No replica loses that ability.
+        self._deciding = 0
+        self._waits = 0
+
+    async def _ask(self, verb: str, older: Callable[..., Awaitable[Any]], *given: Any) -> Any:
+        with _UNLESS_UNKNOWN:
+            answer, context = await self._backend._answer(verb, *given)
+            self._backend._saw(context)
+            return answer
+        return await older(*given)
+
+    async def require_tasks(self, space: SpaceName) -> None:
+        replica = self._backend.replica_id
+        if replica == self._deciding:
+            return
+        # A node that is still joining refuses reads, but holds writes until it has joined.
+        with suppress(NotCaughtUp):
+            # Streams came with the same release as tasks.
+            if not await self._backend._knows_streams(space):
+                raise ConditionFailed(
+                    "this node runs a version before 0.3.0, and hands out no tasks",
+                    hint="upgrade it, or connect to another node",
+                )
+            self._deciding = replica
+
+    async def oldest_home(self, space: SpaceName) -> int:
+        return int(await self._ask("task_home", self._older.oldest_home, space))
+
+    async def counts(self, space: SpaceName) -> dict[str, int]:
+        return dict(await self._ask("task_counts", self._older.counts, space))
+
+    async def page(self, space: SpaceName, state: str, after: str, limit: int) -> TaskPage:
+        page: TaskPage = await self._ask("tasks", self._older.page, space, state, after, limit)
+        return page
+
+    async def settled(self, space: SpaceName, key: str, timeout_ms: int) -> Awaited:
+        from crdtmem.replica.tasks import is_settled
+
+        loop = asyncio.get_running_loop()
+        ends_s = loop.time() + timeout_ms / 1_000
+        pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, factor=4)
+        while self._waits >= _MOST_WAITS:
+            awaited: Awaited = await self._ask("await_task", self._older.settled, space, key, 0)
+            if is_settled(key, awaited[0]) or loop.time() >= ends_s:
+                return awaited
+            await asyncio.sleep(min(pauses.take_s(), ends_s - loop.time()))
+            timeout_ms = max(int((ends_s - loop.time()) * 1_000), 0)
+        self._waits += 1
+        try:
+            awaited = await self._ask("await_task", self._older.settled, space, key, timeout_ms)
+        finally:
+            self._waits -= 1
+        return awaited

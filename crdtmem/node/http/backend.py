@@ -66,10 +66,6 @@ class RequestBackend(VerbReads):
         """Return a number of 64 random bits."""
         return secrets.randbits(64)
 
-    async def call(self, verb: str, body: Any) -> Any:
-        """Call a verb."""
-        return await self._exchange.ask(verb, body)
-
     async def commit(self, transaction: Transaction, options: WriteOptions) -> Committed:
         """Commit a transaction."""
         transaction.operation_id = options.operation_id

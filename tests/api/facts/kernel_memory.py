@@ -16,6 +16,7 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
 from crdtmem.api.session import Session
 from crdtmem.api.versions import KeyHistory
+from crdtmem.crdt import slices
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.version_vector import Context
@@ -150,10 +151,10 @@ class KernelMemory:
         raise AssertionError("here is no index")
 
     async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
-        work = self.node.replica.find_facts(space, query, self.now_us)
-        while True:
-            try:
-                next(work)
-            except StopIteration as done:
-                page: FactPage = done.value
-                return page
+        return slices.finish(self.node.replica.find_facts(space, query, self.now_us))
+
+    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
+        return slices.finish(self.node.replica.count_facts(space, query, self.now_us))
+
+    async def _shard_clients(self, space: SpaceName | None) -> list[KernelMemory]:
+        return [self]

@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem import Memory
 from crdtmem.crdt.streams.event import EventsRead
-from crdtmem.errors import NotCaughtUp, UnknownName
+from crdtmem.errors import NotCaughtUp
 from tests.support.memories import fresh_url, with_memory
 
 
@@ -83,15 +83,10 @@ def test_audit_reads_only_the_streams_with_its_key(monkeypatch: pytest.MonkeyPat
             asked.add(stream)
             return await read(space, stream, **more)
 
-        async def of_older_node(*_: Any) -> list[str]:
-            raise UnknownName("no such verb")
-
         monkeypatch.setattr(memory, "read_events", noted)
         told = await memory.space("a").audit("run 7")
         assert [event["value"] for event in told] == [7, 17]
         assert asked == {"s7", "s17"}
-        monkeypatch.setattr(memory, "streams_with_key", of_older_node)
-        assert await memory.space("a").audit("run 7") == told
 
     with_memory(fresh_url(), scene)
 

@@ -136,7 +136,7 @@ def test_key_cancels_only_tasks_that_its_author_added_or_holds(tmp_path: Path) -
 def test_waits_of_a_client_leave_room_for_its_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("crdtmem.api.tasks.reads._MOST_WAITS", 4)
+    monkeypatch.setattr("crdtmem.api.wire.verb_reads._MOST_WAITS", 4)
 
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"], **_LONG) as client:

@@ -12,6 +12,7 @@ import io
 import json
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -23,6 +24,7 @@ from crdtmem.api.export import from_json, to_json
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallPage, RecallQuery
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
+from crdtmem.api.tasks.reads import RegisterTaskReads
 from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
@@ -106,6 +108,7 @@ class HttpMemory(MemoryBase):
     ) -> None:
         super().__init__(WriteOptions())
         self.base = base
+        self.task_reads = RegisterTaskReads(self)
         shown = {"Authorization": f"Bearer {key}"} if key else {}
         self.http = aiohttp.ClientSession(headers=shown)
         self._msgpack = msgpack
@@ -517,6 +520,16 @@ class HttpMemory(MemoryBase):
         after = (0, len(self._cursors))
         self._cursors[after] = said["cursor"]
         return FactPage(facts, after)
+
+    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
+        """Return the number of facts on all pages."""
+        page = await self.find_facts(space, query)
+        rest = page.after and await self.count_facts(space, replace(query, after=page.after))
+        return len(page.facts) + (rest or 0)
+
+    async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
+        """Return all streams: HTTP has no route for it, since an audit runs in Python."""
+        return await self.keys(space, "stream")
 
     async def recall(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Return the facts of a space that answer a question best."""
