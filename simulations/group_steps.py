@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
 from types import coroutine
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from crdtmem.api.session import OpenTransaction
 from crdtmem.api.streams.groups import StreamPlace
@@ -195,6 +195,10 @@ class GroupClient:
         if "buckets" in options:
             options["buckets"] = frozenset(options["buckets"])
         return await event_reader(self._machine).read(space, stream, after, **options)
+
+    async def _shard_clients(self, _space: SpaceName | None) -> list[Self]:
+        """Return this backend: a simulated cluster has no shards."""
+        return [self]
 
     async def erasures_digest(self) -> int:
         """Return a number that changes with each erasure that the machine joins."""

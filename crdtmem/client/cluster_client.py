@@ -214,8 +214,9 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
     async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
         """Return the items of an answer in parts, and the result at its end."""
         declared = VERBS[verb]
+        body, decode = declared.pack(*values), declared.form.decode
         return await self._gather_page(
-            verb, declared.pack(*values), declared.form.decode, seen_at=declared.context_at
+            verb, body, decode, seen_at=declared.context_at, options=declared.options_in(body)
         )
 
     async def _connected(self) -> NodeConnection:

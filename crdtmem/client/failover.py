@@ -31,6 +31,7 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,
+    ConditionFailed,
     ConfigError,
     CrdtmemError,
     Defect,
@@ -581,16 +582,29 @@ class Calls:
         return events
 
     async def _gather_page(
-        self, verb: str, body: Any, decode: Callable[[Any], T], *, seen_at: int | None = None
+        self,
+        verb: str,
+        body: Any,
+        decode: Callable[[Any], T],
+        *,
+        seen_at: int | None = None,
+        options: Sequence[str] = (),
     ) -> tuple[list[T], Any]:
         """Return the decoded items of all parts of an answer, and the result at its end.
 
         The answer's context is added to ``seen``. It is the first array from the index ``seen_at``
         on in that result: nodes of 0.3.0 send a map before it. Without a context, a second request
-        fetches one.
+        fetches one. ``options`` names the body's further options; if the node is too old for any,
+        ``ConditionFailed`` is raised and nothing is sent.
         """
 
         async def ask(connection: NodeConnection, deadline_s: float, _: int) -> tuple[list[T], Any]:
+            if options and "further_options" not in connection.greeting:
+                raise ConditionFailed(
+                    f"the node at {connection.shown} is of a version before 0.5.0: "
+                    f"its {verb} has no option {options[0]!r}",
+                    hint="upgrade the node, or ask without that option",
+                )
             found: list[T] = []
             async with connection.events(verb, body, idle_ms=self._timeout_ms) as events:
                 async for part in events:

@@ -230,12 +230,16 @@ class SearchService:
 
     def _answer_name(self, space: SpaceName, query: RecallQuery) -> Name | None:
         """Return the cache's name for a question, or ``None`` if its answer is not cached."""
+        from crdtmem.api.wire.queries import recall_values
+
         if is_user_space(space):
             return None
-        scopes = None if query.scopes is None else sorted(query.scopes.items())
-        rest = (query.where, query.count, query.least, sorted(query.weights.items()))
+        values = recall_values(query)
+        # The caller has waited for that context, and a cached answer holds for the present one.
+        del values["at_least"]
         try:
-            return self._own_space(space, query) or space, pack((query.question, scopes, *rest))
+            named = pack([_in_order(value) for value in values.values()])
+            return self._own_space(space, query) or space, named
         except InvalidValue:
             return None
 
@@ -410,6 +414,13 @@ class SearchService:
                     hit.is_trusted_answer,
                 )
         return with_verdicts([*hits.values()], query, views.rulings)
+
+
+def _in_order(value: object) -> object:
+    """Return a map sorted by its keys, so that equal questions have one name."""
+    if type(value) is dict and len(value) > 1:
+        return {key: value[key] for key in sorted(value, key=repr)}
+    return value
 
 
 def _requested_counts(count: int) -> Iterator[int]:

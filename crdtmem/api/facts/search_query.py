@@ -49,6 +49,9 @@ class RecallQuery:
     lowest score of a hit, in millionths; ``weights`` are in thousandths: see
     ``recall.scoring.Weights``. With ``at_least`` the search waits until the index covers that
     context; with ``as_of`` it searches the facts of a past moment.
+
+    The request and the cache's name of a question follow from these fields (``api.wire.queries``).
+    Add a new field at the end, with a default that keeps the present answers.
     """
 
     question: str

@@ -5,10 +5,11 @@ Decoding rebuilds the encoded object, or raises ``MalformedFrame``: see ``api.wi
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import fields, replace
-from types import NoneType
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import MISSING, fields, replace
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
 from crdtmem.api.versions import KeyHistory, Version
@@ -24,6 +25,8 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
 from crdtmem.crdt.verdicts import REPLACES, VERDICTS
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import ConditionFailed
 from crdtmem.replica.facts.index import FactQuery, Position
 from crdtmem.replica.subjects.mentions import Mention
 
@@ -32,6 +35,8 @@ _NAMES: Final = tuple(field.name for field in fields(Version))
 _OF_MENTION: Final = tuple(field.name for field in fields(Mention))
 _TEXTS: Final = ("author", "region", "dot")
 _NUMBERS: Final = ("physical_us", "order", "trust")
+_POSITIONAL: Final = 8
+"""So many fields of ``RecallQuery`` have fixed places in a request, as released nodes need."""
 
 
 def encode_history(history: KeyHistory) -> list[Any]:
@@ -120,22 +125,81 @@ def decode_fact(row: Any) -> tuple[str, dict[str, Any]]:
 # ------------------------------------------------------------------ recall
 
 
+def recall_values(query: RecallQuery) -> dict[str, Any]:
+    """Return every field of a query as a plain value, by name."""
+    return {name: one.encode(getattr(query, name)) for name, one in _fields_of(type(query)).items()}
+
+
 def encode_recall_query(space: SpaceName, query: RecallQuery, timeout_ms: int) -> tuple[Any, ...]:
-    """Return a query for recall as plain values, in the order of the request ``recall``."""
-    scopes = None if query.scopes is None else dict(query.scopes)
-    asked = (query.question, scopes, dict(query.where), query.count, query.least)
-    contexts = (encode_context(query.at_least), encode_context(query.as_of))
-    return space, *asked, dict(query.weights), *contexts, timeout_ms
+    """Return the body of the request ``recall``.
+
+    Fields behind ``_POSITIONAL`` go into a map at the end, unless they have their defaults. The map
+    is left out if it is empty, so a question that sets none of them is understood by every node.
+    """
+    named, declared = [*recall_values(query).items()], _fields_of(type(query))
+    options = {name: one for name, one in named[_POSITIONAL:] if one != declared[name].default}
+    body = space, *[value for _, value in named[:_POSITIONAL]], timeout_ms
+    return (*body, options) if options else body
 
 
 def decode_recall_query(body: Any) -> tuple[SpaceName, RecallQuery, int]:
-    """Rebuild a query for recall. Raises ``MalformedFrame``, or the errors of ``RecallQuery``."""
-    kinds = object, object, _MAYBE_DICT, dict, object, object, dict, object, object, int
-    space, *asked, timeout_ms = items_of(body, "a question", *kinds)
-    require(timeout_ms >= 0, "a question")
-    asked[-2:] = map(decode_context, asked[-2:])
-    query = RecallQuery(*asked)
-    return decode_space(space), query, timeout_ms
+    """Rebuild a query for recall. Raises ``MalformedFrame``, or the errors of ``RecallQuery``.
+
+    Raises ``ConditionFailed`` for an option of a later version: an answer that ignored the option
+    would be the answer to another question.
+    """
+    require(type(body) is tuple and len(body) in (_POSITIONAL + 2, _POSITIONAL + 3), "a question")
+    space, *values, timeout_ms, options = (*body, {})[: _POSITIONAL + 3]
+    require(type(timeout_ms) is int and timeout_ms >= 0 and type(options) is dict, "a question")
+    declared = _fields_of(RecallQuery)
+    given = dict(zip(declared, values, strict=False))
+    require(given.keys().isdisjoint(options), "a question")
+    if unknown := [name for name in options if name not in declared]:
+        raise ConditionFailed(
+            f"this node does not know the option {unknown[0]!r:.60} of recall",
+            hint="upgrade the node, or ask without that option",
+        )
+    decoded = {name: declared[name].decode(value) for name, value in (given | options).items()}
+    return decode_space(space), RecallQuery(**decoded), timeout_ms
+
+
+class _Field(NamedTuple):
+    """A field of a query: the codec of its type, and its default as a plain value."""
+
+    encode: Callable[[Any], Any]
+    decode: Callable[[Any], Any]
+    default: Any
+
+
+@cache
+def _fields_of(kind: type[RecallQuery]) -> dict[str, _Field]:
+    hints, found = get_type_hints(kind), {}
+    for one in fields(kind):
+        encode, decode = _codec_of(hints[one.name])
+        default = one.default if one.default_factory is MISSING else one.default_factory()
+        found[one.name] = _Field(encode, decode, encode(default))
+    return found
+
+
+def _codec_of(hint: Any) -> tuple[Callable[[Any], Any], Callable[[Any], Any]]:
+    """Return the encoder and decoder of a type. ``RecallQuery`` checks the plain types itself."""
+    choices = get_args(hint) if isinstance(hint, UnionType) else (hint,)
+    kinds = [get_origin(one) or one for one in choices]
+    if Context in kinds:
+        return encode_context, decode_context
+    if Mapping not in kinds:
+        return _itself, _itself
+    allowed = _MAYBE_DICT if NoneType in kinds else (dict,)
+
+    def decode(value: Any) -> Any:
+        require(type(value) in allowed, "a question")
+        return value
+
+    return (lambda value: dict(value) if isinstance(value, Mapping) else value), decode
+
+
+def _itself(value: Any) -> Any:
+    return value
 
 
 def encode_hit(hit: RecallHit) -> tuple[Any, ...]:

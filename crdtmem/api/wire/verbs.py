@@ -347,6 +347,11 @@ class Verb:
                 body[at] = encode(body[at])
         return tuple(body)
 
+    def options_in(self, body: tuple[Any, ...]) -> list[str]:
+        """Return the names of the further options with which a body ends."""
+        has_options = len(body) == len(self.parts) > 0 and self.parts[-1] is _OPTIONS
+        return [*body[-1]] if has_options else []
+
     def unpack(self, body: Any) -> tuple[Any, ...]:
         """Return the values of all parts. Raises ``MalformedFrame``."""
         if type(body) is not tuple or len(body) not in self.lengths:
@@ -363,6 +368,8 @@ _AT_LEAST: Final = Arg("at_least", AWAITED)
 _AS_OF: Final = Arg("as_of", AWAITED, None)
 _TIMEOUT: Final = Arg("timeout_ms", TIMEOUT, 10_000, "The longest wait for other nodes.")
 _REPLICA: Final = Arg("replica", REPLICA)
+_OPTIONS: Final = Arg("further_options")
+"""A map at the end of a body, which only a node whose greeting has ``further_options`` is sent."""
 
 
 def _named(names: str) -> list[Arg]:
@@ -484,8 +491,8 @@ _DECLARED: Final = (
          answer="events [fact, …], then the position of the next page", asked_by="facts_list"),
     Verb("count_facts", Access.SPACE, Routing.SPACE, *_FACTS, whole=True,
          answer="the number of all facts that match", asked_by="facts_count"),
-    Verb("recall", Access.SPACE, Routing.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT, whole=True,
-         context_at=3,
+    Verb("recall", Access.SPACE, Routing.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT,
+         _OPTIONS, lengths=(10, 11), whole=True, context_at=3,
          answer="events [hit, …], then [context of the index, facts behind, model, context, "
          "a map from hits to the facts that they replace by a verdict, a map with `guessed`, "
          "`degraded`, `filtered` and `trusted`]", asked_by="facts_recall"),

@@ -913,7 +913,7 @@ class ControlService:
         """Return the greeting of a new client, with its credits and this program's features."""
         granted = {"requests": IN_FLIGHT_REQUESTS, "bytes": IN_FLIGHT_BYTES}
         offered = {"credits": granted, "features": sorted(FEATURES), "receipts": True}
-        return {**self._greeting(), **offered}
+        return {**self._greeting(), **offered, "further_options": True}
 
     def left(self, connection: ControlConnection) -> None:
         """Remove a closed connection."""
