@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.backend import Backend, CommitSteps
+from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.handles import Map, Register
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
@@ -79,7 +79,9 @@ class Blob:
 
     __slots__ = ("_backend", "_commit", "_map", "_register", "key")
 
-    def __init__(self, backend: Backend, space: SpaceName, key: str, commit: CommitSteps) -> None:
+    def __init__(
+        self, backend: InternalBackend, space: SpaceName, key: str, commit: CommitSteps
+    ) -> None:
         self._backend = backend
         self._commit = commit
         self.key = key

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.history.time_travel import HistoryReader
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.shared_vectors import SharedVectors
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.task_reads import LocalTaskReads
 from crdtmem.runtime.turns import Turns
 
 
-class MemoryParts(Backend, Protocol):
+class MemoryParts(InternalBackend, Protocol):
     """An embedded memory, with the services that run beside its engine."""
 
     runtime: Runtime
+    task_reads: LocalTaskReads
     turns: Turns
     admission: AdmissionControl | None
     histories: HistoryReader

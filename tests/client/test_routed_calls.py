@@ -8,9 +8,8 @@ from crdtmem import WrongShard
 from crdtmem.api.wire.values import decode_context, encode_context
 from crdtmem.api.wire.verbs import SPACE, SPACE_OR_ALL, VERBS, Access, Merge, Routing, Verb
 from crdtmem.client.cluster_client import ClusterClient
-from crdtmem.client.routed_calls import RoutedCalls
-from tests.node.inside import run
-from tests.shards.fleet import fleet_of
+from tests.support.inside import run
+from tests.support.shard_fleet import fleet_of
 
 TWO = {"": [0], "app": [0, 1]}
 
@@ -76,18 +75,21 @@ def test_one_shard_never_answers_a_plain_request_about_all() -> None:
     run(play)
 
 
-@pytest.mark.parametrize("method", ["select", "count"])
-def test_selection_covers_all_shards_if_the_client_meets_them_during_the_call(method: str) -> None:
+@pytest.mark.slow
+def test_selection_covers_all_shards_if_the_client_meets_them_during_the_call() -> None:
     async def play() -> None:
-        async with fleet_of(TWO) as fleet:
-            memory = await fleet.client()
-            for shard in range(2):
-                await memory.space(*fleet.tenant_on(shard)).put("city", shard)
-            assert isinstance(memory._routed, RoutedCalls)
-            # The state of a client whose node was restarted as a shard.
-            await memory.nodes.leave(memory.nodes.current, 0)
-            memory.nodes.shard = None
-            found = await getattr(memory, method)("app")
-            assert (found if method == "count" else len(found)) == 2
+        async with fleet_of(None) as fleet:
+            await fleet.start(0)
+            selecting, counting = await fleet.client(), await fleet.client()
+            await fleet.stop(0)
+            fleet.write_file({"": [0]}, {0: fleet.site(0, ["eu"])})
+            await fleet.start_all()
+            await fleet.split(0, 1)
+            writer = await fleet.client()
+            owner = fleet.map.placement.owner
+            assert {owner((f"t{number}",)) for number in range(10)} == {0, 1}
+            for number in range(10):
+                await writer.space(f"t{number}").put("city", number)
+            assert len(await selecting.select()) == await counting.count() == 10
 
     run(play)

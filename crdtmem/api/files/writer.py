@@ -19,7 +19,7 @@ from collections.abc import (
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 
-from crdtmem.api.backend import Backend, CommitSteps
+from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.files.paths import conflict_path
 from crdtmem.api.files.reader import BINARY, FileReader, StoredRecord
 from crdtmem.api.files.records import (
@@ -79,7 +79,11 @@ class FileWriter:
     """Writes files of one space; without a session it refuses to."""
 
     def __init__(
-        self, backend: Backend, space: SpaceName, commit: CommitSteps | None, reader: FileReader
+        self,
+        backend: InternalBackend,
+        space: SpaceName,
+        commit: CommitSteps | None,
+        reader: FileReader,
     ) -> None:
         self._backend = backend
         self._space = space

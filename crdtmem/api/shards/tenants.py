@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import cast
 
-from crdtmem.api.backend import InternalBackend
+from crdtmem.api.backend import Backend, InternalBackend
 from crdtmem.crdt.batch import SpaceName
 
 
-def tenant_of(backend: InternalBackend, space: SpaceName) -> SpaceName:
+def tenant_of(backend: Backend, space: SpaceName) -> SpaceName:
     """Return the tenant of a space: a transaction may write to the spaces of only one."""
-    placement = backend._placement
+    # Imports and bridges hold a ``MemoryProtocol``, which hides the internal members from users.
+    placement = cast("InternalBackend", backend)._placement
     return () if placement is None else placement.place(space)[0]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.backend import Backend
+from crdtmem.api.backend import InternalBackend
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import EventsRead, bucket_of
@@ -83,7 +83,7 @@ def describe_group(state: GroupState) -> Group:
 class StreamPlace(NamedTuple):
     """A stream of a memory, with the reads and operations that concern its groups."""
 
-    backend: Backend
+    backend: InternalBackend
     space: SpaceName
     name: str
 

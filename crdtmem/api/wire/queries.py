@@ -127,7 +127,8 @@ def decode_fact(row: Any) -> tuple[str, dict[str, Any]]:
 
 def recall_values(query: RecallQuery) -> dict[str, Any]:
     """Return every field of a query as a plain value, by name."""
-    return {name: one.encode(getattr(query, name)) for name, one in _fields_of(type(query)).items()}
+    kind: type = type(query)
+    return {name: one.encode(getattr(query, name)) for name, one in _fields_of(kind).items()}
 
 
 def encode_recall_query(space: SpaceName, query: RecallQuery, timeout_ms: int) -> tuple[Any, ...]:
@@ -136,7 +137,8 @@ def encode_recall_query(space: SpaceName, query: RecallQuery, timeout_ms: int) -
     Fields behind ``_POSITIONAL`` go into a map at the end, unless they have their defaults. The map
     is left out if it is empty, so a question that sets none of them is understood by every node.
     """
-    named, declared = [*recall_values(query).items()], _fields_of(type(query))
+    kind: type = type(query)
+    named, declared = [*recall_values(query).items()], _fields_of(kind)
     options = {name: one for name, one in named[_POSITIONAL:] if one != declared[name].default}
     body = space, *[value for _, value in named[:_POSITIONAL]], timeout_ms
     return (*body, options) if options else body
@@ -172,7 +174,7 @@ class _Field(NamedTuple):
 
 
 @cache
-def _fields_of(kind: type[RecallQuery]) -> dict[str, _Field]:
+def _fields_of(kind: type) -> dict[str, _Field]:
     hints, found = get_type_hints(kind), {}
     for one in fields(kind):
         encode, decode = _codec_of(hints[one.name])

@@ -17,7 +17,6 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import InternalBackend, TaskReads
@@ -64,7 +63,7 @@ class _UnlessVerbIsUnknown:
         """Do nothing."""
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        # To an API key, a node refuses a verb that it does not know with ``Forbidden``.
+        # An older node may refuse a verb that it does not know to an API key with ``Forbidden``.
         is_closed = isinstance(error, Forbidden) and "is not open to API keys" in error.message
         return is_closed or isinstance(error, UnknownName)
 
@@ -81,6 +80,7 @@ class VerbReads(InternalBackend):
     """Implements the read methods of a memory as requests (*verbs*) to a node."""
 
     traces: bool
+    _task_reads: TaskReads | None = None
 
     @abstractmethod
     async def _answer(self, verb: str, *values: Any) -> Any:
@@ -101,9 +101,12 @@ class VerbReads(InternalBackend):
         """Note the encoded context of an answer; only a client, which may fail over, needs it."""
         return None
 
-    @cached_property
-    def task_reads(self) -> TaskReads:
-        return _VerbTaskReads(self)
+    @property
+    def task_reads(self) -> TaskReads:  # type: ignore[override]
+        """Internal: the reads on which ``Tasks`` is built."""
+        if self._task_reads is None:
+            self._task_reads = _VerbTaskReads(self)
+        return self._task_reads
 
     @traces_reads(*READS["read"])
     async def read(

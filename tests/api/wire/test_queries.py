@@ -16,10 +16,10 @@ from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.version_vector import Context
 from crdtmem.lean_dataclass import hashable_dataclass
-from tests.capabilities import needs
 from tests.compatibility.released_node import ReleasedNode
-from tests.memories import fresh_url, with_memory
-from tests.node.inside import run, settings_of, started
+from tests.support.capabilities import needs
+from tests.support.inside import run, settings_of, started
+from tests.support.memories import fresh_url, with_memory
 
 SPACE = ("team",)
 FULL = (
@@ -109,6 +109,7 @@ async def _ask_with_option(url: str, refusal: str) -> None:
         assert len((await client.recall(SPACE, query)).hits) == 1
 
 
+@pytest.mark.slow
 def test_node_refuses_an_option_that_it_does_not_know(tmp_path: Path) -> None:
     async def play() -> None:
         async with started(settings_of(tmp_path, "n0")) as node:
