@@ -34,18 +34,18 @@ def _facts(memory: Memory, author: str = "ada", trust: int = 0) -> Any:
     return memory.session(author=author, trust=trust).space(*APP).facts
 
 
-def _stored(memory: Memory, *, at_home: bool) -> dict[str, Any]:
-    """Return the facts that the home's own table holds, or the tables of its users."""
+def _stored(memory: Memory, *, in_main: bool) -> dict[str, Any]:
+    """Return the facts that the main space's own table holds, or the tables of its users."""
     return {
         key: place
         for (space, datatype), table in memory.engine.state.tables.items()
-        if datatype == FACT and is_user_space(space) != at_home
+        if datatype == FACT and is_user_space(space) != in_main
         for key, place in table.view().slots.items()
     }
 
 
 def _has_pending(memory: Memory) -> bool:
-    return any(MOVING in place for place in _stored(memory, at_home=False).values())
+    return any(MOVING in place for place in _stored(memory, in_main=False).values())
 
 
 def _words_left(folder: Path, *words: str) -> set[str]:
@@ -159,7 +159,7 @@ def test_move_changes_no_answer_also_after_a_restart(is_tight: bool) -> None:
         assert not (await memory.space(*APP).policy()).facts_per_user
         feed = await memory.changes(APP)
         assert await memory.move_facts("app") == MovedFacts(8, 3, 1, 0)
-        assert set(_stored(memory, at_home=True)) - {ids[4]} == {ids[3]}
+        assert set(_stored(memory, in_main=True)) - {ids[4]} == {ids[3]}
         assert await _answers(memory, ids, moments) == expected
         assert await memory.move_facts(APP) == MovedFacts(0, 0, 1, 0)
         await memory.space(*APP).put("end", 1)
@@ -282,7 +282,7 @@ def test_writes_of_another_region_are_neither_lost_nor_revived(has_copies: bool)
         await check()
         assert (await _finished(regions, moving))[0].remaining == 0
         await check()
-        assert ids[1] not in _stored(regions[1], at_home=False)
+        assert ids[1] not in _stored(regions[1], in_main=False)
 
     _in_two_regions(scene)
 
@@ -310,7 +310,7 @@ def test_move_names_the_member_that_it_waits_for_and_ends_if_the_policy_is_turne
         moving = asyncio.ensure_future(call)
         await eventually(lambda: late, "a report")
         assert late[0] == f"{regions[1].replica_id:016x}"
-        assert not _stored(regions[0], at_home=False)
+        assert not _stored(regions[0], in_main=False)
         await regions[0].space(*APP).set_policy(Policy())
         with pytest.raises(ConditionFailed, match="turned off"):
             await _finished(regions, moving)
@@ -358,7 +358,7 @@ def test_programs_own_metadata_of_the_same_name_is_no_move(own: Any) -> None:
     with_memory(fresh_url(), scene)
 
 
-def test_move_refuses_a_space_that_cannot_be_a_home() -> None:
+def test_move_refuses_a_space_that_cannot_be_a_main_space() -> None:
     async def scene(memory: Memory) -> None:
         for space in (("crdtmem",), user_space(APP, "alice"), ()):
             with pytest.raises(InvalidValue):

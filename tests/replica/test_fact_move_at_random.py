@@ -198,8 +198,8 @@ def _run(seed: int) -> Counter[str]:
     for node in trial.nodes:
         trial.check(node)
         assert not trial.pending(node)
-        at_home = node.engine.state.table(SPACE, FACT).slots
-        assert not any(trial.claims(node, key) for key in at_home)
+        in_main = node.engine.state.table(SPACE, FACT).slots
+        assert not any(trial.claims(node, key) for key in in_main)
         assert node.engine.state.digest() == first.engine.state.digest()
     return trial.reached
 

@@ -125,7 +125,7 @@ def test_values_below_the_space_of_the_policy_are_erased_too(tmp_path: Path) -> 
     asyncio.run(story())
 
 
-def test_history_of_users_spaces_expires_as_that_of_their_home(tmp_path: Path) -> None:
+def test_history_of_users_spaces_expires_as_that_of_their_main_space(tmp_path: Path) -> None:
     async def story() -> None:
         async with _calendar(f"sqlite:///{tmp_path}/a.db") as calendar:
             memory = calendar.memory
