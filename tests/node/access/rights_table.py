@@ -27,8 +27,8 @@ from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, CrdtmemError, Forbidden
 from crdtmem.node.access.grant import Role
 from crdtmem.node.http.routing import Route
-from tests.node.http.test_faces_verbs import all_cases, prepare
 from tests.node.http.verb_asking import Case, by_client
+from tests.node.http.verb_cases import all_cases, prepare
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, serving
 

@@ -27,7 +27,7 @@ from crdtmem.node.handlers.request import VerbRequest
 from crdtmem.node.http.routing import Route
 from crdtmem.wall_clock import elapsed_us
 from tests.node.access.rights_table import Sample, provide, sample_of
-from tests.node.http.test_faces_verbs import all_cases
+from tests.node.http.verb_cases import all_cases
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.waiting import assert_in_time, eventually

@@ -18,8 +18,8 @@ from crdtmem.node.access.rules import RULES, admit
 from crdtmem.node.access.tokens import write_key_file
 from crdtmem.node.http.route_table import ROUTES
 from tests.node.http.http_memory import HttpMemory
-from tests.node.http.test_faces_verbs import all_cases, prepare
 from tests.node.http.verb_asking import Case, by_client, outcome
+from tests.node.http.verb_cases import all_cases, prepare
 from tests.support.keyed import bearer, make_key
 from tests.support.processes import crdtmem
 from tests.support.serving import Served, run
