@@ -44,6 +44,7 @@ RULES: dict[Rule, tuple[str, ...]] = {
     tidy.silent_excepts: (*SHIPPED, "tests"),
     tidy.own_words: (*SHIPPED, "tests"),
     tidy.sleeps: ("tests",),
+    tidy.imported_tests: ("tests",),
 }
 
 
@@ -134,6 +135,20 @@ def test_no_marks_of_unfinished_work_or_machine_paths() -> None:
 def test_tests_never_sleep() -> None:
     found = everywhere()[tidy.sleeps]
     show([offence for offence in found if not offence.startswith("tests.support.waiting:")])
+
+
+def test_no_module_imports_from_a_file_of_tests() -> None:
+    hold(tidy.imported_tests)
+    for planted in ("from tests.api.test_blob import parts", "from tests.api import test_blob"):
+        assert tidy.imported_tests("m", planted) == ["m:1: imports from a file of tests"]
+
+
+def test_folders_of_tests_mirror_the_source(tmp_path: Path) -> None:
+    show(tidy.unmirrored_folders(ROOT))
+    for name in ("crdtmem/node/node.py", "tests/node/test_node.py", "tests/server/test_node.py"):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).touch()
+    assert tidy.unmirrored_folders(tmp_path) == ["tests/server mirrors no package"]
 
 
 def test_top_level_has_only_listed_files() -> None:

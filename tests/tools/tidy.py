@@ -64,6 +64,13 @@ _ALLOWED_TOP_LEVEL = frozenset({
     "simulations", "deploy", "docs", ".ci", ".gitignore",
 })  # fmt: skip
 
+# The folders of tests that mirror no package: each holds one kind of test, or of helper.
+KINDS_OF_TESTS = frozenset({
+    "bench", "compatibility", "deploy", "end_to_end", "integrations.folder.with_extra",
+    "integrations.integrity", "integrations.mem0", "product_model", "regressions", "simulations",
+    "specification", "support", "tools",
+})  # fmt: skip
+
 # Put together, so that this file does not offend against itself.
 _UNFINISHED = re.compile(r"\b(" + "|".join(["TO" + "DO", "FIX" + "ME", "XX" + "X"]) + r")\b")
 _MACHINE_PATHS = re.compile("|".join(["/wo" + "rk/", "/ho" + "me/", "/Us" + "ers/", "/ro" + "ot/"]))
@@ -364,6 +371,27 @@ def sleeps(module: str, source: str) -> list[str]:
 
 
 # ------------------------------------------------------------------ layout
+
+
+def imported_tests(module: str, source: str) -> list[str]:
+    """Find imports from a file of tests, whose helpers belong in a module of their own."""
+    return [
+        f"{module}:{_line(node)}: imports from a file of tests"
+        for node in _nodes_if(re.search(r"(\.|import |, )test_", source) is not None, source)
+        if any(re.match(r"tests\.(\w+\.)*test_", name) for name in _imported(node))
+    ]
+
+
+def unmirrored_folders(root: Path) -> list[str]:
+    """Find folders of tests that have the path of no package or module, and are no listed kind."""
+    offences = []
+    for folder in sorted({path.parent for path in (root / "tests").rglob("test_*.py")}):
+        parts = folder.relative_to(root / "tests").parts
+        source = root.joinpath(*(() if parts[:1] == ("gossip",) else ("crdtmem",)), *parts)
+        is_mirror = source.is_dir() or source.with_suffix(".py").is_file()
+        if not is_mirror and not _within(".".join(parts), KINDS_OF_TESTS):
+            offences.append(f"{folder.relative_to(root)} mirrors no package")
+    return offences
 
 
 def top_level_names(root: Path) -> list[str]:
