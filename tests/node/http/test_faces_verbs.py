@@ -21,9 +21,9 @@ from crdtmem.node.handlers.request import Handler, VerbRequest
 from tests.node.http.http_memory import HttpMemory
 from tests.node.http.verb_asking import Case, by_client, by_handler, outcome
 from tests.node.http.verb_cases import (
-    _accepts,
-    _asks,
+    accepts,
     all_cases,
+    asks,
     prepare,
 )
 from tests.support.serving import Served, run
@@ -33,12 +33,6 @@ _NO_ROUTE: Final = {
     *[verb.name for verb in VERBS.values() if verb.asked_by.startswith("tasks_")],
 }
 """The verbs that HTTP has no route of, and those of tasks, whose routes have tests of their own."""
-
-
-# ---------------------------------------------------------------------- what is asked
-
-
-# ---------------------------------------------------------------------- the suite
 
 
 def _heard(handlers: Mapping[str, Handler], heard: set[str]) -> dict[str, Handler]:
@@ -101,7 +95,7 @@ def test_every_verb_gives_equal_answers_through_every_interface(tmp_path: Path) 
 def test_node_can_be_stopped_through_every_interface(
     way: str, verb: str, body: Any, path: str, sent: Any, tmp_path: Path
 ) -> None:
-    case = Case(verb, body, _accepts(path) if verb == "stop" else _asks("POST", path, sent))
+    case = Case(verb, body, accepts(path) if verb == "stop" else asks("POST", path, sent))
 
     async def scene(served: Served) -> None:
         replica = served.node.readiness()["replica"]
