@@ -101,17 +101,17 @@ def set_stream_rule(step: Step) -> None:
 def publish_under_formats_and_patterns(step: Step) -> None:
     """A rule takes a mail to many, and by default a time without a zone, but no other text."""
     stream, address = step.authored.stream(STREAM), r"^[a-z0-9.]{1,64}@[a-z.]{1,253}\.[a-z]{2,63}$"
-    fields = {"at": {"format": "date-time"}, "to": {"items": {"pattern": address}}}
+    fields = {"sent": {"format": "date-time"}, "to": {"items": {"pattern": address}}}
     terms = step.one_of({}, {}, {"formats": True}, {"limits": False})
     rule = {"version": step.product.step_times_us[-1], "schema": {"properties": fields}, **terms}
     step.write(stream.rule("mail", **rule), role="admin")
     to = [f"first.last{number}@team.example.com" for number in range(40)]
-    mail = {"text": step.text("event"), "at": "2026-01-02T03:04:05", "to": to}
-    for wrong in ({"at": "some day"}, {"to": [*to, "nobody"]}):
+    mail = {"text": step.text("event"), "sent": "2026-01-02T03:04:05", "to": to}
+    for wrong in ({"sent": "some day"}, {"to": [*to, "nobody"]}):
         step.refused(stream.publish(mail | wrong, kind="mail"), "invalid_value")
     if terms.get("formats"):
         step.refused(stream.publish(mail, kind="mail"), "invalid_value")
-        mail["at"] += "Z"
+        mail["sent"] += "Z"
     dot = step.write(step.marked.stream(STREAM).publish(mail, kind="mail"))["dot"]
     by = step.author, step.person, step.product.step_times_us[-1]
     step.model.streams[step.labels].events.append(Event(dot, mail, "mail", "", *by))
