@@ -100,6 +100,7 @@ def test_key_is_optional_and_stripped(key: str, header: str | None) -> None:
         "Relation: conflicts",
         '```json\n{"relation": "conflicts"}\n```',
         "<think>\nThe same? It says </think> same.\n</think>\n\nconflicts",
+        "The same? No.</think>\n\nconflicts",
     ],
 )
 def test_relation_is_read_in_its_usual_forms(content: str) -> None:
@@ -209,7 +210,7 @@ def test_refused_parameter_is_sent_once(refused: list[str], left: set[str]) -> N
     assert server.asked[-1].keys() == {"model", "messages", *left}
 
 
-@pytest.mark.parametrize("cut", [None, "", "<think>Let me see"])
+@pytest.mark.parametrize("cut", [None, "", "<think>Let me see", "Let me see"])
 def test_reasoning_model_gets_more_tokens(cut: str | None) -> None:
     server = Scripted(
         lambda asked: completion("same") if asked["max_tokens"] > 500 else completion(cut, "length")
@@ -218,7 +219,7 @@ def test_reasoning_model_gets_more_tokens(cut: str | None) -> None:
     assert [asked["max_tokens"] for asked in server.asked] == [32, 4_096, 4_096]
 
 
-@pytest.mark.parametrize(("cut", "requests"), [("", 2), ("Well, the first one", 1)])
+@pytest.mark.parametrize(("cut", "requests"), [("", 2), ("Well, the first one", 2)])
 def test_model_that_never_ends_is_nonsense(cut: str, requests: int) -> None:
     server = Scripted(lambda _: completion(cut, "length"))
     assert (server.judge(), len(server.asked)) == ([InvalidValue], requests)

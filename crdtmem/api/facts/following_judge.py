@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
@@ -22,6 +21,7 @@ from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
+from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
@@ -33,7 +33,6 @@ from crdtmem.errors import (
     CrdtmemError,
     Forbidden,
     HistoryGap,
-    InvalidValue,
     NotCovered,
     Unauthenticated,
 )
@@ -41,7 +40,6 @@ from crdtmem.replica.changes import Lagging
 
 _log = logging.getLogger("crdtmem.judge")
 
-_HOUR_S: Final = 3_600
 _CHANGES_AT_ONCE: Final = 1_000
 _LONGEST_PAUSES: Final = 40
 """After failures the pause doubles up to so many of the lease's pauses: a minute by default."""
@@ -65,14 +63,9 @@ class FollowingJudge:
         calls_per_hour: int,
         progress: Callable[[Judged], object] | None,
     ) -> None:
-        if type(calls_per_hour) is not int or calls_per_hour < 1:
-            raise InvalidValue(
-                f"calls_per_hour must be a whole number above 0, not {calls_per_hour!r:.20}",
-                hint="pass a number above 0",
-            )
         self._judging = judging
         self._lease = lease
-        self._calls_s: deque[float] = deque(maxlen=calls_per_hour)
+        self._budget = CallBudget(calls_per_hour)
         self._progress = progress
         self._pauses = Backoff(lease.pause_s, _LONGEST_PAUSES * lease.pause_s)
 
@@ -197,16 +190,13 @@ class FollowingJudge:
 
     async def _ask(self, earlier: Fact, later: Fact) -> object:
         """Call the judge if this process holds the lease, and the last hour has room for a call."""
-        clock, calls_s = asyncio.get_running_loop().time, self._calls_s
         has_waited = False
-        while (holds := await self._lease.renew()) and (
-            len(calls_s) == calls_s.maxlen and clock() - calls_s[0] < _HOUR_S
-        ):
+        while (holds := await self._lease.renew()) and self._budget.wait_s():
             has_waited = True
             await asyncio.sleep(self._lease.pause_s)
         if has_waited or not holds:
             raise _StartAgain
-        calls_s.append(clock())
+        self._budget.spend()
         return await self._judging.call(earlier, later)
 
 

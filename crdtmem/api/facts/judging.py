@@ -16,12 +16,20 @@ from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES
-from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, LimitExceeded, UnknownName
+from crdtmem.errors import (
+    ConditionFailed,
+    HistoryGap,
+    InvalidValue,
+    LimitExceeded,
+    UnknownName,
+    Unreachable,
+)
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import InternalBackend
@@ -85,7 +93,7 @@ class Judged:
     facts: int = 0
     """The facts that were compared with their nearest ones."""
     calls: int = 0
-    """The calls of the judge."""
+    """The calls of the judge, without those that a rate limit has refused."""
     verdicts: Counter[str] = field(default_factory=_Counts)
     """The stored verdicts, by relation."""
     invalid: int = 0
@@ -157,7 +165,7 @@ class Judging:
         async def ask(earlier: Fact, later: Fact) -> object:
             if self.counts.calls == max_calls:
                 raise _NoCallsLeft
-            return await self.call(earlier, later)
+            return await waiting_out_rate_limits(lambda: self.call(earlier, later))
 
         await self.prepare()
         try:
@@ -190,6 +198,10 @@ class Judging:
             return await answer if inspect.isawaitable(answer) else answer
         except InvalidValue as error:
             return error
+        except Unreachable as error:
+            if "retry_after_ms" in error.details:
+                self.counts.calls -= 1
+            raise
 
     async def judge_fact(self, space: SpaceName, fact_id: str, ask: Ask) -> None:
         """Ask about each pair of a fact and one of its nearest that has no verdict yet."""

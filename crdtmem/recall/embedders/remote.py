@@ -2,13 +2,14 @@
 
 Texts are sent in requests of at most 128, one after the other; the caller provides the thread. A
 request that fails for a passing reason (no connection, a timeout, "too many requests", an error of
-the service) is tried three times with a doubling pause. Others, such as a wrong key or an unknown
-model, fail at once.
+the service) is tried three times, after a doubling pause or the one that the service names. Others,
+such as a wrong key or an unknown model, fail at once.
 
 Services limit the texts per request and the tokens per text, and show that only by a refusal. A
 refused request is therefore halved until the service accepts it, and a refused single text is cut
 by half. A limit of texts is remembered. Before the first halving, a plain word is sent, to detect a
-service that refuses everything.
+service that refuses everything. ``dimensions`` is sent only to a service that has answered with
+longer vectors, since the services of models that cannot shorten theirs refuse it.
 
 Invariants: a text is never sent again after its vector arrived, and vectors that arrived are
 returned whatever fails later. Responses are bounded in size and validated. No error message
@@ -20,12 +21,10 @@ Source: the embeddings endpoint of OpenAI's API reference.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from itertools import pairwise
-from operator import itemgetter
 from typing import Any, Final
 
 import aiohttp
@@ -33,18 +32,16 @@ import aiohttp
 from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
 from crdtmem.recall.embedders.base import FunctionEmbedder
+from crdtmem.recall.model_service import ModelService, Response
 
 _BATCH: Final = 128
 _REQUEST_BYTES: Final = 256 * 1024
 """The most text per request: fewer bytes than the tokens that OpenAI accepts."""
 _TRIES: Final = 3
 _FIRST_PAUSE_S: Final = 0.5
-_LONGEST_PAUSE_S: Final = 1.0
 _ANSWER_BYTES: Final = 64 * 1024 * 1024
-_CHUNK_BYTES: Final = 64 * 1024
-_TRANSIENT: Final = frozenset({408, 409, 425, 429, 500, 502, 503, 504})
-_MAYBE_TOO_LARGE: Final = frozenset({400, 413, 422, 424})
-"""Statuses for too many or too long texts, but also for other errors."""
+_LONGEST_PAUSE_S: Final = 5.0
+"""A service that asks for a longer pause counts as away, since a question may wait for it."""
 _SHORT: Final = 200
 """No model refuses a text of so many characters for its length."""
 _LONG_TEXT: Final = 1_000
@@ -85,9 +82,9 @@ class RemoteEmbedder(FunctionEmbedder):
         self, url: str, model: str, dimensions: int, *, key: str = "", timeout_ms: int = 30_000
     ) -> None:
         super().__init__(self._embed_all, model, dimensions, "remote")
-        self._url = f"{url.rstrip('/')}/embeddings"
-        self._headers = {"Authorization": f"Bearer {key}"} if key else {}
-        self._timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
+        self._service = ModelService(url, "embeddings", model, key, follows_redirects=True)
+        self._timeout_ms = timeout_ms
+        self._parameters: dict[str, Any] = {"model": model}
         self._most_texts = _BATCH
 
     def _embed_all(self, texts: list[str]) -> list[Any]:
@@ -106,7 +103,7 @@ class RemoteEmbedder(FunctionEmbedder):
         waiting = _parts(texts)
         is_checked = False
         missing: CrdtmemError | None = None
-        async with aiohttp.ClientSession(timeout=self._timeout, headers=self._headers) as session:
+        async with self._service.session(self._timeout_ms) as session:
             while waiting:
                 part = waiting.pop()
                 if len(part) > self._most_texts:
@@ -165,60 +162,73 @@ class RemoteEmbedder(FunctionEmbedder):
             else:
                 return vector
         raise InvalidValue(
-            f"{self._url} refuses a text: {refusal}", hint="its fact is found by its words"
+            f"{self._service.label} refuses a text with {refusal}",
+            hint="its fact is found by its words",
         )
 
     async def _embed_part(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> list[Any]:
         pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         for left in reversed(range(_TRIES)):
             try:
-                return self._vectors(await self._ask(session, texts), len(texts))
-            except (aiohttp.ClientError, TimeoutError) as error:
-                if not left:
-                    raise Unreachable(
-                        f"{self._url} gives no vectors: {type(error).__name__} {error}",
-                        hint="the texts are kept; they are embedded when the service is back",
-                    ) from error
-            await pauses.wait()
+                return await self._ask(session, texts)
+            except Unreachable as error:
+                pause_s = max(pauses.take_s(), error.details.get("retry_after_ms", 0) / 1_000)
+                if not left or pause_s > _LONGEST_PAUSE_S:
+                    error.hint = "the texts are kept; they are embedded when the service is back"
+                    raise
+            await asyncio.sleep(pause_s)
         raise AssertionError("the last try returns or raises")
 
-    async def _ask(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> bytes:
-        """Send one request and return the body of the response.
+    async def _ask(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> list[Any]:
+        """Return the vectors of one request.
 
-        Raises ``ClientError`` if another attempt may succeed, ``_Refused`` if a smaller request
+        Raises ``Unreachable`` if another attempt may succeed, ``_Refused`` if a smaller request
         may, and ``ConfigError`` otherwise.
         """
-        asked = {"model": self.name, "input": [*texts]}
-        async with session.post(self._url, json=asked) as response:
-            if response.status in _TRANSIENT:
-                response.raise_for_status()
-            body = bytearray()
-            async for piece in response.content.iter_chunked(_CHUNK_BYTES):
-                body += piece
-                if len(body) > _ANSWER_BYTES:
-                    raise self._config_error(f"more than {_ANSWER_BYTES:,} bytes")
-            if response.status != HTTPStatus.OK:
-                words = f"{response.status} {body[:200].decode(errors='replace')}"
-                raise (
-                    _Refused(words)
-                    if response.status in _MAYBE_TOO_LARGE
-                    else self._config_error(words)
-                )
-        return bytes(body)
+        response = await self._post(session, texts)
+        if response.is_refusal:
+            raise _Refused(self._service.excerpt(response))
+        vectors = self._vectors(response, len(texts))
+        came = next((len(one) for one in vectors if len(one) != self.dimensions), self.dimensions)
+        if came > self.dimensions and "dimensions" not in self._parameters:
+            response = await self._post(session, texts, dimensions=self.dimensions)
+            shortened = [] if response.is_refusal else self._vectors(response, len(texts))
+            if {len(one) for one in shortened} == {self.dimensions}:
+                self._parameters["dimensions"] = self.dimensions
+                return shortened
+        if came != self.dimensions:
+            raise self._config_error(f"vectors of {came:,} dimensions, not {self.dimensions:,}")
+        return vectors
 
-    def _vectors(self, body: bytes, count: int) -> list[Any]:
+    async def _post(
+        self, session: aiohttp.ClientSession, texts: Sequence[str], **more: Any
+    ) -> Response:
+        asked = {**self._parameters, **more, "input": [*texts]}
+        return await self._service.post(session, asked, _ANSWER_BYTES)
+
+    def _vectors(self, response: Response, count: int) -> list[Any]:
+        """Return the vectors of a response in the order of their texts."""
+        if response.status != HTTPStatus.OK:
+            error = self._service.error(response)
+            if isinstance(error, Unreachable):
+                raise error
+            raise self._config_error(self._service.excerpt(response))
+        if len(response.body) > _ANSWER_BYTES:
+            raise self._config_error(f"more than {_ANSWER_BYTES:,} bytes")
         try:
-            data = sorted(json.loads(body)["data"], key=itemgetter("index"))
-            vectors = [each["embedding"] for each in data]
-        except (ValueError, TypeError, KeyError) as error:
-            raise self._config_error(f"no embeddings: {body[:200]!r}") from error
-        if len(vectors) != count or {len(each) for each in vectors} != {self.dimensions}:
-            raise self._config_error(f"not {count} vectors of {self.dimensions} dimensions")
+            # Gemini leaves an index of 0 out.
+            data = enumerate(response.json()["data"])
+            placed = {each.get("index", at): list(each["embedding"]) for at, each in data}
+            vectors = [placed[at] for at in sorted(placed)]
+        except (TypeError, KeyError, AttributeError):
+            raise self._config_error(f"no embeddings, {self._service.excerpt(response)}") from None
+        if len(vectors) != count:
+            raise self._config_error(f"{len(vectors)} vectors for {count} texts")
         return vectors
 
     def _config_error(self, answer: str) -> ConfigError:
         return ConfigError(
-            f"{self._url} answers {answer}",
+            f"{self._service.label} answers with {answer}",
             hint="check the address, the name of the model, its dimensions and the key",
         )
 

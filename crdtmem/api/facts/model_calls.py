@@ -1,0 +1,58 @@
+"""Paces the calls of a language model: by a budget, and by the rate limit of its service."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from crdtmem.errors import InvalidValue, Unreachable
+
+T = TypeVar("T")
+
+_log = logging.getLogger("crdtmem.models")
+
+_HOUR_S: Final = 3_600
+_FIRST_PAUSE_S: Final = 1.0
+_RATE_LIMITS: Final = 8
+"""So many refusals in a row are waited out; without a named pause that takes four minutes."""
+_LONGEST_PAUSE_S: Final = 600
+
+
+class CallBudget:
+    """Allows a number of calls within any hour."""
+
+    def __init__(self, calls_per_hour: int) -> None:
+        if type(calls_per_hour) is not int or calls_per_hour < 1:
+            raise InvalidValue(
+                f"calls_per_hour must be a whole number above 0, not {calls_per_hour!r:.20}",
+                hint="pass a number such as 1000",
+            )
+        self._calls_s: deque[float] = deque(maxlen=calls_per_hour)
+
+    def wait_s(self) -> float:
+        """Return the time until the next call is allowed; 0 if it is now."""
+        if len(self._calls_s) != self._calls_s.maxlen:
+            return 0
+        return max(0, self._calls_s[0] + _HOUR_S - asyncio.get_running_loop().time())
+
+    def spend(self) -> None:
+        """Count a call."""
+        self._calls_s.append(asyncio.get_running_loop().time())
+
+
+async def waiting_out_rate_limits(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a call that raises ``Unreachable`` with ``retry_after_ms``, after that pause."""
+    for refusals in range(_RATE_LIMITS):
+        try:
+            return await call()
+        except Unreachable as error:
+            named_ms = error.details.get("retry_after_ms")
+            if named_ms is None or named_ms > _LONGEST_PAUSE_S * 1_000:
+                raise
+            pause_s = named_ms / 1_000 or _FIRST_PAUSE_S * 2**refusals
+            _log.warning("%s; it is asked again in %.1f s", error.message, pause_s)
+        await asyncio.sleep(pause_s)
+    return await call()
