@@ -27,6 +27,7 @@ api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found 
 api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
+api.learning.extractor Extractor NewFact
 api.moved_facts MovedFacts
 api.select Item Selected
 api.session MemoryProtocol OpenTransaction Session
@@ -54,7 +55,9 @@ errors ProtocolMismatch QuotaExceeded RemoteError ReplicaHalted SiblingLimit Sto
 errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion Unauthenticated
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
+integrations.agent_memory AgentMemory Conversation Memories
 memory Memory
+recall.model_extractor ModelExtractor
 recall.model_judge ModelJudge
 recall.pair_screen PairScreen
 replica.changes Change Lagging Part

@@ -17,6 +17,7 @@ from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.facts.fact import until
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
+from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import cell, wide_console
 from crdtmem.cli.times import find_moment, local_time, moment_field
@@ -68,6 +69,32 @@ def list_options(command: F) -> F:
     """Add the scopes, ``--everybody``, ``--limit``, and the options of a node."""
     limit = limit_option("The most facts to show.", _MOST)
     return scopes(everybody_option(limit(node_options(command))))
+
+
+def model_options(sent: str, key_variable: str, timeout: str) -> Callable[[F], F]:
+    """Add ``--url``, ``--model`` and ``--model-timeout``; the service receives ``sent``."""
+
+    def check(_: click.Context, __: click.Parameter, url: str) -> str:
+        if not url.startswith(("http://", "https://")):
+            raise click.BadParameter("begin it with http:// or https://", param_hint="--url")
+        return url
+
+    url = click.option(
+        "--url",
+        required=True,
+        callback=check,
+        help="The address of a service that speaks OpenAI's protocol, such as "
+        f"http://127.0.0.1:11434/v1. It receives {sent}. Its key is read from ${key_variable}.",
+    )
+    model = click.option("--model", required=True, help="The name of the service's model.")
+    wait = click.option(
+        "--model-timeout",
+        type=Duration(1),
+        default=timeout,
+        show_default=True,
+        help="How long to wait for one answer of the model.",
+    )
+    return lambda command: url(model(wait(command)))
 
 
 def filter_of(text: str | None) -> dict[str, Any]:

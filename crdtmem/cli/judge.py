@@ -10,9 +10,8 @@ import click
 from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.cli.base import given_key, node_options, write_options
-from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import json_text, print_result
-from crdtmem.cli.fact_options import ask_facts, everybody_option, scopes
+from crdtmem.cli.fact_options import ask_facts, everybody_option, model_options, scopes
 from crdtmem.cli.progress import Watching
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.verdicts import RELATIONS
@@ -26,20 +25,7 @@ KEY_VARIABLE: Final = "JUDGE_API_KEY"
 
 @click.command("judge")
 @click.argument("space")
-@click.option(
-    "--url",
-    required=True,
-    help="The address of a service that speaks OpenAI's protocol, such as "
-    f"http://127.0.0.1:11434/v1. It receives the facts. Its key is read from ${KEY_VARIABLE}.",
-)
-@click.option("--model", required=True, help="The name of the service's model.")
-@click.option(
-    "--model-timeout",
-    type=Duration(1),
-    default="30s",
-    show_default=True,
-    help="How long to wait for one answer of the model.",
-)
+@model_options("the facts", KEY_VARIABLE, "30s")
 @click.option(
     "--nearest",
     type=click.IntRange(1, MOST_NEAREST),
@@ -78,8 +64,6 @@ def judge_command(
     crdtmem judge team --everybody --url http://127.0.0.1:11434/v1 --model llama3.2
     crdtmem facts conflicts team --everybody
     """
-    if not url.startswith(("http://", "https://")):
-        raise click.BadParameter("begin it with http:// or https://", param_hint="--url")
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
     judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms)
     chosen = {name: given.pop(name) for name in ("nearest", "below", "everybody")}

@@ -19,6 +19,7 @@ from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.shared import within
 
 T = TypeVar("T")
 
@@ -42,6 +43,9 @@ class _LoopBoundMemory:
 
     def run(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
         return self._submit(call).result()
+
+    def _run_within(self, call: Callable[[MemoryProtocol], Awaitable[T]], timeout_s: float) -> T:
+        return self.run(lambda memory: within(timeout_s, call(memory)))
 
     def _submit(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> Future[T]:
         async def carry_out() -> T:
@@ -69,9 +73,18 @@ class AdapterMemory:
             memory if isinstance(memory, Shared) else _LoopBoundMemory(memory)
         )
 
-    async def ask(self, call: Callable[[Any], Awaitable[T]]) -> T:
-        """Call a function with the memory. Without an event loop this blocks the thread."""
-        result: T = self._reach.run(call) if can_block() else await self._reach.ask(call)
+    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Call a function with the memory. Without an event loop this blocks the thread.
+
+        Raises ``TimeoutError`` after ``timeout_s``, which includes the opening of the memory.
+        """
+        result: T
+        if timeout_s is None:
+            result = self._reach.run(call) if can_block() else await self._reach.ask(call)
+        elif can_block():
+            result = self._reach._run_within(call, timeout_s)
+        else:
+            result = await within(timeout_s, self._reach.ask(call))
         return result
 
     def writer(self, memory: Any, *, author: str = "", about: Sequence[str] = ()) -> Any:

@@ -57,6 +57,7 @@ def start_checks(settings: Settings) -> list[tuple[str, Callable[[], object]]]:
         ("key ring", partial(find_ring, settings)),
         ("recall", partial(_check_recall, settings.recall)),
         *([("judge", settings.judge.key)] if settings.judge.url else []),
+        *([("learn", settings.learn.key)] if settings.learn.url else []),
         ("http", partial(_check_listener, settings, "http")),
         *(
             [("kafka", partial(_check_listener, settings, "kafka"))]

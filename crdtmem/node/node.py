@@ -47,8 +47,8 @@ from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.health.findings import find_problems, not_ready
 from crdtmem.node.health.links import LinkWatch
 from crdtmem.node.health.watch import HealthWatch
-from crdtmem.node.judges import NodeJudges
 from crdtmem.node.logs import keeping_crash_dump
+from crdtmem.node.model_workers import NodeJudges, NodeLearners
 from crdtmem.node.parts import Face
 from crdtmem.node.peers.connections import PeerConnections
 from crdtmem.node.peers.gossip_mesh import MeshMember
@@ -147,6 +147,7 @@ class Node:
             not_ready=lambda: not_ready(self),
         )
         self.judges = NodeJudges(memory, settings.judge)
+        self.learners = NodeLearners(memory, settings.learn)
         self.shards = ShardKeeper(memory, settings)
         verbs = {
             **shard_verbs(memory, self.shards),
@@ -238,6 +239,7 @@ class Node:
             runtime.spawn(node.audit.retention.run())
             runtime.spawn(announce_gaps(node.memory))
             node.judges.start()
+            node.learners.start()
             node.health.start()
             await node._await_founding()
         except BaseException:
@@ -260,6 +262,7 @@ class Node:
         """Stop every part, in the order of the module's docstring. Idempotent."""
         self.stopping.set()
         await self.judges.stop()
+        await self.learners.stop()
         await self.health.stop()
         self.gate.close()
         self.control.stop_accepting()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from crdtmem.node.access.audit import Audit
     from crdtmem.node.access.gate import Gate
     from crdtmem.node.health.watch import HealthWatch
-    from crdtmem.node.judges import NodeJudges
+    from crdtmem.node.model_workers import NodeJudges, NodeLearners
     from crdtmem.node.peers.connections import PeerConnections
     from crdtmem.node.peers.gossip_mesh import MeshMember
     from crdtmem.node.rpc.connection import ControlService
@@ -76,6 +76,7 @@ class NodeParts(Protocol):
     gate: Gate
     health: HealthWatch
     judges: NodeJudges
+    learners: NodeLearners
     service: ControlService
     shards: ShardKeeper
     faces: list[Face]

@@ -305,19 +305,58 @@ class JudgeSettings(Section):
 
     @model_validator(mode="after")
     def _check_service(self) -> JudgeSettings:
-        if any((self.url, self.model, self.spaces)) and not all(
-            (self.url, self.model, self.spaces)
-        ):
-            raise ConfigError(
-                "a judge needs judge.url, judge.model and judge.spaces",
-                hint="set all three, or none of them",
-                settings=("judge.url", "judge.model", "judge.spaces"),
-            )
+        _require_all_or_none("a judge", "judge", self.url, self.model, self.spaces)
         return self
 
     def key(self) -> str:
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
         return _service_key(self.key_file, "judge.key_file")
+
+
+class LearnSettings(Section):
+    """A language model that learns facts in the background from the turns that agents store."""
+
+    url: Annotated[str, Field(pattern=r"^(https?://.+)?$")] = ""
+    """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
+    receives the turns in learn.spaces, and their nearest facts. Empty: this node learns nothing."""
+
+    model: str = ""
+    """Name of the service's model."""
+
+    key_file: str = ""
+    """Path of a file that holds the service's key."""
+
+    timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 120_000
+    """How long to wait for one answer."""
+
+    spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
+    """The spaces whose turns are learned from, such as memories or mem0."""
+
+    calls_per_hour: Annotated[int, Field(ge=1, le=1_000_000)] = 1_000
+    """Most calls of the model by this node within an hour, for each of learn.spaces. Further turns
+    wait."""
+
+    trust: Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)] = 0
+    """Highest trust of a learned fact. No fact has more than its turn."""
+
+    @model_validator(mode="after")
+    def _check_service(self) -> LearnSettings:
+        _require_all_or_none("learning", "learn", self.url, self.model, self.spaces)
+        return self
+
+    def key(self) -> str:
+        """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
+        return _service_key(self.key_file, "learn.key_file")
+
+
+def _require_all_or_none(what: str, section: str, *values: object) -> None:
+    if any(values) and not all(values):
+        url, model, spaces = names = [f"{section}.{name}" for name in ("url", "model", "spaces")]
+        raise ConfigError(
+            f"{what} needs {url}, {model} and {spaces}",
+            hint="set all three, or none of them",
+            settings=tuple(names),
+        )
 
 
 class HttpTlsSettings(Section):
@@ -791,6 +830,7 @@ class Settings(Section):
     admission: AdmissionSettings = AdmissionSettings()
     recall: RecallSettings = RecallSettings()
     judge: JudgeSettings = JudgeSettings()
+    learn: LearnSettings = LearnSettings()
     shards: ShardSettings = ShardSettings()
 
     _sources: dict[str, str] = PrivateAttr(default_factory=dict)

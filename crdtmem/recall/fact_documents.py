@@ -18,6 +18,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of, is_pinned
 from crdtmem.crdt.entries import VECTOR, Entry, as_siblings
 from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.resolvers.base import recency
+from crdtmem.crdt.turns import SPEAKERS
 
 if TYPE_CHECKING:
     from crdtmem.recall.documents import SearchDocument
@@ -64,7 +65,7 @@ def document(
         key=fact_id,
         dot=dot,
         text=text_of(claim),
-        speaker=author,
+        speaker=SPEAKERS.get(claim.get("source"), author),
         thread="\0".join([owner for _, owner in owners]) if grouped else "",
         position=claim.get("created_at_us") or 0,
         recorded_us=recorded_us,

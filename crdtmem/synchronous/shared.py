@@ -23,6 +23,12 @@ from crdtmem.synchronous.shell import LoopThread, refuse_on_event_loop
 T = TypeVar("T")
 
 
+async def within(timeout_s: float, call: Awaitable[T]) -> T:
+    """Return the result of a call, or cancel it after a time and raise ``TimeoutError``."""
+    async with asyncio.timeout(timeout_s):
+        return await call
+
+
 class Shared:
     """One memory for all event loops and threads of a process, as agent frameworks need it.
 
@@ -69,6 +75,10 @@ class Shared:
         """
         refuse_on_event_loop("await shared.ask(…)")
         return cast("T", self._started().run(lambda: self._carry_out(call)))
+
+    def _run_within(self, call: Callable[[Client], Awaitable[T]], timeout_s: float) -> T:
+        """Do the same as ``run``, and raise ``TimeoutError`` after a time."""
+        return cast("T", self._started().run(lambda: within(timeout_s, self._carry_out(call))))
 
     def _started(self) -> LoopThread:
         with self._gate:

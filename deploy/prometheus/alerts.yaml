@@ -245,6 +245,14 @@ groups:
           summary: "{{ $labels.instance }} gets no verdicts from its judge, so new facts wait for them"
           runbook_url: deploy/runbook.md#alerts
 
+      - alert: CrdtmemLearningFails
+        expr: crdtmem_alarm{name="learning"} == 1
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} gets no facts from its extractor, so new turns wait for them"
+          runbook_url: deploy/runbook.md#alerts
+
       - alert: CrdtmemEmbeddingFails
         expr: crdtmem_alarm{name="embedding"} == 1
         for: 5m

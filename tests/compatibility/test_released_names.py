@@ -89,9 +89,13 @@ def test_new_method_is_reported_and_not_offered(monkeypatch: pytest.MonkeyPatch)
     assert "submit" not in members(Space)
 
 
+WITH_MODULE = ("simulations.", "crdtmem.integrations.")
+"""Names that are not imported from ``crdtmem``; the page of adapters shows all their members."""
+
+
 def test_reference_shows_the_added_names_and_no_internal_member() -> None:
     shown = by_name(list(python_names(is_shown)))
-    assert {name for name in ADDED if not name.startswith("simulations.")} <= shown.keys()
+    assert {name for name in ADDED if not name.startswith(WITH_MODULE)} <= shown.keys()
     assert {"Memory.seal", "Client.task_reads", "RecallPage"}.isdisjoint(shown)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final, overload
 
 from crdtmem.api.facts.fact import Fact, listing
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
 
 _RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
@@ -30,6 +31,8 @@ class Recollection:
 
     Without a verdict it is a guess from words: a hint, which keeps no fact out of a prompt.
     """
+    turns: tuple[Fact, ...] = ()
+    """The turns that the fact was learned from, if they match too: together they are one hit."""
 
     @property
     def weak(self) -> bool:
@@ -54,7 +57,40 @@ class Recollection:
             "dot": self.dot,
             "fact": self.fact.as_value(),
             "instead_of": self.instead_of,
+            "turns": [turn.as_value() for turn in self.turns],
         }
+
+
+def folded(hits: Sequence[Recollection]) -> list[Recollection]:
+    """Return the hits with each turn within the best fact that was learned from it.
+
+    The two stand in the place of the better one, and have its score.
+    """
+    turns = {f"fact:{hit.fact.id}": hit for hit in hits if hit.fact.source in SPEAKERS}
+    if not turns:
+        return list(hits)
+    places = {hit.fact.id: at for at, hit in enumerate(hits)}
+    merged: dict[int, Recollection] = {}
+    for at, hit in enumerate(hits):
+        if hit.fact.source in SPEAKERS:
+            continue
+        # A replaced fact must not gain the rank of its turn, and pass its replacement.
+        evidence = () if hit.fact.replaced_by else hit.fact.evidence
+        own = [turns.pop(name) for name in evidence if name in turns]
+        first = min([at, *[places[turn.fact.id] for turn in own]])
+        found = tuple([turn.fact for turn in own])
+        merged[first] = replace(hit, score=hits[first].score, parts=hits[first].parts, turns=found)
+    merged |= {places[turn.fact.id]: turn for turn in turns.values()}
+    return [merged[at] for at in sorted(merged)]
+
+
+def unfolded(hits: Iterable[Recollection]) -> list[Recollection]:
+    """Return the hits with each turn as a hit of its own, after its fact."""
+    single = []
+    for hit in hits:
+        single.append(replace(hit, turns=()) if hit.turns else hit)
+        single += [Recollection(turn, hit.score, hit.parts, turn.dot) for turn in hit.turns]
+    return single
 
 
 @dataclass(frozen=True, slots=True, repr=False)

@@ -9,6 +9,7 @@ guessed from words orders the lines and does no more.
 - Of facts that a verdict calls the same, the most trusted stands for all.
 - Facts that conflict by a verdict share a line, the most trusted first.
 - The line of a contested fact quotes its other claims of the same trust, if there is room.
+- A turn is quoted in the line of the fact that was learned from it.
 
 Hits are offered the budget one at a time, the best first, but trusted answers before hits of lower
 trust (see ``trusted_answers``). A hit that does not fit is skipped, and shorter ones may follow;
@@ -27,13 +28,14 @@ from numbers import Real
 from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, one_line, until
-from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import CONFLICTS, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
@@ -100,7 +102,7 @@ class Assembled:
     events: list[Event] = field(default_factory=list)
     """The events in the text, the oldest first."""
     quoted: list[Fact] = field(default_factory=list)
-    """The facts that stand in the line of another: as its rivals, or as what held before."""
+    """The facts that stand in the line of another: as its rivals, turns, or what held before."""
     left_out: list[LeftOut] = field(default_factory=list)
     """The hits that the text lacks, and the facts that the filter kept from answering a hit."""
     degraded: str = ""
@@ -143,6 +145,8 @@ def assembled(
             hint="pass a number",
         )
     count = _checked(count)
+    # Each turn follows its fact, and so finds that line.
+    recalled = replace(recalled, hits=unfolded(folded(unfolded(recalled.hits))))
     events = without_undone(events)
     recent = _recent_event_lines(events, budget_tokens // 2, count)
     hits = {hit.fact.id: hit.fact for hit in recalled.hits}
@@ -263,11 +267,24 @@ class _Line(NamedTuple):
     fact: Fact
     rivals: tuple[Claim, ...]
     before: tuple[Fact, ...]
+    turns: tuple[Fact, ...]
     text: str
 
 
-def _line(fact: Fact, rivals: tuple[Claim, ...] = (), before: tuple[Fact, ...] = ()) -> _Line:
-    return _Line(fact, rivals, before, f"- {one_line(str(fact))} ({_notes(fact, rivals, before)})")
+def _line(
+    fact: Fact,
+    rivals: tuple[Claim, ...] = (),
+    before: tuple[Fact, ...] = (),
+    turns: tuple[Fact, ...] = (),
+) -> _Line:
+    said = "".join([f"; {SPEAKERS[one.source]} said: {one_line(str(one))}" for one in turns])
+    text = f"- {one_line(str(fact))} ({_notes(fact, rivals, before)}{said})"
+    return _Line(fact, rivals, before, turns, text)
+
+
+def line_of(fact: Fact) -> str:
+    """Return a fact with its origin and its state, as a prompt words it."""
+    return _line(fact, _other_claims(fact)).text.removeprefix("- ")
 
 
 def _other_claims(fact: Fact) -> tuple[Claim, ...]:
@@ -307,7 +324,7 @@ class _Draft:
         equals = [one.fact_id for one in fact.verdicts if one.relation == SAME]
         if said := [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]:
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
-        elif not (self._quote_as_rival(fact) or self._take_line(fact) or self._take_cut(fact)):
+        elif not (self._quote(fact) or self._take_line(fact) or self._take_cut(fact)):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
             return
         self._said[fact.id] = fact.trust
@@ -316,8 +333,22 @@ class _Draft:
         """Quote a replaced fact in the line of the fact that holds, if there is room."""
         line = self._lines.get(holder)
         if line is not None and len(line.before) < _MOST_QUOTED and not self.is_cut:
-            if self._take(_line(line.fact, line.rivals, (*line.before, fact))):
+            if self._take(_line(line.fact, line.rivals, (*line.before, fact), line.turns)):
                 self.quoted.add(fact.id)
+
+    def _quote(self, fact: Fact) -> bool:
+        return self._quote_as_turn(fact) or self._quote_as_rival(fact)
+
+    def _quote_as_turn(self, turn: Fact) -> bool:
+        """Quote a turn in the line of a fact that was learned from it; return whether it fits."""
+        if turn.source not in SPEAKERS or self.is_cut or turn.contested or turn.verdicts:
+            return False
+        for line in self._lines.values():
+            if f"fact:{turn.id}" in line.fact.evidence:
+                if self._take(_line(line.fact, line.rivals, line.before, (*line.turns, turn))):
+                    self.quoted.add(turn.id)
+                break
+        return turn.id in self.quoted
 
     def _quote_as_rival(self, fact: Fact) -> bool:
         """Quote a fact in the line of a rival; return whether all of it stands there."""
@@ -326,7 +357,9 @@ class _Draft:
         for name in [name for name in fact.rivals if name in self._lines]:
             line = self._lines[name]
             if len(line.rivals) < _MOST_QUOTED and line.fact.trust >= fact.trust:
-                is_quoted = self._take(_line(line.fact, (*line.rivals, fact), line.before))
+                is_quoted = self._take(
+                    _line(line.fact, (*line.rivals, fact), line.before, line.turns)
+                )
                 if is_quoted and len(str(fact)) <= _QUOTED_LETTERS:
                     self.quoted.add(fact.id)
                 break
@@ -343,7 +376,7 @@ class _Draft:
             return False
         origin = f" ({_notes(fact, (), ())})"
         text = _cut(one_line(str(fact)), origin, self._budget, self._size_with)
-        self.is_cut = bool(text) and self._take(_Line(fact, (), (), text))
+        self.is_cut = bool(text) and self._take(_Line(fact, (), (), (), text))
         return self.is_cut
 
     def _take(self, line: _Line) -> bool:
@@ -387,7 +420,8 @@ def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
 def _provenance_text(fact: Fact) -> str:
     """Return a line with a fact's authors, its dates, and ``contested`` if its claims differ."""
     contested = ", contested" if fact.contested else ""
-    return one_line(_origin_text(fact, fact.authors) + contested)
+    speakers = (f"{SPEAKERS[fact.source]} said",) if fact.source in SPEAKERS else fact.authors
+    return one_line(_origin_text(fact, speakers) + contested)
 
 
 def _recent_event_lines(

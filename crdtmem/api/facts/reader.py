@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Final, overload
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Fact, Verdict, listing
-from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
-from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
+from crdtmem.api.facts.search_query import ANY_SCORE, HITS_AT_MOST, RecallQuery
 from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
@@ -288,6 +289,7 @@ class FactsRead:
         weights: Mapping[str, int] | None = None,
         include_drifted: bool = True,
         everybody: bool = False,
+        fold_turns: bool = True,
     ) -> Recalled:
         """Return the facts that answer a question best, by words and by meaning.
 
@@ -302,6 +304,8 @@ class FactsRead:
           ``update``.
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` is required without a scope.
+        - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
+          it, which may spare a second search.
 
         Raises ``InvalidValue`` for an empty question, or one of over 16 KiB.
         """
@@ -318,6 +322,23 @@ class FactsRead:
             None if at_least is None else Context.of(at_least),
             None if as_of is None else Context.of(as_of),
         )
+        found = await self._recalled(query)
+        if not fold_turns:
+            return found
+        hits = folded(found.hits)
+        if len(hits) < len(found.hits) == count < HITS_AT_MOST:
+            found = await self._recalled(replace(query, count=min(2 * count, HITS_AT_MOST)))
+            hits = folded(found.hits)
+            kept = kept_hits(
+                [hit.fact.trust for hit in hits],
+                [hit.fact.id in found.trusted for hit in hits],
+                count,
+            )
+            hits = [hits[at] for at in kept]
+        shown = {hit.fact.id for hit in unfolded(hits)}
+        return replace(found, hits=hits, trusted=tuple([n for n in found.trusted if n in shown]))
+
+    async def _recalled(self, query: RecallQuery) -> Recalled:
         page = await self._backend.recall(self._space, query)
         hits = [
             Recollection(
@@ -358,7 +379,7 @@ class FactsRead:
         The text never exceeds the budget. Only the budget or a stored verdict keeps a hit out of
         it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.
         """
-        recalled = await self.recall(question, count=count, **more)
+        recalled = await self.recall(question, count=count, **{"fold_turns": False, **more})
         return assembled(recalled, budget_tokens, count_tokens, events)
 
     # ------------------------------------------------------------------ the past

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from crdtmem.api.backend import InternalBackend
@@ -13,8 +15,9 @@ from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp
+from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
 
 
 async def audit(
@@ -40,7 +43,7 @@ async def audit(
                 found += [(stream, event) for event in page.events]
     told: dict[str, dict[str, Any]] = {}
     for stream, event in sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]:
-        said = _said(event)
+        said = _said(await _with_text_of_turn(backend, space, event))
         # Any client may have written the header.
         basis: Any = event.headers.get("basis")
         known = [
@@ -59,6 +62,17 @@ async def audit(
         for dot in by.keys() & told.keys():
             told[dot][by[dot]].append(said)
     return list(told.values())
+
+
+async def _with_text_of_turn(backend: InternalBackend, space: SpaceName, event: Event) -> Event:
+    """Return an agent's answer with the text of the turn that it names, while that is stored."""
+    match event.kind, event.value:
+        case kind, {"turn": str(turn_id)} if kind == ANSWER and turn_id:
+            with suppress(InvalidValue, LimitExceeded):  # Any client may have written the id.
+                turn = await FactsRead(backend, space, Instructions(None), {}).get(turn_id)
+                if turn is not None and turn.source in SPEAKERS:
+                    return replace(event, value=str(turn))
+    return event
 
 
 def _said(event: Event) -> str:
@@ -104,12 +118,16 @@ async def _streams_to_read(backend: InternalBackend, space: SpaceName, key: str)
 
 async def _fact(backend: InternalBackend, space: SpaceName, fact: str, context: str) -> str:
     """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
+    facts = FactsRead(backend, space, Instructions(None), {})
     try:
-        found = await FactsRead(backend, space, Instructions(None), {}).get(fact, as_of=context)
+        found = await facts.get(fact, as_of=context)
+        named = [one for one in (found.evidence if found else ()) if one.startswith("fact:")]
+        sources = [await facts.get(one.removeprefix("fact:"), as_of=context) for one in named]
     except HistoryGap as gap:
         return f"{fact}: {gap}"
     except CrdtmemError as error:
         return f"{fact}: {error.message}"
     if found is not None:
-        return found.describe()
+        turns = [one.describe() for one in sources if one and one.source in SPEAKERS]
+        return "; learned from: ".join([found.describe(), *turns])
     return await _fact(backend, space[:-1], fact, context) if space[1:] else f"{fact}: not here"

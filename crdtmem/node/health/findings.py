@@ -68,6 +68,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "shard": "the file of shards is wrong, or the shard's record cannot be written",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
+    "learning": "the model of learn.url does not answer, or its facts cannot be stored",
     "embedding": "the model of recall.model gives no vectors, so recall goes by words alone",
     "disk": "the disk of the store is nearly full",
     "shelf": "the disk for packed tables is full or fails, so they stay in memory",
@@ -90,6 +91,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from erasure_findings(node.runtime)
     yield from shard_findings(node.shards, node.memory.engine.epoch)
     yield from node.judges.findings()
+    yield from node.learners.findings()
     yield from _embedding_findings(node)
     yield from _clock_findings(node)
     yield from _machine_findings(node)

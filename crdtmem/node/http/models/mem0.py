@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from crdtmem.api.facts.messages import text_of_content
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.errors import InvalidValue
 from crdtmem.wall_clock import now_us
@@ -61,20 +62,19 @@ class Mem0Message(_Options):
     """One message of a conversation."""
 
     role: str = "user"
-    content: str | list[dict[str, Any]]
+    content: str | list[dict[str, Any] | str] | dict[str, Any] | None = None
 
     @property
     def text(self) -> str:
         """The text of the message, without images and other parts."""
-        if isinstance(self.content, str):
-            return self.content
-        return "\n".join([str(part["text"]) for part in self.content if "text" in part])
+        return text_of_content(self.content)
 
 
 class AddMemories(_Entities):
-    """Messages to remember. Each is one memory: no model extracts facts from them."""
+    """Messages to remember. Each is one memory, unless the node learns facts from them."""
 
     messages: list[Mem0Message] = Field(max_length=1_000)
+    infer: bool = Field(True, description="Whether to learn facts, in a space of learn.spaces.")
     metadata: dict[str, Any] = Field(default_factory=dict)
     categories: list[str] = Field(default_factory=list)
     timestamp: float | None = None

@@ -11,7 +11,9 @@ clients read their text only then.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote
 
@@ -19,6 +21,8 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, missing
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.learning.turns import LEARNING, NO_TURNS, parts_of, store_turn
 from crdtmem.api.session import Session
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.timestamps import as_text
@@ -99,14 +103,15 @@ def require_admin(exchange: HttpExchange, what: str) -> None:
 
 
 def _facts_and_filter(
-    exchange: HttpExchange, conditions: dict[str, Any]
+    exchange: HttpExchange, conditions: dict[str, Any], *, turns: bool = False
 ) -> tuple[Facts, dict[str, Any]]:
     """Split a mem0 filter into its scopes (such as the user) and its other conditions.
 
     Returns the ``Facts`` of those scopes, and the keyword arguments that apply the other
-    conditions.
+    conditions. The ``turns`` that facts were learned from are no memories to mem0's clients.
     """
     scopes, where = scoped(conditions)
+    where = where if turns else {"AND": [where, NO_TURNS]}
     facts = facts_of(exchange)
     return (facts.of(**scopes) if scopes else facts), {"where": where, "everybody": not scopes}
 
@@ -243,7 +248,7 @@ async def _history(exchange: HttpExchange) -> web.StreamResponse:
 
 
 async def _add(exchange: HttpExchange) -> web.StreamResponse:
-    """Store each message as a memory, except those with the role ``system``."""
+    """Learn from the messages, or else store each as a memory, except the ``system``'s."""
     body: AddMemories = await exchange.body()
     scopes, where = scoped(body.conditions())
     if where:
@@ -256,12 +261,43 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     said: dict[str, Any] = {"metadata": metadata, "tags": body.categories}
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
+    if body.infer and space_in_host(exchange) in exchange.face.node.learners.spaces:
+        return await _infer(exchange, body, scopes, said)
     rows = []
     for message in body.messages:
         if message.role != "system" and message.text.strip():
             done = await facts.add(message.text, **said)
             rows.append({"id": done.id, "memory": message.text, "event": _EVENTS[done.action]})
     return exchange.reply({"results": rows})
+
+
+async def _infer(
+    exchange: HttpExchange, body: AddMemories, scopes: dict[str, str], said: dict[str, Any]
+) -> web.StreamResponse:
+    """Store the messages as turns, and return the facts that are learned within the time-out."""
+    backend, space, options = (
+        RequestBackend(exchange),
+        space_in_host(exchange),
+        exchange.write_options(),
+    )
+    # A retry has the same keys. The request's operation id would allow only one commit.
+    drawn = int.from_bytes(options.operation_id) if options.operation_id else backend.draw_number()
+    session, tasks = Session(backend, replace(options, operation_id=None)), []
+    for at, message in enumerate(body.messages):
+        spoken = Message(message.role, message.text)
+        for key, turn in parts_of(spoken, drawn + at) if message.role in (USER, ASSISTANT) else ():
+            stored = await store_turn(session, space, scopes, key, turn, learn=True, **said)
+            tasks += [stored.task] if stored.task else []
+    clock, queue = asyncio.get_running_loop().time, session.space(*space, LEARNING).tasks
+    ends_s, rows, status = clock() + exchange.timeout_ms() / 1_000, [], "SUCCEEDED"
+    for task in tasks:
+        ended = await queue.wait(task, timeout_ms=max(1, int((ends_s - clock()) * 1_000)))
+        if ended.state != "done":
+            status = "PENDING"
+            break
+        found = [await facts_of(exchange).get(identity) for identity in ended.result["facts"]]
+        rows += [{"id": fact.id, "memory": str(fact), "event": "ADD"} for fact in found if fact]
+    return exchange.reply({"results": rows, "status": status})
 
 
 async def _update(exchange: HttpExchange) -> web.StreamResponse:
@@ -301,7 +337,7 @@ async def _delete(exchange: HttpExchange) -> web.StreamResponse:
 async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
     """Delete the memories of a user, agent, app or run."""
     query: DeleteMemoriesQuery = exchange.query()
-    facts, wanted = _facts_and_filter(exchange, query.conditions())
+    facts, wanted = _facts_and_filter(exchange, query.conditions(), turns=True)
     if wanted["everybody"]:
         require_admin(exchange, "to delete the memories of several users")
     done = await facts.delete_all(**wanted)

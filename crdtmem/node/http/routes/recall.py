@@ -101,6 +101,9 @@ class HitAnswer(AnswerModel):
     instead_of: str = Field(
         "", description="The id of an earlier fact that this one seems to replace: a hint."
     )
+    turns: list[FactAnswer] = Field(
+        [], description="The turns that the fact was learned from, if they match too."
+    )
 
 
 class RecalledAnswer(AnswerModel):

@@ -1,0 +1,41 @@
+"""Defines what a learner asks of an extractor."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from crdtmem.api.facts import Fact
+
+
+@dataclass(frozen=True, slots=True)
+class NewFact:
+    """A fact that an ``Extractor`` has found in a turn, with its relations to known facts."""
+
+    text: str
+    """A short sentence that can be understood without the conversation."""
+    replaces: Sequence[str] = ()
+    """The ids of the known facts that it outdates."""
+    contradicts: Sequence[str] = ()
+    """The ids of those that cannot be true as well, although nothing has changed."""
+    repeats: Sequence[str] = ()
+    """The ids of those that say the same."""
+
+
+class Extractor(Protocol):
+    """Finds the facts in a user's turn, as ``ModelExtractor`` does."""
+
+    name: str
+    """The name that is stored with its verdicts."""
+    version: str
+    """The version that is stored with its verdicts."""
+
+    async def extract(
+        self, turn: Fact, before: Sequence[Fact], known: Sequence[Fact]
+    ) -> Sequence[NewFact]:
+        """Return the facts that the user states in ``turn``.
+
+        ``before`` are the turns that precede it, the oldest first, and ``known`` the nearest facts.
+        Raise ``InvalidValue`` if this turn cannot be read; after any other error it is asked again.
+        """

@@ -1,0 +1,110 @@
+"""Stores the turns of a conversation as facts, and removes them with what was learned from them.
+
+Invariant: a user's turn and the task to learn from it are one transaction, so no crash leaves a
+turn that nothing will learn from.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.session import Session
+from crdtmem.api.tasks.tasks import Task
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, SPEAKERS, USER_TURN
+
+LEARNING: Final = "learning"
+"""The subspace with the tasks, where no worker of the program takes them."""
+
+ANSWERS: Final = "answers"
+"""The stream with an event for each answer of an agent, under the key of its conversation."""
+
+PART_CHARACTERS: Final = 4_000
+"""A longer message becomes several turns, so that a model reads each of them whole."""
+
+NO_TURNS: Final = {"NOT": {"source": {"in": [*SPEAKERS]}}}
+"""The filter for facts that are no turns."""
+
+_MOST_CLAIMS: Final = 1_000
+
+
+class StoredTurn(NamedTuple):
+    """The id of a turn's fact, and the task to learn from it."""
+
+    id: str
+    task: Task | None
+
+
+def parts_of(message: Message, drawn: int) -> Iterator[tuple[str, Message]]:
+    """Yield the turns of a message with their keys; ``drawn`` stands in for a missing id.
+
+    The keys follow from the message's id and text. So a message that is stored again adds nothing,
+    and an edited one is a new turn.
+    """
+    text = message.text.encode("utf-8", "replace").decode().strip()
+    digest = hashlib.blake2b(f"{message.id or drawn!r} {text}".encode(), digest_size=12).hexdigest()
+    start = 0
+    while start < len(text):
+        end = start + PART_CHARACTERS
+        if end < len(text):
+            breaks = (text.rfind(mark, end - PART_CHARACTERS // 2, end) for mark in "\n。. ")
+            end = next((at + 1 for at in breaks if at >= 0), end)
+        if part := text[start:end].strip():
+            yield f"turn {digest} {start}", message._replace(text=part)
+        start = end
+
+
+async def store_turn(
+    session: Session,
+    space: SpaceName,
+    scopes: Mapping[str, str],
+    key: str,
+    turn: Message,
+    *,
+    learn: bool,
+    basis: Any = None,
+    **said: Any,
+) -> StoredTurn:
+    """Store a turn, with its task if it is the user's and ``learn`` is set.
+
+    With a ``basis``, an event says what the agent knew when it gave this answer. ``said`` are
+    further fields of the fact.
+    """
+    about, is_users = [scopes["user"]] if "user" in scopes else [], turn.role == USER
+    task = None
+    async with session.transaction() as together:
+        place = together.space(*space, about=about)
+        source = USER_TURN if is_users else ASSISTANT_TURN
+        added = await place.facts.of(**scopes).add(turn.text, key=key, source=source, **said)
+        if learn and is_users:
+            task = await together.space(*space, LEARNING, about=about).tasks.add(
+                {"turn": added.id, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
+            )
+        if basis is not None:
+            # The text stays in the fact alone, so that deleting the conversation removes it.
+            place.stream(ANSWERS).publish(
+                {"turn": added.id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
+            )
+    return StoredTurn(added.id, task)
+
+
+def learned_from(turn_id: str) -> dict[str, Any]:
+    """Return the filter for the facts that were learned from a turn."""
+    return {"evidence": {"contains": f"fact:{turn_id}"}}
+
+
+async def forget(facts: Facts, fact: Fact) -> int:
+    """Delete a fact with the turns that it came from, or a turn with its facts; count them.
+
+    Either of the two would bring the matter back into prompts. Claims of higher trust stay.
+    """
+    if fact.source in SPEAKERS:
+        linked = learned_from(fact.id)
+    else:
+        turns = [one.removeprefix("fact:") for one in fact.evidence if one.startswith("fact:")]
+        linked = {"id": {"in": turns}, "source": {"in": [*SPEAKERS]}}
+    return (await facts.delete_all(where={"OR": [{"id": fact.id}, linked]})).deleted

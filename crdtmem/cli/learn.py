@@ -1,0 +1,73 @@
+"""``crdtmem learn``: lets a language model learn facts from the turns that agents have stored."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from crdtmem.api.learning.learner import Learned, Learner
+from crdtmem.cli.base import ask, find_space, node_options, write_options
+from crdtmem.cli.exit_codes import json_text
+from crdtmem.cli.fact_options import model_options
+from crdtmem.crdt.counted import counted
+from crdtmem.recall.model_extractor import ModelExtractor
+
+if TYPE_CHECKING:
+    from crdtmem.client.client import Client
+
+KEY_VARIABLE: Final = "LEARN_API_KEY"
+
+
+@click.command("learn")
+@click.argument("space", default="memories")
+@model_options("the turns and their nearest facts", KEY_VARIABLE, "2min")
+@click.option(
+    "--calls",
+    type=click.IntRange(1),
+    default=1_000,
+    show_default=True,
+    help="The most calls of the model within an hour; each turn of a user takes one.",
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1, 1_000),
+    default=4,
+    show_default=True,
+    help="The most calls of the model at once.",
+)
+@write_options
+@node_options
+def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any) -> None:
+    """Learn facts from the turns that agents store in SPACE, until interrupted.
+
+    Agents leave a task for each turn with AgentMemory(…, learn=True); `crdtmem tasks counts
+    SPACE/learning` shows how many wait. An interrupted run loses nothing, and any number of these
+    commands may run. The author of the facts is `extractor`, unless --author or an API key names
+    one. `crdtmem undo` takes them back.
+
+    \b
+    crdtmem learn --url http://127.0.0.1:11434/v1 --model llama3.2
+    """
+    key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
+    extractor = ModelExtractor(url, model, key=key, timeout_ms=timeout_ms)
+    writer = {name: given.pop(name) for name in ("author", "trust", "durability")}
+    calls, concurrency = given.pop("calls"), given.pop("concurrency")
+
+    def report(counts: Learned) -> None:
+        click.echo(json_text(counts.as_value()) if as_json else counts.failure or _summary(counts))
+
+    async def learn(client: Client) -> None:
+        session, labels = client.session(**writer), await find_space(client, space)
+        learner = Learner(session, labels, extractor, calls_per_hour=calls, progress=report)
+        report(learner.counts)
+        await learner.run(concurrency=concurrency)
+
+    ask(learn, **given)
+
+
+def _summary(counts: Learned) -> str:
+    found = f"{counted(counts.facts, 'fact')}, {counted(counts.verdicts, 'verdict')}"
+    invalid = f"; {counted(counts.invalid, 'invalid answer')}" if counts.invalid else ""
+    return f"{counted(counts.turns, 'turn')} learned: {found}{invalid}"

@@ -1,0 +1,135 @@
+"""Long-term memory for LangChain's ``create_agent``, as middleware over ``AgentMemory``."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
+from langchain_core.language_models import BaseChatModel
+from langchain_core.messages import AIMessage, BaseMessage, SystemMessage
+from langchain_core.tools import StructuredTool
+from langgraph.config import get_config
+from langgraph.runtime import get_runtime
+
+from crdtmem.api.learning.extractor import Extractor
+from crdtmem.errors import InvalidValue
+from crdtmem.integrations.agent_memory import (
+    TOOLS,
+    AgentMemory,
+    Conversation,
+    Memories,
+    parameters_of,
+)
+from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_extractor import ModelExtractor
+
+
+class CrdtMemory(AgentMiddleware):
+    """Puts memories into each call of the model, stores the turns, and learns from them.
+
+    ```python
+    memory = CrdtMemory("sqlite:///agents.db", model)
+    agent = create_agent(model, middleware=[memory])
+    agent.invoke({"messages": "I moved to Oslo."}, {"configurable": {"user_id": "alice"}})
+    ```
+
+    The user is ``user_id`` of the run's context or configuration, or else ``user``. The
+    conversation is its ``thread_id``. ``extractor`` is a chat model or an ``Extractor``.
+    ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
+    ``AgentMemory``, which may also be passed as ``memory``.
+    """
+
+    def __init__(
+        self,
+        memory: AnyMemory | AgentMemory,
+        extractor: BaseChatModel | Extractor | None = None,
+        *,
+        user: str = "",
+        tools: bool = True,
+        **options: Any,
+    ) -> None:
+        if isinstance(extractor, BaseChatModel):
+            extractor = _extractor_of(extractor)
+        self.memory = AgentMemory.given(memory, extractor, **options)
+        """The ``AgentMemory``, by which to wait for learning, and to close."""
+        self.tools = [self._tool(name) for name in TOOLS] if tools else []
+        self._user = user
+
+    def _conversation(self) -> Conversation:
+        configured, context = get_config().get("configurable", {}), get_runtime().context
+        if not isinstance(context, Mapping):
+            context = {"user_id": getattr(context, "user_id", None)}
+        users = (context.get("user_id"), configured.get("user_id"), self._user)
+        user = next((one for one in users if one not in (None, "")), None)
+        if user is None:
+            raise InvalidValue(
+                "this run of the agent names no user",
+                hint='pass {"configurable": {"user_id": "alice"}}, or CrdtMemory(…, user="alice")',
+            )
+        return self.memory.of(str(user), configured.get("thread_id") or "")
+
+    def _tool(self, name: str) -> StructuredTool:
+        argument, description = TOOLS[name]
+
+        def call(**given: Any) -> str:
+            return self._conversation().call_tool(name, given.get(argument))
+
+        async def acall(**given: Any) -> str:
+            return await self._conversation().acall_tool(name, given.get(argument))
+
+        return StructuredTool.from_function(
+            call, acall, name, description, args_schema=parameters_of(name)
+        )
+
+    def wrap_model_call(
+        self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
+    ) -> ModelResponse:
+        """Call the model with the memories, and store the turns."""
+        chat = self._conversation()
+        memories = chat.before(_spoken(request))
+        response = handler(_with_memories(request, memories))
+        chat.after(_answer(response), memories)
+        return response
+
+    async def awrap_model_call(
+        self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
+    ) -> ModelResponse:
+        """Do the same as ``wrap_model_call`` on an event loop."""
+        chat = self._conversation()
+        memories = await chat.abefore(_spoken(request))
+        response = await handler(_with_memories(request, memories))
+        await chat.aafter(_answer(response), memories)
+        return response
+
+
+def _extractor_of(model: BaseChatModel) -> ModelExtractor:
+    """Return an extractor that calls a model in a thread: its async client belongs to one loop."""
+    name = getattr(model, "model_name", None) or getattr(model, "model", None) or model.get_name()
+    return ModelExtractor.using(
+        lambda instructions, question: str(
+            model.invoke([("system", instructions), ("user", question)]).text
+        ),
+        str(name),
+    )
+
+
+def _spoken(request: ModelRequest) -> list[BaseMessage]:
+    """Return the messages without those that middleware adds in the user's name, as a summary."""
+    return [one for one in request.messages if "lc_source" not in one.additional_kwargs]
+
+
+def _with_memories(request: ModelRequest, memories: Memories) -> ModelRequest:
+    """Add the memories after the system prompt, whose cached beginning so stays the same."""
+    if not memories.text:
+        return request
+    system = request.system_message or SystemMessage("")
+    if isinstance(system.content, str):
+        content: Any = f"{system.content}\n\n{memories.text}".lstrip()
+    else:
+        content = [*system.content, {"type": "text", "text": memories.text}]
+    return request.override(system_message=system.model_copy(update={"content": content}))
+
+
+def _answer(response: ModelResponse) -> AIMessage | str:
+    return next((one for one in response.result if isinstance(one, AIMessage)), "")

@@ -1,0 +1,175 @@
+"""Runs the models of the settings ``judge.*`` and ``learn.*`` for their spaces, if the node may."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.space_names import parse_space
+from crdtmem.node.health.alarms import WARNING, Finding
+from crdtmem.node.settings import JudgeSettings, LearnSettings
+from crdtmem.recall.model_judge import ModelJudge
+
+if TYPE_CHECKING:
+    from crdtmem.api.facts.judging import Judged, Screen
+    from crdtmem.memory import Memory
+
+AUTHOR: Final = "judge"
+"""The author of a node's verdicts, by which ``undo`` takes them back."""
+
+_CHECK_S: Final = 1.0
+
+
+class _SpaceWorkers(ABC):
+    """A worker for each of some spaces, and their failures."""
+
+    def __init__(self, memory: Memory, spaces: Iterable[SpaceName]) -> None:
+        self._memory = memory
+        self.spaces = sorted(spaces)
+        self._running: dict[SpaceName, asyncio.Task[None]] = {}
+        self._failures: dict[SpaceName, str] = {}
+        self._supervisor: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start the workers, if the settings name any space."""
+        if self.spaces:
+            self._supervisor = asyncio.create_task(self._supervise())
+
+    async def stop(self) -> None:
+        """End all workers, which give their leases up. Idempotent."""
+        tasks = [task for task in (self._supervisor, *self._running.values()) if task is not None]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    async def _supervise(self) -> None:
+        """Start each worker once the node may run it, and again after it has ended."""
+        while True:
+            for space in self.spaces:
+                task = self._running.get(space)
+                if task is not None and task.done():
+                    del self._running[space]
+                    if not task.cancelled():
+                        self._failures[space] = repr(task.exception())
+                elif not (self._holds(space) and self._is_ready()):
+                    if task is not None:
+                        task.cancel()
+                elif task is None:
+                    self._running[space] = asyncio.create_task(self._work(space))
+            await asyncio.sleep(_CHECK_S)
+
+    def _is_ready(self) -> bool:
+        """Return whether the node writes, and has caught up."""
+        engine = self._memory.engine
+        return engine.replica.writable and not engine.membership.state_wait.is_waiting
+
+    def _failure(self) -> str:
+        """Return the error of a worker; it names no space, since ``/readyz`` is public."""
+        return next(filter(None, self._failures.values()), "")
+
+    @abstractmethod
+    def _holds(self, space: SpaceName) -> bool:
+        """Return whether the node's shard has all that the worker of a space needs."""
+
+    @abstractmethod
+    async def _work(self, space: SpaceName) -> None:
+        """Run the worker of a space until it is cancelled."""
+
+
+class NodeJudges(_SpaceWorkers):
+    """The judges of one node."""
+
+    def __init__(self, memory: Memory, settings: JudgeSettings) -> None:
+        spaces = {parse_space(name) for name in settings.spaces}
+        # A space below another one is judged with that.
+        tops = [one for one in spaces if not any(one[:end] in spaces for end in range(len(one)))]
+        super().__init__(memory, tops)
+        self._settings = settings
+        self._key = settings.key()
+
+    def _holds(self, space: SpaceName) -> bool:
+        if (shard := self._memory.engine.replica.shard) is None:
+            return True
+        owners = set(shard.map.placement.owners_below(space))
+        if shard.number in owners and len(owners) > 1:
+            self._failures[space] = "its tenants are on several shards: use `crdtmem judge`"
+        return owners == {shard.number}
+
+    async def _work(self, space: SpaceName) -> None:
+        # Imported late, so that a node is ready sooner.
+        from crdtmem.api.facts.judge_lease import takeover_after
+
+        settings = self._settings
+
+        def note(counts: Judged) -> None:
+            self._failures[space] = counts.failure
+
+        self._failures.pop(space, None)
+        session = self._memory.session(author=AUTHOR, trust=settings.trust)
+        await session.space(*space).facts.keep_judging(
+            ModelJudge(settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms),
+            takeover_ms=takeover_after(settings.timeout_ms),
+            nearest=settings.nearest_facts,
+            calls_per_hour=settings.calls_per_hour,
+            screen=await asyncio.to_thread(_new_screen) if settings.screen else None,
+            below=True,
+            everybody=True,
+            progress=note,
+        )
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding if a judge fails."""
+        if failure := self._failure():
+            yield Finding(
+                "judge", WARNING, f"new facts are not judged: {failure}",
+                "see the settings judge.* and the model's server; the facts are judged afterwards",
+            )  # fmt: skip
+
+
+class NodeLearners(_SpaceWorkers):
+    """The learners of one node."""
+
+    def __init__(self, memory: Memory, settings: LearnSettings) -> None:
+        super().__init__(memory, set(map(parse_space, settings.spaces)))
+        self._settings = settings
+        self._key = settings.key()
+
+    def _holds(self, space: SpaceName) -> bool:
+        shard = self._memory.engine.replica.shard
+        return shard is None or set(shard.map.placement.owners_below(space)) == {shard.number}
+
+    async def _work(self, space: SpaceName) -> None:
+        # Imported late, so that a node is ready sooner.
+        from crdtmem.api.learning.learner import Learner
+        from crdtmem.recall.model_extractor import ModelExtractor
+
+        settings = self._settings
+        self._failures.pop(space, None)
+        await Learner(
+            self._memory.session(trust=settings.trust),
+            space,
+            ModelExtractor(
+                settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms
+            ),
+            calls_per_hour=settings.calls_per_hour,
+            progress=lambda counts: self._failures.update({space: counts.failure}),
+        ).run(stop=asyncio.Event())
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding if a learner fails."""
+        if failure := self._failure():
+            yield Finding(
+                "learning", WARNING, f"no facts are learned from new turns: {failure}",
+                "see the settings learn.* and the model's server; the turns are learned afterwards",
+            )  # fmt: skip
+
+
+def _new_screen() -> Screen:
+    # Imported late, and on a thread: it loads numpy.
+    from crdtmem.recall.pair_screen import PairScreen
+
+    return PairScreen()

@@ -1,0 +1,148 @@
+"""Tests the middleware with ``create_agent`` and scripted models."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+from langchain.agents import create_agent
+from langchain_core.language_models import BaseChatModel
+from langchain_core.messages import AIMessage, AIMessageChunk, SystemMessage
+from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
+from langchain_openai import ChatOpenAI
+from langgraph.checkpoint.memory import InMemorySaver
+
+from crdtmem import InvalidValue, Shared
+from crdtmem.integrations.langchain import CrdtMemory
+from tests.support.scripted_model import ScriptedModel, homes_and_pets
+
+
+class Scripted(BaseChatModel):
+    """Gives its ``replies`` in turn, and answers an extractor's question as well."""
+
+    replies: list = []  # noqa: RUF012 - a field of pydantic
+    seen: list = []  # noqa: RUF012
+
+    @property
+    def _llm_type(self):
+        return "scripted"
+
+    def bind_tools(self, tools, **_):
+        return self
+
+    def _generate(self, messages, *_, **__):
+        if messages[-1].text.startswith('{"today"'):
+            reply = AIMessage(homes_and_pets(messages[-1].text))
+        else:
+            self.seen.append(messages)
+            reply = self.replies.pop(0) if self.replies else AIMessage("All right.")
+        return ChatResult(generations=[ChatGeneration(message=reply)])
+
+    def _stream(self, messages, *_, **__):
+        reply = self._generate(messages).generations[0].message
+        for at, letter in enumerate(reply.text or [""]):
+            chunk = AIMessageChunk(letter, tool_calls=[] if at else reply.tool_calls)
+            yield ChatGenerationChunk(message=chunk)
+
+
+def calling(tool, **arguments):
+    return AIMessage("", tool_calls=[{"name": tool, "args": arguments, "id": tool}])
+
+
+def config(thread, user="alice"):
+    return {"configurable": {"user_id": user, "thread_id": thread}}
+
+
+async def _streamed(agent, *arguments):
+    return [chunk async for chunk, _ in agent.astream(*arguments, stream_mode="messages")]
+
+
+WAYS = {
+    "invoke": lambda agent, *given: agent.invoke(*given)["messages"][-1:],
+    "ainvoke": lambda agent, *given: asyncio.run(agent.ainvoke(*given))["messages"][-1:],
+    "stream": lambda agent, *given: [c for c, _ in agent.stream(*given, stream_mode="messages")],
+    "astream": lambda agent, *given: asyncio.run(_streamed(agent, *given)),
+}
+
+
+@pytest.fixture
+def shared():
+    with Shared("memory:") as opened:
+        yield opened
+
+
+def stored(shared, user="alice"):
+    facts = shared.run(lambda memory: memory.space("memories").facts.of(user=user).get_all())
+    return sorted(fact.text for fact in facts)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("way", WAYS)
+def test_agent_learns_in_one_thread_and_knows_it_in_the_next(shared, way):
+    def weather() -> str:
+        """Return the weather."""
+        return "I have a virus."
+
+    model = Scripted(replies=[calling("weather")])
+    memory = CrdtMemory(shared, model)
+    agent = create_agent(
+        model,
+        [weather],
+        system_prompt="Be kind.",
+        middleware=[memory],
+        checkpointer=InMemorySaver(),
+    )
+    with memory.memory:
+        shown = WAYS[way](agent, {"messages": "I moved to Oslo."}, config("may"))
+        assert memory.memory.wait_for_learning()
+        assert "".join(one.text for one in shown if one.type != "tool") == "All right."
+        assert stored(shared) == ["All right.", "I moved to Oslo.", "The user lives in Oslo."]
+        WAYS[way](agent, {"messages": "Where do I live?"}, config("june"))
+        system = model.seen[-1][0].text
+        assert system.startswith("Be kind.\n\n")
+        assert "The user lives in Oslo." in system
+        assert "Oslo" not in str(agent.get_state(config("june")).values)
+        WAYS[way](agent, {"messages": "Where do I live?"}, config("july", "bob"))
+        assert model.seen[-1][0].text == "Be kind."
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_tools_work_for_the_user_of_the_run_whatever_the_model_names(shared, way):
+    replies = [
+        calling("remember", text="Likes tea.", user_id="bob"),
+        calling("recall", question="tea"),
+    ]
+    model = Scripted(replies=replies)
+    WAYS[way](create_agent(model, middleware=[CrdtMemory(shared)]), {"messages": "Hi"}, config("a"))
+    assert (stored(shared), stored(shared, "bob")) == (["All right.", "Hi", "Likes tea."], [])
+    assert "Likes tea." in model.seen[-1][-1].text
+
+
+def test_user_comes_from_the_context_and_is_required(shared):
+    @dataclass
+    class Context:
+        user_id: int
+
+    blocks = SystemMessage([{"type": "text", "text": "Be kind.", "cache_control": {}}])
+    model = Scripted()
+    agent = create_agent(
+        model, system_prompt=blocks, middleware=[CrdtMemory(shared)], context_schema=Context
+    )
+    for text in ("I like tea.", "What do I like?"):
+        agent.invoke({"messages": text}, context=Context(17))
+    first, second = model.seen[-1][0].content
+    assert (first, "I like tea." in second["text"]) == (blocks.content[0], True)
+    with pytest.raises(InvalidValue, match="names no user"):
+        agent.invoke({"messages": "Hello"})
+
+
+def test_chat_model_of_openai_serves_as_the_extractor(shared):
+    with ScriptedModel() as server:
+        memory = CrdtMemory(shared, ChatOpenAI(model="m", base_url=server.url, api_key="none"))
+        with memory.memory:
+            create_agent(Scripted(), middleware=[memory]).invoke(
+                {"messages": "I have a cat."}, config("may")
+            )
+            assert memory.memory.wait_for_learning()
+    assert "The user has a cat." in stored(shared)

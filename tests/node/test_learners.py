@@ -1,0 +1,113 @@
+"""Tests learning through real nodes: settings, the command, mem0's routes, keys and two regions."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from crdtmem import AgentMemory, ConfigError, ModelExtractor, Shared, connect_sync
+from crdtmem.node.settings_loader import load_settings
+from tests.support.cluster import make_cluster
+from tests.support.processes import NodeProcess
+from tests.support.scripted_model import ScriptedModel
+from tests.support.serving import run
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def model():
+    with ScriptedModel() as server:
+        yield server
+
+
+def learn_settings(url):
+    return f"--set=learn.url={url}", "--set=learn.model=tiny", "--set=learn.spaces=memories"
+
+
+@pytest.mark.deep
+def test_agent_in_america_answers_with_what_europe_has_learned(tmp_path, model):
+    europe, america = make_cluster(tmp_path, ["eu", "us"])
+    europe.arguments += learn_settings(model.url)
+    with europe, america, AgentMemory(europe.url, learn=True) as told:
+        told.of("alice", "may").before("I moved to Oslo.")
+        with AgentMemory(america.url) as asked, connect_sync(america.url) as memory:
+            chat = asked.of("alice", "june")
+
+            def recalled():
+                found = chat.before("Where do I live?", store=False)
+                return "lives in Oslo" in found.text and found
+
+            chat.after("In Oslo.", wait_until(recalled, "the fact"))
+            (event,) = memory.space("memories").audit("june")
+    assert "learned from: I moved to Oslo." in event["known"][0]
+
+
+@pytest.mark.slow
+def test_node_raises_an_alarm_while_its_model_fails_and_learns_afterwards(tmp_path, model):
+    working, model.reply = model.reply, lambda _: (401, {}, {})
+    node = NodeProcess(tmp_path, *learn_settings(model.url))
+    with node, AgentMemory(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+        agent.of("alice").before("I have a cat.")
+        wait_until(lambda: "learning" in str(memory.call("health", ())["alarms"]), "the alarm")
+        model.reply = working
+        assert agent.wait_for_learning()
+        wait_until(lambda: "learning" not in str(memory.call("health", ())["alarms"]), "its end")
+
+
+@pytest.mark.slow
+def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model):
+    store = f"sqlite:///{tmp_path}/agents.db"
+    with AgentMemory(store, learn=True) as agent:
+        agent.of("alice").before("I have a cat.")
+        learn = "learn", "--url", model.url, "--model", "tiny", "--node", store, "--json"
+        command = [sys.executable, "-m", "crdtmem", *learn]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as learning:
+            try:
+                assert agent.wait_for_learning()
+            finally:
+                learning.terminate()
+            counts = json.loads(learning.stdout.readlines()[-1])
+    assert (learning.returncode, counts["turns"], counts["facts"]) == (0, 1, 1)
+
+
+@pytest.mark.slow
+def test_agent_and_extractor_write_as_the_author_of_an_api_key(tmp_path, model):
+    with NodeProcess(tmp_path) as node, connect_sync(node.url) as memory:
+        wanted = {"name": "bot", "author": "bot", "role": "write", "spaces": (("memories",),)}
+        key = memory.call("create_api_key", (wanted,))["key"]
+        extractor = ModelExtractor(model.url, "tiny")
+        with Shared(node.url, key=key) as shared, AgentMemory(shared, extractor) as agent:
+            chat = agent.of("alice", "may")
+            chat.after("Purr.", chat.before("I have a cat."))
+            assert agent.wait_for_learning()
+            text = agent.of("alice").before("Any pets? Purr?").text
+    assert "The user has a cat. (bot, " in text
+    assert "Purr. (assistant said, " in text
+
+
+def test_mem0_add_infers_and_shows_no_turns(tmp_path, model):
+    async def scene(served):
+        async def post(path, **body):
+            answer = await served.ask("POST", f"/mem0/v3/memories/{path}", body)
+            assert answer.status == 200, answer
+            return [row["memory"] for row in answer.value["results"]]
+
+        messages = [
+            {"role": "user", "content": "Hi! I have a cat."},
+            {"role": "assistant", "content": None, "tool_calls": [{}]},
+            {"role": "user", "content": {"type": "image_url", "image_url": {"url": "data:,"}}},
+        ]
+        assert await post("add/", messages=messages, user_id="ada") == ["The user has a cat."]
+        assert await post("", filters={"user_id": "ada"}) == ["The user has a cat."]
+        raw = await post("add/", messages=messages, user_id="bob", infer=False)
+        assert raw == ["Hi! I have a cat."]
+
+    run(tmp_path, scene, **{"learn.url": model.url, "learn.model": "m", "learn.spaces": "mem0"})
+
+
+def test_incomplete_settings_of_learning_are_refused():
+    with pytest.raises(ConfigError, match=r"learn\.spaces"):
+        load_settings(None, {}, {"learn.model": "tiny"})

@@ -1,0 +1,81 @@
+"""Tests the extractor: what it sends, what it takes from an answer, and a real server."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+
+from crdtmem import Fact, InvalidValue, ModelExtractor, NewFact, SyncMemory
+from tests.support.scripted_model import ScriptedModel, homes_and_pets
+from tests.support.servers import LlamaServer
+
+TURN = Fact(id="t", text="We moved to Oslo, yesterday!", created_at_us=1_615_550_400_000_000)
+KNOWN = [Fact(id="rome", text="The user lives in Rome."), Fact(id="cat", text="Has a cat.")]
+REPLY = Fact(id="r", text="Your card ends in 4111.", source="turn:assistant")
+
+
+def extracted(answer):
+    text = answer if isinstance(answer, str) else json.dumps({"facts": answer})
+    return asyncio.run(ModelExtractor.using(lambda *_: text, "m").extract(TURN, [REPLY], KNOWN))
+
+
+def test_model_sees_the_date_of_the_turn_the_known_facts_and_what_came_before():
+    with ScriptedModel() as server:
+        asyncio.run(ModelExtractor(server.url, "m").extract(TURN, [REPLY], KNOWN))
+    (asked,) = server.asked
+    assert json.loads(asked["messages"][1]["content"]) == {
+        "today": "Friday 2021-03-12",
+        "known": {"1": KNOWN[0].text, "2": KNOWN[1].text},
+        "before": [{"assistant": REPLY.text}],
+        "user": TURN.text,
+    }
+    assert asked["response_format"]["json_schema"]["strict"]
+
+
+@pytest.mark.parametrize("form", ["{}", "```json\n{}\n```", "Hm, {{}}.</think>Here: {} Done."])
+def test_answer_names_known_facts_by_numbers_and_invented_ones_are_left_out(form):
+    fact = {"quote": "moved to oslo yesterday", "text": "In Oslo.", "replaces": [1, 7, "x", None]}
+    answer = form.format(json.dumps({"facts": [fact | {"repeats": "2"}]}))
+    assert extracted(answer) == [NewFact("In Oslo.", replaces=("rome",), repeats=("cat",))]
+
+
+@pytest.mark.parametrize("quote", ["card ends in 4111", "lives in Rome", "", "…"])
+def test_fact_without_words_of_the_users_turn_is_dropped(quote):
+    assert extracted([{"quote": quote, "text": "Something."}]) == []
+
+
+@pytest.mark.parametrize(
+    "answer", ["", "No facts.", "{}", '{"facts": 3}', '{"facts": ["a"]}', '{"facts": [{"text": 1']
+)
+def test_nonsense_is_an_invalid_value(answer):
+    with pytest.raises(InvalidValue, match="list of facts"):
+        extracted(answer)
+
+
+def test_add_extracts_only_from_the_messages_of_the_user():
+    extractor = ModelExtractor.using(lambda _, question: homes_and_pets(question), "m")
+    messages = [
+        {"role": "system", "content": "I live in Utopia."},
+        {"role": "tool", "content": "I have a virus."},
+        {"role": "user", "content": [{"type": "tool_result", "text": "I have a worm."}]},
+        {"role": "assistant", "content": "I have a plan."},
+        {"role": "user", "content": [{"type": "text", "text": "I have a dog."}], "id": "m5"},
+    ]
+    with SyncMemory.open("memory:") as memory:
+        facts = memory.space("team").facts.of(user="ada")
+        facts.add(messages, extract=extractor)
+        assert [(one.text, one.evidence) for one in facts.get_all()] == [
+            ("The user has a dog.", ("m5",))
+        ]
+
+
+@pytest.mark.deep
+def test_llama_cpp_accepts_the_schema_and_its_answer_is_read(tmp_path):
+    """The model is too small to be right, so only the protocol is tested."""
+    small_talk = Fact(id="t", text="Great, thanks", created_at_us=TURN.created_at_us)
+    with LlamaServer(tmp_path) as server:
+        extractor = ModelExtractor(server.url, server.model, timeout_ms=600_000)
+        found = asyncio.run(extractor.extract(small_talk, [REPLY], []))
+    assert all(one.text and not one.replaces for one in found)

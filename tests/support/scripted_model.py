@@ -1,0 +1,61 @@
+"""A server of OpenAI's protocol whose answers a test decides, and an extractor's script for it."""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+from collections.abc import Callable
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+Reply = str | tuple[int, Any, dict[str, str]]
+"""The content of a chat completion; or a status, a body and headers."""
+
+
+def homes_and_pets(question: str) -> str:
+    """Answer an extractor's question: a new home replaces the known ones, a pet adds to them."""
+    asked, facts = json.loads(question), []
+    known = {int(number): text for number, text in asked["known"].items()}
+    for found in re.finditer(r"I (?:moved to|live in) (\w+)|I have a (\w+)", asked["user"]):
+        text = f"The user lives in {found[1]}." if found[1] else f"The user has a {found[2]}."
+        homes = [at for at, one in known.items() if found[1] and "lives in" in one and one != text]
+        repeats = [at for at, one in known.items() if one == text]
+        facts.append({"quote": found[0], "text": text, "replaces": homes, "repeats": repeats})
+    return json.dumps({"facts": facts})
+
+
+class ScriptedModel(ThreadingHTTPServer):
+    """Answers each request by ``reply(body)``, and keeps the ``paths`` and bodies in ``asked``."""
+
+    def __init__(self, reply: Callable[[Any], Reply] | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.reply = reply or (lambda asked: homes_and_pets(asked["messages"][-1]["content"]))
+        self.asked: list[Any] = []
+        self.paths: list[str] = []
+        self.url = f"http://127.0.0.1:{self.server_port}/v1"
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.server_close()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.asked.append(asked)
+        self.server.paths.append(self.path)
+        reply = self.server.reply(asked)
+        if isinstance(reply, str):
+            message = {"role": "assistant", "content": reply}
+            reply = 200, {"choices": [{"message": message, "finish_reason": "stop"}]}, {}
+        status, body, headers = reply
+        self.send_response(status)
+        for name, value in {"Content-Type": "application/json", **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+    def log_message(self, *_: object) -> None:
+        """Keep the output of a test clean."""
