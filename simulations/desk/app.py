@@ -29,6 +29,7 @@ from crdtmem import (
 T = TypeVar("T")
 
 SPACE: Final = "desk"
+CHATS: Final = "chats"
 REMEMBERED_S: Final = 600
 KEPT_EVENTS: Final = 500
 COST: Final = 10

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from crdtmem import Assembled
 from simulations.desk.app import REMEMBERED_S
+from simulations.desk.chats import learning
 from simulations.desk.event_checks import (
     audit,
     billed_once,
@@ -279,7 +280,7 @@ def health(ledger: Ledger, held: NodeContents) -> Findings:
 
 NODE_CHECKS: Final[Sequence[Callable[[Ledger, NodeContents], Findings]]] = (
     tickets, scheduled, facts, per_user, packing, events, billing, rejections, rows, counter,
-    budget, erasures, undone, verdicts, health,
+    budget, erasures, undone, verdicts, learning, health,
 )  # fmt: skip
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from crdtmem import Assembled, Context, Event, Fact, Task
 from crdtmem.cli.demo.cluster import until
 from crdtmem.errors import NotCovered
-from simulations.desk.app import SPACE, TOPICS, Desk
+from simulations.desk.app import CHATS, SPACE, TOPICS, Desk
 from simulations.desk.ledger import ErasedCustomer, Ledger
 from simulations.desk.regions import ALLOWANCE_BYTES
 
@@ -35,6 +35,8 @@ class NodeContents:
     """The user and the text of each fact."""
     judged: list[Fact] = field(default_factory=list)
     """The same facts, with their verdicts."""
+    chats: list[Fact] = field(default_factory=list)
+    """The turns of callers and agents, and the facts that were learned from them."""
     unmoved: int = 0
     """The number of facts that are not in the spaces of their users."""
     packing: dict[str, int] = field(default_factory=dict)
@@ -65,6 +67,7 @@ async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
     held.judged = await all_facts(desk)
     held.facts = {(one.user, str(one)) for one in held.judged}
     held.read_s = desk.memory.now_us() / 1e6
+    held.chats = [one async for one in desk.memory.space(CHATS).facts.every(everybody=True)]
     held.unmoved = (await desk.memory.move_facts(SPACE, dry_run=True)).moved
     held.events, held.rejected = await all_events(desk), await all_events(desk, "calls.rejected")
     held.billed = await desk.space.counter("billed").get()

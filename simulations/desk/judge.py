@@ -18,6 +18,7 @@ from aiohttp import web
 
 from crdtmem import Fact
 from simulations.desk.app import SPACE, TOPICS
+from simulations.desk.chats import extracted
 from simulations.desk.findings import Findings, finding_for
 from simulations.desk.holdings import NodeContents
 from simulations.desk.ledger import Ledger
@@ -43,7 +44,7 @@ class RuleModel:
         self._socket.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{self._socket.getsockname()[1]}/v1"
         self.settings = {"url": url, "model": "rule", "spaces": SPACE, "calls_per_hour": 1_000_000}
-        """The section ``judge`` of a node's settings."""
+        """The section ``judge`` of a node's settings; with other ``spaces`` also ``learn``."""
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -61,6 +62,8 @@ class RuleModel:
         if self._requests % _FAILS_EVERY == 0:
             return web.Response(status=503)
         pair = json.loads((await request.json())["messages"][-1]["content"])
+        if "user" in pair:
+            return web.json_response({"choices": [{"message": {"content": extracted(pair)}}]})
         self._ledger.judged[frozenset(pair.values())].append(time.time())
         earlier, later = topic_of(pair["earlier"]), topic_of(pair["later"])
         relation = "replaces" if earlier and earlier == later else "compatible"

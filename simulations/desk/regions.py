@@ -24,7 +24,7 @@ from crdtmem.cli.demo.cluster import REGIONS, Cluster, advertised_address, child
 from crdtmem.crdt.codec import unpack
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.peers.keyring import create_ring
-from simulations.desk.app import SPACE
+from simulations.desk.app import CHATS, SPACE
 from simulations.errors import MachineFailed
 
 PATIENCE_S: Final = 120.0
@@ -132,6 +132,7 @@ class Regions(Cluster):
         return given | {
             "http": http,
             "judge": self.judge,
+            "learn": self.judge and {**self.judge, "spaces": CHATS},
             "probes": {"listen": "127.0.0.1:0"},
             "memory": {"unpacked_bytes": ALLOWANCE_BYTES},
             "log_format": "json",
@@ -146,7 +147,7 @@ class Regions(Cluster):
     async def create_key(self, name: str, role: str, at: str) -> str:
         """Return a new API key, made in the region ``at``; only an admin's covers all spaces."""
         wanted = {"name": name, "author": name, "role": role}
-        spaces = () if role == "admin" else ((SPACE,),)
+        spaces = () if role == "admin" else ((SPACE,), (CHATS,))
         made = await self.nodes[at].client.call("create_api_key", (wanted | {"spaces": spaces},))
         return str(made["key"])
 

@@ -31,7 +31,7 @@ from simulations.desk.accidents import (
     stop_worker,
     undo,
 )
-from simulations.desk.app import BILLING, KEPT_EVENTS, user_of
+from simulations.desk.app import BILLING, CHATS, KEPT_EVENTS, user_of
 from simulations.desk.checks import judge
 from simulations.desk.findings import explanation
 from simulations.desk.holdings import (
@@ -71,7 +71,8 @@ _AFTERMATH_S: Final = 2.0
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
-    "events_billed", "events_rejected", "facts_moved", "facts_replaced", "pages",
+    "events_billed", "events_rejected", "facts_moved", "facts_replaced", "facts_learned",
+    "pages",
 )  # fmt: skip
 """The counts that must not be 0 at the end of a run."""
 
@@ -80,6 +81,7 @@ _FACTS_PER_MISS: Final = 4
 
 _WRITES: Final = (
     "ticket", "schedule", "handle", "fact", "spend", "event", "count", "remove", "commit", "bill",
+    "turn", "reply",
 )  # fmt: skip
 
 
@@ -318,6 +320,7 @@ class DeskRun:
         await self._attempt("answering the last tickets", self._answer_all())
         await self._staff.stop()
         await self._attempt("the last verdicts", self._await_judge())
+        await self._attempt("learning the last turns", self._await_learners())
         await self._attempt("the last audit", self._audit_all())
         if self._kafka is not None:
             await self._attempt("the last audit by Kafka", self._kafka.finish(self._watched))
@@ -363,6 +366,16 @@ class DeskRun:
                 return all(map(covers, dots)) and lease == await desk.space.get(LEASE_KEY)
 
             await until(has_all, "end of the judge's work", timeout_s=2 * PATIENCE_S)
+
+    async def _await_learners(self) -> None:
+        async with self._staff.desk("admin", [self._watched], 60_000) as desk:
+
+            async def are_done() -> bool:
+                await asyncio.sleep(1)
+                counts = await desk.memory.space(CHATS, "learning").tasks.counts()
+                return not (counts.waiting or counts.claimed)
+
+            await until(are_done, "end of the learners' work", timeout_s=PATIENCE_S)
 
     async def _audit_all(self) -> None:
         for region in REGIONS:
@@ -435,6 +448,7 @@ class DeskRun:
             "pages": len(ledger.acknowledged("page")),
             "recalls": len(recalls),
             "recalls_with_instead_of": sum(any(old for _, old in hits) for hits in recalls),
+            "facts_learned": sum(fact.source is None for fact in last.chats),
             "pairs_judged": len(ledger.judged),
             "pairs_judged_again": sum(len(times_s) > 1 for times_s in ledger.judged.values()),
             "facts_replaced": sum(bool(fact.replaced_by) for fact in last.judged),

@@ -19,6 +19,7 @@ from typing import Any, Final
 from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
+from simulations.desk.chats import chat
 from simulations.desk.console import PAGES, open_page
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
@@ -60,6 +61,7 @@ class Staff:
         self._regions, self._ledger, self._rate = regions, ledger, rate
         self._chance = Random(seed)
         self._numbers = count(1_000)
+        self._chats = count()
         self._keys: dict[str, str] = {}
         self._jobs: list[asyncio.Task[Any]] = []
         self._trackers: dict[Client, Tracker] = {}
@@ -111,6 +113,7 @@ class Staff:
         for at, region in enumerate(REGIONS):
             jobs[f"mailroom-{region}"] = self._receive, [[region]]
             in_turn = REGIONS[at:] + REGIONS[:at]
+            jobs[f"chat-{region}"] = self._chat, [in_turn]
             jobs[f"billing-{at}"] = Desk.bill, [[one] for one in in_turn]
             for number in range(_AGENTS):
                 jobs[f"agent-{region}-{number}"] = Desk.work, [[region] if number else in_turn]
@@ -167,6 +170,11 @@ class Staff:
             if number % 10 == 0:
                 await desk.ask_for_report()
         await asyncio.sleep(next_s - time.monotonic())
+
+    async def _chat(self, desk: Desk, _: Shift) -> None:
+        if self.takes_mail:
+            await chat(desk, next(self._chats))
+        await asyncio.sleep(_ROUND_S)
 
     async def _look(self, desk: Desk, _: Shift) -> None:
         user = user_of(self._chance.choice(self.customers))

@@ -16,6 +16,7 @@ from tests.product_model.product import Product, Record
 from tests.product_model.rules import (  # noqa: F401 - they import the rest
     console,
     keeping,
+    learning,
     links,
     scheduling,
     sessions,
