@@ -268,6 +268,10 @@ class Desk:
         before_us = (time.time() - _LINGER_S) * 1e6
         old = [one for one in await self.finished() if max(one.until_us, one.due_us) < before_us]
         await self._change("remove", self.tasks.remove, old)
+        learning = self.session.space(CHATS, "learning").tasks
+        await self._change(
+            "clear", learning.remove, await self.track("list", learning.list("done"))
+        )
 
     async def _change(
         self, step: str, change: Callable[[Task], Awaitable[None]], tasks: list[Task]

@@ -53,7 +53,7 @@ REFUSALS: Final[Mapping[str, frozenset[str]]] = {
     "undo": frozenset({"history_gap"}),
     "handle": frozenset({"NoAnswer"}),
     "commit offsets": frozenset({"CommitFailedError"}),
-    **dict.fromkeys(("cancel", "remove", "fail", "bill"), frozenset({"condition_failed"})),
+    **dict.fromkeys(("cancel", "remove", "clear", "fail", "bill"), frozenset({"condition_failed"})),
 }
 """For each step, the errors that are a correct answer at any time; checks judge how often."""
 

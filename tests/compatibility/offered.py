@@ -39,6 +39,7 @@ DOCUMENTED = {
     "crdtmem.integrations.bridge.postgres": "vector_of",
     "crdtmem.integrations.claude": "CrdtEvents CrdtSessionStore",
     "crdtmem.integrations.folder.conformance": "CHECKS",
+    "crdtmem.integrations.langchain": "CrdtMemory",
     "crdtmem.integrations.langgraph": "CrdtSaver CrdtStore",
     "crdtmem.integrations.langgraph.conformance": "CHECKS",
     "crdtmem.integrations.langgraph.events": "CrdtEvents",
@@ -67,12 +68,20 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+AgentMemory Conversation Extractor Memories ModelExtractor NewFact
+AgentMemory: __aenter__ __enter__ await_learning close of wait_for_learning
 Assembled: degraded events left_out quoted
+Conversation: aafter abefore acall_tool after astore before call_tool store tools
 EventsRead Summary: events
+Extractor ModelExtractor: extract name version
 LeftOut
 LeftOut: as_value id other_id reason text
+Memories: prompt text
+ModelExtractor: __call__ using
+NewFact: contradicts repeats replaces text
 Policy: task_handover
 Recalled: degraded filtered trusted
+Recollection: turns
 Stream SyncStream: subscribe
 Task: holder
 simulations.stage.Stage: allow_large_values is_acknowledged write_noise
@@ -87,6 +96,7 @@ Call Events Feed Options Transaction VersionVector
 Memory: count_among durable engine export_about is_long listen mentions_among move_reporting
 Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slices select_among
 Memory: stop_listening submit subscribe unsubscribe written
+AgentMemory: given
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised
 Observed: text_in_slices text_of

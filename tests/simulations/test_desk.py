@@ -196,6 +196,8 @@ def swap_copies(run: Run, *more: tuple[str, str]) -> None:
     run.verify([], found)
 
 
+TURN = Fact(id="turn", text="I moved to town 7.", user=USER, source="turn:user")
+LEARNED = Fact(id="fact", text="The user lives in town 7.", user=USER, evidence=("fact:turn",))
 BUDGETS = "My budget is now 1,001 euros.", "My budget is now 1,002 euros."
 
 
@@ -286,6 +288,12 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("verdicts", "no verdict", lambda run: run.hold(judged=[told(text) for text in BUDGETS])),
     ("verdicts", "has not given", lambda run: run.hold(judged=[
         told(BUDGETS[0], Verdict(relation="replaces", fact_id="f2", claim=told("tea")))])),
+    ("learning", "lost", lambda run: run.add("turn", text=TURN.text)),
+    ("learning", "not learned", lambda run: run.hold(chats=[TURN])),
+    ("learning", "doubled", lambda run: run.hold(chats=[TURN, LEARNED, LEARNED])),
+    ("learning", "no turn", lambda run: run.hold(chats=[LEARNED])),
+    ("learning", "deleted turns",
+     lambda run: (run.hold(chats=[TURN, LEARNED]), run.add("delete chat", text=TURN.text))),
     ("per_user", "2 facts", lambda run: run.hold(unmoved=2)),
     ("packing", "no table", lambda run: run.held.packing.update(packed_tables=0)),
     ("packing", "no table", lambda run: run.held.packing.update(shelf_bytes=0)),

@@ -396,7 +396,12 @@ def _list_tasks(door, parts, state=None):
 
 @COMMANDS.of("mentions")
 def _subject(door, parts, *, about):
-    return in_json(door.run("subject", about)["entries"])
+    # The command also lists what names the person's data as its evidence, as ``derived`` does.
+    entries = [
+        {**entry, "matched": [why for why in entry["matched"] if why != "evidence"]}
+        for entry in door.run("subject", about)["entries"]
+    ]
+    return in_json([entry for entry in entries if entry["matched"]])
 
 
 @COMMANDS.of("erase")
