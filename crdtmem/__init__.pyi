@@ -29,6 +29,8 @@ from crdtmem.api.handles import Log as Log
 from crdtmem.api.handles import Map as Map
 from crdtmem.api.handles import Register as Register
 from crdtmem.api.handles import Set as Set
+from crdtmem.api.learning.extractor import Extractor as Extractor
+from crdtmem.api.learning.extractor import NewFact as NewFact
 from crdtmem.api.moved_facts import MovedFacts as MovedFacts
 from crdtmem.api.select import Item as Item
 from crdtmem.api.select import Selected as Selected
@@ -108,7 +110,11 @@ from crdtmem.errors import Unreachable as Unreachable
 from crdtmem.errors import WrongCluster as WrongCluster
 from crdtmem.errors import WrongShard as WrongShard
 from crdtmem.hosting.attach import attach as attach
+from crdtmem.integrations.agent_memory import AgentMemory as AgentMemory
+from crdtmem.integrations.agent_memory import Conversation as Conversation
+from crdtmem.integrations.agent_memory import Memories as Memories
 from crdtmem.memory import Memory as Memory
+from crdtmem.recall.model_extractor import ModelExtractor as ModelExtractor
 from crdtmem.recall.model_judge import ModelJudge as ModelJudge
 from crdtmem.recall.pair_screen import PairScreen as PairScreen
 from crdtmem.replica.changes import Change as Change

@@ -105,6 +105,7 @@ crdtmem.integrations.folder crdtmem.integrations.folder exchange=disk secrets=ig
 crdtmem.integrations.langgraph crdtmem.integrations reach
 crdtmem.integrations.langgraph crdtmem.integrations.langgraph names=batch
 crdtmem.membership crdtmem.coordination decisions rights tasks
+crdtmem.node crdtmem.node judges=model_workers
 crdtmem.node.health crdtmem.node.health disk=machine replication=watch
 crdtmem.node.http crdtmem.node.http authentication=server event_stream=server_sent_events
 crdtmem.node.http crdtmem.node.http idempotency=exchange json_slices=negotiation

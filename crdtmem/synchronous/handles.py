@@ -1023,7 +1023,8 @@ class SyncFacts(SyncFactsRead):
         ``judge(earlier, later)`` gets two ``Fact`` objects, and returns the relation of the later
         one to the earlier one. It may be a coroutine function; any other runs in a thread. Its
         attributes ``name`` and ``version`` are stored, if it has them. An answer that is no
-        relation is counted as ``invalid``. Other errors of the judge end the call.
+        relation is counted as ``invalid``. A rate limit is waited out; other errors of the judge
+        end the call.
 
         Pairs that have a verdict are not asked again. ``max_calls`` ends the call early; the newest
         facts come first. A ``screen`` such as ``PairScreen`` holds unlikely pairs back. ``below``

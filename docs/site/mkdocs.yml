@@ -72,6 +72,7 @@ nav:
           - recall.md
           - verdicts.md
           - users.md
+          - learning.md
           - conversations.md
           - datatypes.md
           - select.md
@@ -95,6 +96,7 @@ nav:
           - sessions.md
           - claude-memory-tool.md
           - claude-agent-sdk.md
+          - langchain.md
           - langgraph.md
           - openai.md
           - mem0.md

@@ -52,6 +52,7 @@ Each check holds if:
 - ``scheduled``: each key of a follow-up or report stands for one task, which was done, or cancelled
   on request.
 - ``facts``: each node has each fact until it expires, after ten minutes.
+- ``learning``: each acknowledged turn is kept until its deletion, and has given exactly one fact.
 - ``verdicts``: at each node one fact per customer and topic holds, or they are in conflict; no
   verdict joins two topics or customers.
 - ``per_user``: after the move, no node has a fact outside the space of its user.

@@ -73,17 +73,19 @@ AgentMemory: __aenter__ __enter__ await_learning close of wait_for_learning
 Assembled: degraded events left_out quoted
 Conversation: aafter abefore acall_tool after astore before call_tool store tools
 EventsRead Summary: events
-Extractor ModelExtractor: extract name version
+Extractor: extract name version
 LeftOut
 LeftOut: as_value id other_id reason text
 Memories: prompt text
-ModelExtractor: __call__ using
+ModelExtractor: __call__ extract using version
 NewFact: contradicts repeats replaces text
 Policy: task_handover
 Recalled: degraded filtered trusted
 Recollection: turns
 Stream SyncStream: subscribe
 Task: holder
+crdtmem.integrations.langchain.CrdtMemory
+crdtmem.integrations.langchain.CrdtMemory: awrap_model_call wrap_model_call
 simulations.stage.Stage: allow_large_values is_acknowledged write_noise
 """)
 """The Python names that the next release offers too. Its list takes their place."""
