@@ -735,6 +735,7 @@ class SyncFactsRead(Shell):
         weights: Mapping[str, int] | None = None,
         include_drifted: bool = True,
         everybody: bool = False,
+        fold_turns: bool = True,
     ) -> Recalled:
         """Return the facts that answer a question best, by words and by meaning.
 
@@ -749,6 +750,8 @@ class SyncFactsRead(Shell):
           ``update``.
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` is required without a scope.
+        - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
+          it, which may spare a second search.
 
         Raises ``InvalidValue`` for an empty question, or one of over 16 KiB.
         """
