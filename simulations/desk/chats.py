@@ -59,7 +59,9 @@ def learning(ledger: Ledger, held: NodeContents) -> Findings:
     found = Counter(
         (fact.evidence, fact.user, str(fact)) for fact in held.chats if fact.source is None
     )
-    due = Counter(((name,), turn.user, _fact_of(turn)) for name, turn in turns.items())
+    due: Counter[tuple[tuple[str, ...], str | None, str]] = Counter(
+        ((name,), turn.user, _fact_of(turn)) for name, turn in turns.items()
+    )
     yield from finding_for(due - found, "turns that were not learned")
     yield from finding_for(found - due, "learned facts that are doubled, or have no turn")
 
