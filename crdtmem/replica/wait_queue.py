@@ -215,7 +215,7 @@ def not_covered() -> NotCovered:
     """Return the error for dots that were not joined before the deadline."""
     return NotCovered(
         "the writes that this operation stands on had not arrived here by its deadline",
-        hint="wait longer, or write through the node that was read from",
+        hint="wait longer, or use the node that has them; a read may leave at_least out",
     )
 
 

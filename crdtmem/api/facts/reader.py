@@ -611,7 +611,8 @@ def _check_id(fact_id: object) -> None:
 
 def missing(fact_id: str | None) -> UnknownName:
     """Return the error for an id or key without a fact, or with a fact of another scope."""
-    return UnknownName(f"there is no fact {fact_id!r:.60} here", hint="add it, or look it up")
+    hint = "get_all lists the ids of this scope; pass a key as key=…"
+    return UnknownName(f"there is no fact {fact_id!r:.60} here", hint=hint)
 
 
 def _weights(given: Any) -> dict[str, int]:
