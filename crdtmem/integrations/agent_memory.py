@@ -22,7 +22,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final, Literal, Self, TypeVar
 
-from crdtmem.api.facts import Assembled, Facts, Recalled
+from crdtmem.api.facts import Assembled, Fact, Facts, Recalled
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.model_calls import CallBudget
@@ -30,7 +30,7 @@ from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, assembled, line_of
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.learning.learner import Learner
-from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn
+from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn, was_stored
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
@@ -145,13 +145,17 @@ class AgentMemory:
             )
         return memory
 
-    def of(self, user: str, conversation: str = "") -> Conversation:
-        """Return a conversation of a user, which is cheap; it recalls from all of that user's."""
+    def of(self, user: str, conversation: str = "", *, agent: str = "") -> Conversation:
+        """Return a conversation of a user, which is cheap; it recalls from all of that user's.
+
+        With an ``agent``, it recalls only from the user's conversations with that agent.
+        """
         if not (isinstance(user, str) and user):
             raise InvalidValue(
                 f"the user of a conversation is {user!r:.40}", hint="pass the user's id as a text"
             )
-        named = {"session": str(conversation)} if conversation else {}
+        given = {"agent": agent, "session": conversation}
+        named = {name: str(one) for name, one in given.items() if one}
         return Conversation(self, {"user": user, **named})
 
     async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
@@ -258,7 +262,9 @@ class Conversation:
         self._scopes = scopes
 
     def _facts(self, session: Session) -> Facts:
-        return session.space(*self._space).facts.of(user=self._scopes["user"])
+        return session.space(*self._space).facts.of(
+            user=self._scopes["user"], agent=self._scopes.get("agent")
+        )
 
     async def abefore(self, messages: Iterable[Any] | str, *, store: bool = True) -> Memories:
         """Return the memories for a model's call, and store the user's messages that end the list.
@@ -266,9 +272,8 @@ class Conversation:
         Call it before each call of the model: after the result of a tool it stores nothing. The
         question is the user's last message. Turns that are among the messages are not recalled.
         """
-        said = [message_of(one) for one in ([messages] if isinstance(messages, str) else messages)]
-        said = [one for one in said if one.role not in ("system", "developer")]
-        new = [*takewhile(lambda one: store and one.role == USER, reversed(said))][::-1]
+        said = _said(messages)
+        new = unanswered(said) if store else []
 
         async def recall_and_store(session: Session) -> Memories:
             recalling = asyncio.create_task(self._recall(session, said))
@@ -286,11 +291,7 @@ class Conversation:
         asked = [one.text.strip() for one in said if one.role == USER and one.text.strip()]
         found = Recalled([], None, 0, "")
         if asked:
-            question = asked[-1].encode("utf-8", "replace").decode()
-            if len(question) > _QUESTION_CHARACTERS:
-                half = _QUESTION_CHARACTERS // 2
-                question = f"{question[:half]} {question[-half:]}"
-            found = await self._facts(session).recall(question, count=HITS_FOR_PROMPTS)
+            found = await self._facts(session).recall(_fitted(asked[-1]), count=HITS_FOR_PROMPTS)
         present = {part.text for one in said for _, part in parts_of(one, 0)}
         hits = [
             hit
@@ -330,10 +331,30 @@ class Conversation:
             await self._memory._ask(lambda session: self._store(session, [message], basis), None)
 
     async def astore(self, messages: Iterable[Any]) -> None:
-        """Store all messages of the user and of the assistant, such as those of an earlier talk."""
+        """Store all messages of the user and of the assistant, such as those of an earlier talk.
+
+        A message with an id that was stored and then deleted stays deleted, as long as the history
+        has it. So a whole conversation can be passed after each turn.
+        """
         for message in map(message_of, messages):
             if message.role in (USER, ASSISTANT):
-                await self._memory._ask(partial(self._store, said=[message]), None)
+                await self._memory._ask(partial(self._store_unless_known, message), None)
+
+    async def _store_unless_known(self, message: Message, session: Session) -> None:
+        facts = session.space(*self._space).facts.of(**self._scopes)
+        for key, turn in parts_of(message, session._backend.draw_number()):
+            if not (message.id and await was_stored(facts, key)):
+                await self._store_turn(session, key, turn, None)
+
+    async def afind(self, question: str) -> list[Fact]:
+        """Return the facts and turns that the tool ``recall`` would list, the best first."""
+        if not question.strip():
+            return []
+        return await self._memory._ask(lambda session: self._find(session, question), [])
+
+    async def aremember(self, text: str) -> None:
+        """Store a fact, as the tool ``remember`` does. Raises ``InvalidValue`` without a text."""
+        await self._memory._ask(lambda session: self._remember(session, text), "")
 
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out the tool ``remember``, ``recall`` or ``forget``; return text for the model."""
@@ -354,9 +375,12 @@ class Conversation:
         add = self._memory._author.write(session, lambda writer: self._facts(writer).add(text))
         return f"Remembered as {(await add).id}."
 
+    async def _find(self, session: Session, question: str) -> list[Fact]:
+        found = await self._facts(session).recall(_fitted(question), count=_TOOL_HITS, min_score=0)
+        return [hit.fact for hit in unfolded(found.hits)]
+
     async def _search(self, session: Session, question: str) -> str:
-        found = await self._facts(session).recall(question, count=_TOOL_HITS, min_score=0)
-        lines = [f"{hit.fact.id}: {line_of(hit.fact)}" for hit in unfolded(found.hits)]
+        lines = [f"{fact.id}: {line_of(fact)}" for fact in await self._find(session, question)]
         return "\n".join(lines) or "Nothing is remembered about that."
 
     async def _forget(self, session: Session, memory_id: str) -> str:
@@ -374,6 +398,10 @@ class Conversation:
     """Do the same as ``aafter``, and block."""
     store = sync_method(astore)
     """Do the same as ``astore``, and block."""
+    find = sync_method(afind)
+    """Do the same as ``afind``, and block."""
+    remember = sync_method(aremember)
+    """Do the same as ``aremember``, and block."""
     call_tool = sync_method(acall_tool)
     """Do the same as ``acall_tool``, and block."""
 
@@ -385,6 +413,22 @@ class Conversation:
             for name, (_, description) in TOOLS.items()
         ]
         return [{"type": "function", "function": function} for function in functions]
+
+
+def _said(messages: Iterable[Any] | str) -> list[Message]:
+    said = map(message_of, [messages] if isinstance(messages, str) else messages)
+    return [one for one in said if one.role not in ("system", "developer")]
+
+
+def unanswered(messages: Iterable[Any] | str) -> list[Message]:
+    """Return the user's messages that end a list."""
+    return [*takewhile(lambda one: one.role == USER, reversed(_said(messages)))][::-1]
+
+
+def _fitted(question: str) -> str:
+    """Return a question as valid Unicode, and only the beginning and the end of a long one."""
+    question, half = question.encode("utf-8", "replace").decode(), _QUESTION_CHARACTERS // 2
+    return question if len(question) <= 2 * half else f"{question[:half]} {question[-half:]}"
 
 
 def parameters_of(tool: str) -> dict[str, Any]:

@@ -91,6 +91,27 @@ def test_only_new_messages_of_user_and_assistant_are_stored(agent, shared):
     assert (texts(shared), memories.text) == (["Book it.", "Booked."], "")
 
 
+def test_conversation_stored_again_adds_no_task_and_brings_back_nothing_forgotten(agent, shared):
+    chat = agent.of("alice", "may")
+    said = [{"role": "user", "content": f"I have a {pet}.", "id": pet} for pet in ("cat", "dog")]
+    chat.store(said)
+    assert agent.wait_for_learning()
+    chat.call_tool("forget", chat.find("cat")[0].id)
+    chat.store(said)
+    assert len(agent._tasks) == 2
+    assert texts(shared) == ["I have a dog.", "The user has a dog."]
+
+
+def test_conversation_with_an_agent_recalls_only_from_that_agent(agent):
+    agent.of("alice", "may", agent="shop").before("I have a cat.")
+    agent.of("alice", agent="bank").remember("The user has a dog.")
+    assert agent.wait_for_learning()
+    shop, bank = (agent.of("alice", "june", agent=name) for name in ("shop", "bank"))
+    assert [fact.text for fact in bank.find("cat or dog")] == ["The user has a dog."]
+    known = shop.before("A cat or a dog?", store=False).text
+    assert ("The user has a cat." in known, "dog" in known) == (True, False)
+
+
 def test_agent_does_not_wait_for_the_extractor(shared):
     release = threading.Event()
     slow = ModelExtractor.using(lambda _, asked: release.wait(50) and homes_and_pets(asked), "slow")

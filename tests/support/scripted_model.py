@@ -25,11 +25,30 @@ def homes_and_pets(question: str) -> str:
     return json.dumps({"facts": facts})
 
 
-class ScriptedModel(ThreadingHTTPServer):
-    """Answers each request by ``reply(body)``, and keeps the ``paths`` and bodies in ``asked``."""
+def agent_or_extractor(last: str) -> str:
+    """Answer the last message to a model that serves both an agent and its extractor."""
+    return homes_and_pets(last) if last.startswith('{"today"') else "All right."
 
-    def __init__(self, reply: Callable[[Any], Reply] | None = None) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+
+def whole_completion(asked: Any) -> Reply:
+    """Answer as ``agent_or_extractor`` does, with all fields that strict clients ask for."""
+    last = asked["messages"][-1]["content"]
+    message = {"role": "assistant", "content": agent_or_extractor(str(last))}
+    choices = [{"index": 0, "message": message, "finish_reason": "stop"}]
+    head = {"id": "1", "object": "chat.completion", "created": 1, "model": asked["model"]}
+    return 200, {**head, "choices": choices}, {}
+
+
+class ScriptedModel(ThreadingHTTPServer):
+    """Answers each request by ``reply(body)``, and keeps the ``paths`` and bodies in ``asked``.
+
+    With ``keep_alive`` it leaves connections open for further requests, as real services do.
+    """
+
+    def __init__(
+        self, reply: Callable[[Any], Reply] | None = None, *, keep_alive: bool = False
+    ) -> None:
+        super().__init__(("127.0.0.1", 0), _KeepingHandler if keep_alive else _Handler)
         self.reply = reply or (lambda asked: homes_and_pets(asked["messages"][-1]["content"]))
         self.asked: list[Any] = []
         self.paths: list[str] = []
@@ -54,8 +73,14 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         for name, value in {"Content-Type": "application/json", **headers}.items():
             self.send_header(name, value)
+        content = json.dumps(body).encode()
+        self.send_header("Content-Length", str(len(content)))
         self.end_headers()
-        self.wfile.write(json.dumps(body).encode())
+        self.wfile.write(content)
 
     def log_message(self, *_: object) -> None:
         """Keep the output of a test clean."""
+
+
+class _KeepingHandler(_Handler):
+    protocol_version = "HTTP/1.1"

@@ -11,11 +11,13 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.errors import UnknownName
 
 LEARNING: Final = "learning"
 """The subspace with the tasks, where no worker of the program takes them."""
@@ -90,6 +92,17 @@ async def store_turn(
                 {"turn": added.id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
             )
     return StoredTurn(added.id, task)
+
+
+async def was_stored(facts: Facts, key: str) -> bool:
+    """Return whether a conversation has the turn with a key, or its history shows that it had."""
+    if await facts.get(key=key) is not None:
+        return True
+    try:
+        await facts.history(CheckedStatement({}, facts.scopes).identities(key)[0], limit=1)
+    except UnknownName:
+        return False
+    return True
 
 
 def learned_from(turn_id: str) -> dict[str, Any]:

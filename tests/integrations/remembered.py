@@ -1,0 +1,19 @@
+"""Reads what the memory adapter of an agent framework has stored."""
+
+from __future__ import annotations
+
+from crdtmem import Shared
+
+
+def stored(shared: Shared, user: str = "alice") -> list[str]:
+    """Return the texts of a user's turns and facts, sorted."""
+    facts = shared.run(lambda memory: memory.space("memories").facts.of(user=user).get_all())
+    return sorted(fact.text for fact in facts)
+
+
+def assert_answer_rests_on_oslo(shared: Shared, conversation: str) -> None:
+    """Assert that the audit of a conversation's only answer names the fact, and its turn."""
+    (event,) = shared.run(lambda memory: memory.space("memories").audit(conversation))
+    assert event["said"].endswith("All right.")
+    (known,) = [line for line in event["known"] if line.startswith("The user lives in Oslo.")]
+    assert "learned from: I moved to Oslo." in known
