@@ -1,5 +1,6 @@
-"""Conversations and events of the OpenAI Agents SDK that every process and region shares.
+"""Memory, conversations and events of the OpenAI Agents SDK, for every process and region.
 
+``CrdtMemory`` is long-term memory over ``AgentMemory``, by a run's input filter and hooks.
 ``CrdtSession`` has the SDK's protocol ``Session``. The runner calls it from the event loop of the
 run, which with ``Runner.run_sync`` is another one each time; a ``Shared`` allows that.
 ``CrdtEvents`` is a tracing processor: ``RunHooks`` learn of no errors, guardrails and threads.
@@ -8,10 +9,23 @@ run, which with ``Runner.run_sync`` is another one each time; a ``Shared`` allow
 from __future__ import annotations
 
 import asyncio
+import inspect
+import json
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from agents import (
+    FunctionTool,
+    ItemHelpers,
+    Model,
+    ModelSettings,
+    ModelTracing,
+    MultiProvider,
+    RunConfig,
+    RunHooks,
+)
 from agents.memory import (
     SessionSettings,
     await_session_mutation,
@@ -20,12 +34,147 @@ from agents.memory import (
 )
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
+from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.errors import InvalidValue
+from crdtmem.integrations.agent_memory import (
+    TOOLS,
+    AgentMemory,
+    Conversation,
+    Memories,
+    parameters_of,
+    unanswered,
+)
+from crdtmem.integrations.own_connections import with_own_connections
+from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
+from crdtmem.recall.model_extractor import ModelExtractor
 from crdtmem.synchronous import Shared
 
 T = TypeVar("T")
+
+
+class CrdtMemory:
+    """Puts memories into each call of the model, stores the turns, and learns from them.
+
+    ```python
+    memory = CrdtMemory("sqlite:///agents.db", model)
+    agent = Agent(name="Assistant", model=model, tools=memory.tools)
+    Runner.run_sync(agent, "I moved to Oslo.", **memory.for_run("alice"))
+    ```
+
+    ``extractor`` is a ``Model``, the name of one, or an ``Extractor``. ``options`` are those of
+    ``AgentMemory``, which may also be passed as ``memory``.
+    """
+
+    def __init__(
+        self,
+        memory: AnyMemory | AgentMemory,
+        extractor: Model | str | Extractor | None = None,
+        **options: Any,
+    ) -> None:
+        if isinstance(extractor, str):
+            extractor = _extractor_of(MultiProvider().get_model(extractor))
+        elif isinstance(extractor, Model):
+            extractor = _extractor_of(extractor)
+        self.memory = AgentMemory.given(memory, extractor, **options)
+        """The ``AgentMemory``, by which to wait for learning, and to close."""
+        self.tools = [
+            FunctionTool(name, description, parameters_of(name), partial(_call_tool, name))
+            for name, (_, description) in TOOLS.items()
+        ]
+        """The tools remember, recall and forget, which work for the user of the run."""
+
+    def for_run(
+        self,
+        user: str,
+        conversation: str = "",
+        *,
+        run_config: RunConfig | None = None,
+        hooks: RunHooks[Any] | None = None,
+    ) -> dict[str, Any]:
+        """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given."""
+        config = run_config or RunConfig()
+        chat = self.memory.of(user, conversation or config.group_id or "")
+        run = _Run(chat, config.call_model_input_filter, hooks or RunHooks())
+        return {"run_config": replace(config, call_model_input_filter=run), "hooks": run}
+
+
+class _Run(RunHooks):
+    """The input filter and the hooks of one run.
+
+    The run of an agent that serves as a tool inherits the filter, but no hooks. So its input, which
+    a model has written, is not stored.
+    """
+
+    def __init__(self, chat: Conversation, given_filter: Any, hooks: RunHooks[Any]) -> None:
+        self.chat = chat
+        self._filter = given_filter
+        self._hooks = hooks
+        self._usage: object = None
+        self._input: list[Any] = []
+        self._memories = Memories()
+        self._answer = ""
+        for name in dir(RunHooks()):
+            if name.startswith("on_") and name not in vars(_Run):
+                setattr(self, name, getattr(hooks, name))
+
+    async def __call__(self, call: Any) -> Any:
+        data = self._filter(call) if self._filter else call.model_data
+        data = await data if inspect.isawaitable(data) else data
+        # If the server keeps the conversation, a call after a tool lacks the user's message.
+        said = [*data.input, *unanswered(self._input)]
+        self._memories = await self.chat.abefore(said, store=False)
+        instructions = "\n\n".join(filter(None, (data.instructions, self._memories.text)))
+        return replace(data, instructions=instructions or None)
+
+    def _note_input(self, context: Any) -> None:
+        """Keep the first input of a run, whose agents share ``usage``; a handoff may rewrite it."""
+        if context.usage is not self._usage:
+            self._usage, self._input, self._answer = context.usage, context.turn_input, ""
+
+    async def on_agent_start(self, context: Any, agent: Any) -> None:
+        self._note_input(context)
+        await self._hooks.on_agent_start(context, agent)
+
+    async def on_llm_end(self, context: Any, agent: Any, response: Any) -> None:
+        self._note_input(context)  # A run that goes on after an approval starts no agent.
+        self._answer = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+        await self._hooks.on_llm_end(context, agent, response)
+
+    async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
+        self._note_input(context)
+        await self.chat.astore(unanswered(self._input))
+        # ``output`` may be that of a tool.
+        await self.chat.aafter(self._answer, self._memories)
+        await self._hooks.on_agent_end(context, agent, output)
+
+
+async def _call_tool(name: str, context: Any, arguments: str) -> str:
+    run = context.run_config and context.run_config.call_model_input_filter
+    if not isinstance(run, _Run):
+        raise InvalidValue(
+            "this run of the agent names no user", hint='pass **memory.for_run("alice") to the run'
+        )
+    try:
+        argument = json.loads(arguments)[TOOLS[name][0]]
+    except (ValueError, LookupError, TypeError):
+        argument = None
+    return await run.chat.acall_tool(name, argument)
+
+
+def _extractor_of(model: Model) -> ModelExtractor:
+    own = with_own_connections(model)
+
+    async def complete(instructions: str, question: str) -> str:
+        response = await own.get_response(
+            instructions, question, ModelSettings(), [], None, [], ModelTracing.DISABLED,
+            previous_response_id=None, conversation_id=None, prompt=None,
+        )  # fmt: skip
+        return "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+
+    return ModelExtractor.using(complete, str(getattr(model, "model", type(model).__name__)))
 
 
 class CrdtSession:

@@ -99,6 +99,8 @@ nav:
           - langchain.md
           - langgraph.md
           - openai.md
+          - pydantic-ai.md
+          - adk.md
           - mem0.md
       - Connect other systems:
           - bridges.md

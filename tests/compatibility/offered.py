@@ -35,6 +35,7 @@ PACKAGES = {"crdtmem", "gossip", "simulations"}
 DOCUMENTED = {
     "crdtmem.crdt.entries": "Entry",
     "crdtmem.crdt.resolvers.base": "recency",
+    "crdtmem.integrations.adk": "CrdtMemory",
     "crdtmem.integrations.anthropic": "AsyncMemoryTool MemoryTool",
     "crdtmem.integrations.bridge.postgres": "vector_of",
     "crdtmem.integrations.claude": "CrdtEvents CrdtSessionStore",
@@ -43,7 +44,8 @@ DOCUMENTED = {
     "crdtmem.integrations.langgraph": "CrdtSaver CrdtStore",
     "crdtmem.integrations.langgraph.conformance": "CHECKS",
     "crdtmem.integrations.langgraph.events": "CrdtEvents",
-    "crdtmem.integrations.openai": "CrdtEvents CrdtSession",
+    "crdtmem.integrations.openai": "CrdtEvents CrdtMemory CrdtSession",
+    "crdtmem.integrations.pydantic_ai": "CrdtMemory",
     "simulations.stage": "Stage",
 }
 """The names that the manual imports from other modules than ``crdtmem``."""

@@ -1,0 +1,176 @@
+"""Long-term memory for Google's Agent Development Kit, over ``AgentMemory``.
+
+ADK stores nothing in a memory service by itself, and does not tell it which answer its memories
+went into. So ``CrdtMemory`` is also a plugin, which does both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import aclosing
+from typing import Any, Final
+
+from google.adk.events import Event, get_active_events
+from google.adk.memory.base_memory_service import BaseMemoryService, SearchMemoryResponse
+from google.adk.memory.memory_entry import MemoryEntry
+from google.adk.models import BaseLlm, LLMRegistry, LlmRequest
+from google.adk.plugins import BasePlugin
+from google.adk.tools import BaseTool
+from google.genai import types
+
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.prompt import line_of
+from crdtmem.api.learning.extractor import Extractor
+from crdtmem.bounded_dict import BoundedDict
+from crdtmem.integrations.agent_memory import (
+    TOOLS,
+    AgentMemory,
+    Conversation,
+    Memories,
+    parameters_of,
+)
+from crdtmem.integrations.own_connections import with_own_connections
+from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_extractor import ModelExtractor
+
+_OPEN_ANSWERS: Final = 1_000
+
+
+class CrdtMemory(BaseMemoryService, BasePlugin):
+    """A memory service; as a plugin, it puts memories into each model call and stores the turns.
+
+    ```python
+    memory = CrdtMemory("sqlite:///agents.db", model)
+    app = App(name="shop", root_agent=Agent(name="clerk", model=model), plugins=[memory])
+    runner = Runner(app=app, memory_service=memory, session_service=InMemorySessionService())
+    ```
+
+    Each app has its own memories of a user. ``extractor`` is a ``BaseLlm``, the name of one, or an
+    ``Extractor``. ``options`` are those of ``AgentMemory``, which may also be passed as ``memory``.
+    """
+
+    def __init__(
+        self,
+        memory: AnyMemory | AgentMemory,
+        extractor: BaseLlm | str | Extractor | None = None,
+        **options: Any,
+    ) -> None:
+        BasePlugin.__init__(self, "crdtmem")
+        if isinstance(extractor, str):
+            extractor = _extractor_of(LLMRegistry.new_llm(extractor))
+        elif isinstance(extractor, BaseLlm):
+            extractor = _extractor_of(extractor)
+        self.memory = AgentMemory.given(memory, extractor, **options)
+        """The ``AgentMemory``, by which to wait for learning, and to close."""
+        self.tools = [_Tool(name, self) for name in TOOLS]
+        """The tools remember, recall and forget, which work for the user of the session."""
+        self._recalled = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
+
+    def _conversation(self, session: Any) -> Conversation:
+        return self.memory.of(session.user_id, session.id, agent=session.app_name)
+
+    async def add_session_to_memory(self, session: Any) -> None:
+        """Store the turns of a session that are not stored yet."""
+        await self._conversation(session).astore(_turns(get_active_events(session.events)))
+
+    async def add_events_to_memory(
+        self, *, app_name: str, user_id: str, events: Any, session_id: str | None = None, **_: Any
+    ) -> None:
+        """Store the turns among some events that are not stored yet."""
+        await self.memory.of(user_id, session_id or "", agent=app_name).astore(_turns(events))
+
+    async def add_memory(self, *, app_name: str, user_id: str, memories: Any, **_: Any) -> None:
+        """Store the text of each entry as a fact."""
+        for entry in memories:
+            await self.memory.of(user_id, agent=app_name).aremember(_text(entry.content))
+
+    async def search_memory(self, *, app_name: str, user_id: str, query: str) -> Any:
+        """Return the best facts and turns, each with its source, date and state in its text."""
+        found = await self.memory.of(user_id, agent=app_name).afind(query)
+        entries = [MemoryEntry(id=one.id, content=_content(line_of(one))) for one in found]
+        return SearchMemoryResponse(memories=entries)
+
+    async def delete_memory(self, *, app_name: str, user_id: str, memory_id: Any = None) -> None:
+        """Delete a fact with its turn, or a turn with its facts."""
+        await self.memory.of(user_id, agent=app_name).acall_tool("forget", memory_id)
+
+    async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
+        """Add the memories to the system instruction."""
+        run = callback_context
+        # The messages of other agents have the user's role too, so the question is named last.
+        said = [Message(one.role, _text(one)) for one in llm_request.contents]
+        said.append(Message(USER, _text(run.user_content)))
+        memories = await self._conversation(run.session).abefore(said, store=False)
+        if memories.text:
+            llm_request.append_instructions([memories.text])
+        if _is_users(run):
+            self._recalled.put((run.invocation_id, run.agent_name), memories)
+
+    async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
+        """Store the user's message, now that no callback has kept it from the model."""
+        run = callback_context
+        if _is_users(run) and not llm_response.partial:
+            events = [one for one in run.session.events if one.invocation_id == run.invocation_id]
+            await self._conversation(run.session).astore(
+                [one for one in _turns(events) if one.role == USER]
+            )
+
+    async def on_event_callback(self, *, invocation_context: Any, event: Event) -> None:
+        """Store an agent's final response, with the memories that its model was given."""
+        if event.is_final_response() and event.content:
+            memories = self._recalled.pop((event.invocation_id, event.author), None)
+            for answer in _turns([event] if memories else []):
+                await self._conversation(invocation_context.session).aafter(answer, memories)
+
+
+class _Tool(BaseTool):
+    def __init__(self, name: str, memory: CrdtMemory) -> None:
+        super().__init__(name=name, description=TOOLS[name][1])
+        self._memory = memory
+
+    def _get_declaration(self) -> Any:
+        name, schema = self.name, parameters_of(self.name)
+        return types.FunctionDeclaration(
+            name=name, description=self.description, parameters_json_schema=schema
+        )
+
+    async def run_async(self, *, args: dict[str, Any], tool_context: Any) -> str:
+        chat = self._memory._conversation(tool_context.session)
+        return await chat.acall_tool(self.name, args.get(TOOLS[self.name][0]))
+
+
+def _is_users(run: Any) -> bool:
+    """Return whether the user has started a run; in that of an ``AgentTool``, a model asks."""
+    return run.get_invocation_context()._parent_invocation_id is None
+
+
+def _turns(events: Iterable[Event]) -> Iterator[Message]:
+    """Yield what user and agents have said. A node's input has the user as its author too."""
+    for event in events:
+        if event.partial or not event.content or event.get_function_responses():
+            continue
+        if event.author == USER and not event.node_info.path:
+            yield Message(USER, _text(event.content), event.id)
+        elif event.content.role == "model":
+            yield Message(ASSISTANT, _text(event.content), event.id)
+
+
+def _text(content: Any) -> str:
+    parts = (content and content.parts) or ()
+    return "\n".join([one.text for one in parts if one.text and not one.thought])
+
+
+def _content(text: str) -> Any:
+    return types.Content(role=USER, parts=[types.Part(text=text)])
+
+
+def _extractor_of(model: BaseLlm) -> ModelExtractor:
+    own = with_own_connections(model)
+
+    async def complete(instructions: str, question: str) -> str:
+        request = LlmRequest(model=model.model, contents=[_content(question)])
+        request.append_instructions([instructions])
+        async with aclosing(own.generate_content_async(request)) as responses:
+            return "".join([_text(one.content) async for one in responses if not one.partial])
+
+    return ModelExtractor.using(complete, model.model)

@@ -1,0 +1,166 @@
+"""Long-term memory for agents of Pydantic AI, as a capability over ``AgentMemory``."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any
+
+from pydantic_ai import FunctionToolset, RunContext, Tool
+from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.direct import model_request
+from pydantic_ai.messages import (
+    CapabilitySource,
+    DataCapabilityPart,
+    ModelRequest,
+    ModelResponse,
+    UserPromptPart,
+)
+from pydantic_ai.models import Model, ModelRequestContext, infer_model
+
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content
+from crdtmem.api.learning.extractor import Extractor
+from crdtmem.errors import InvalidValue
+from crdtmem.integrations.agent_memory import (
+    TOOLS,
+    AgentMemory,
+    Conversation,
+    Memories,
+    parameters_of,
+)
+from crdtmem.integrations.own_connections import with_own_connections
+from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_extractor import ModelExtractor
+
+_IN_TOOL: ContextVar[bool] = ContextVar("crdtmem_in_tool", default=False)
+"""Whether a tool is running. The prompt of a run that it starts is a model's, not the user's."""
+
+
+@dataclass(kw_only=True)
+class _MemoriesPart(  # type: ignore[call-arg, unused-ignore]
+    DataCapabilityPart[str], namespace="crdtmem", name="memories", tag="memories"
+):
+    """The recalled memories, which the framework shows to the model as data."""
+
+
+class CrdtMemory(AbstractCapability[Any]):
+    """Puts memories into each call of the model, stores the turns, and learns from them.
+
+    ```python
+    memory = CrdtMemory("sqlite:///agents.db", model)
+    agent = Agent(model, capabilities=[memory])
+    agent.run_sync("I moved to Oslo.", user_id="alice")
+    ```
+
+    The user is the run's ``user_id``, or else ``user``. The conversation is its
+    ``conversation_id``. ``extractor`` is a ``Model``, the name of one, or an ``Extractor``.
+    ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
+    ``AgentMemory``, which may also be passed as ``memory``.
+    """
+
+    def __init__(
+        self,
+        memory: AnyMemory | AgentMemory,
+        extractor: Model | str | Extractor | None = None,
+        *,
+        user: str = "",
+        tools: bool = True,
+        **options: Any,
+    ) -> None:
+        super().__init__()
+        if isinstance(extractor, Model | str):
+            extractor = _extractor_of(infer_model(extractor))
+        self.memory = AgentMemory.given(memory, extractor, **options)
+        """The ``AgentMemory``, by which to wait for learning, and to close."""
+        self._toolset = FunctionToolset([self._tool(name) for name in TOOLS]) if tools else None
+        self._user = user
+        self._stores = True
+        self._memories: Memories | None = None
+
+    def _conversation(self, ctx: RunContext[Any]) -> Conversation:
+        if not (user := ctx.user_id or self._user):
+            raise InvalidValue(
+                "this run of the agent names no user",
+                hint='pass user_id="alice" to the run, or CrdtMemory(…, user="alice")',
+            )
+        return self.memory.of(user, ctx.conversation_id or "")
+
+    def _tool(self, name: str) -> Tool[Any]:
+        argument, description = TOOLS[name]
+
+        async def call(ctx: RunContext[Any], /, **given: Any) -> str:
+            return await self._conversation(ctx).acall_tool(name, given.get(argument))
+
+        return Tool.from_schema(call, name, description, parameters_of(name), takes_ctx=True)
+
+    def get_toolset(self) -> FunctionToolset[Any] | None:
+        """Return the tools remember, recall and forget."""
+        return self._toolset
+
+    async def for_run(self, ctx: RunContext[Any]) -> CrdtMemory:
+        """Return the copy that keeps the memories of one run."""
+        run = copy.copy(self)
+        run._stores = not _IN_TOOL.get()
+        return run
+
+    async def wrap_tool_execute(self, ctx: Any, *, args: Any, handler: Any, **_: Any) -> Any:
+        """Run a tool, and mark the runs that it starts."""
+        token = _IN_TOOL.set(True)
+        try:
+            return await handler(args)
+        finally:
+            _IN_TOOL.reset(token)
+
+    async def prepare_model_request(
+        self, ctx: RunContext[Any], request_context: ModelRequestContext
+    ) -> ModelRequestContext:
+        """Put the memories before the user's prompt, in this request but not in the history."""
+        if self._memories is None:
+            self._memories = await self._conversation(ctx).abefore(_said(ctx), store=self._stores)
+        messages = [*request_context.messages]
+        places = [
+            (at, index)
+            for at, message in enumerate(messages)
+            for index, part in enumerate(message.parts)
+            if isinstance(part, UserPromptPart)
+        ]
+        if self._memories.text and places:
+            at, index = places[-1]
+            source, parts = CapabilitySource("crdtmem", authority="none"), [*messages[at].parts]
+            parts.insert(index, _MemoriesPart(content=self._memories.text, source=source))
+            messages[at] = replace(messages[at], parts=parts)
+        return replace(request_context, messages=messages)
+
+    async def after_run(self, ctx: RunContext[Any], *, result: Any) -> Any:
+        """Store the model's last response: its text, or the arguments of a structured output."""
+        if self._stores and self._memories is not None:
+            calls = [one for one in result.response.tool_calls if one.tool_name in ctx.output_tools]
+            answer = calls[0].args_as_json_str() if calls else result.response.text
+            await self._conversation(ctx).aafter(answer or "", self._memories)
+        return result
+
+
+def _said(ctx: RunContext[Any]) -> Iterator[Message]:
+    """Yield the messages of the history. Content that comes with a tool's result is the tool's."""
+    for message in ctx.messages:
+        if isinstance(message, ModelResponse):
+            yield Message(ASSISTANT, message.text or "")
+            continue
+        has_results = any(getattr(part, "tool_name", None) for part in message.parts)
+        for part in message.parts:
+            if isinstance(part, UserPromptPart) and (part.content == ctx.prompt or not has_results):
+                items = [part.content] if isinstance(part.content, str) else part.content
+                texts = [getattr(one, "content", one) for one in items]
+                yield Message(USER, text_of_content(texts), part.timestamp.isoformat())
+
+
+def _extractor_of(model: Model) -> ModelExtractor:
+    own = with_own_connections(model)
+
+    async def complete(instructions: str, question: str) -> str:
+        asked = ModelRequest.user_text_prompt(question, instructions=instructions)
+        return (await model_request(own, [asked])).text or ""
+
+    return ModelExtractor.using(complete, model.model_name)
