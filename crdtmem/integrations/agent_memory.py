@@ -26,7 +26,8 @@ from crdtmem.api.facts import Assembled, Fact, Facts, Recalled
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.model_calls import CallBudget
-from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, assembled, line_of
+from crdtmem.api.facts.prompt import assembled, line_of
+from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.learning.learner import Learner
@@ -48,6 +49,8 @@ _HEADING: Final = (
 )
 _QUESTION_CHARACTERS: Final = 2_000
 _TOOL_HITS: Final = 10
+_LINE_TOKENS: Final = 25
+"""The usual size of a line of a prompt; more hits than the budget has lines would be wasted."""
 _AWAITED_TASKS: Final = 1_000
 _STOP_S: Final = 5.0
 
@@ -291,11 +294,13 @@ class Conversation:
         asked = [one.text.strip() for one in said if one.role == USER and one.text.strip()]
         found = Recalled([], None, 0, "")
         if asked:
-            found = await self._facts(session).recall(_fitted(asked[-1]), count=HITS_FOR_PROMPTS)
+            count = min(max(self._memory._budget_tokens // _LINE_TOKENS, _TOOL_HITS), HITS_AT_MOST)
+            facts = self._facts(session)
+            found = await facts.recall(_fitted(asked[-1]), count=count, fold_turns=False)
         present = {part.text for one in said for _, part in parts_of(one, 0)}
         hits = [
             hit
-            for hit in unfolded(found.hits)
+            for hit in found.hits
             if hit.fact.source not in SPEAKERS or hit.fact.text not in present
         ]
         context = found.context or await (await backend_of(session._backend, self._space)).joined()
