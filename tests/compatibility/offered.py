@@ -88,6 +88,16 @@ Stream SyncStream: subscribe
 Task: holder
 crdtmem.integrations.langchain.CrdtMemory
 crdtmem.integrations.langchain.CrdtMemory: awrap_model_call wrap_model_call
+Conversation: afind aremember find remember
+crdtmem.integrations.adk.CrdtMemory
+crdtmem.integrations.adk.CrdtMemory: add_events_to_memory add_memory add_session_to_memory
+crdtmem.integrations.adk.CrdtMemory: after_model_callback before_model_callback delete_memory
+crdtmem.integrations.adk.CrdtMemory: on_event_callback search_memory
+crdtmem.integrations.openai.CrdtMemory
+crdtmem.integrations.openai.CrdtMemory: for_run
+crdtmem.integrations.pydantic_ai.CrdtMemory
+crdtmem.integrations.pydantic_ai.CrdtMemory: after_run for_run get_toolset prepare_model_request
+crdtmem.integrations.pydantic_ai.CrdtMemory: wrap_tool_execute
 simulations.stage.Stage: allow_large_values is_acknowledged write_noise
 """)
 """The Python names that the next release offers too. Its list takes their place."""
