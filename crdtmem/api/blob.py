@@ -150,13 +150,11 @@ class Blob:
                 hint="pass bytes: text.encode()",
             )
         check_size(memoryview(data).nbytes)
-        for _ in range(_ATTEMPTS):
-            done = await self._write(_as_single_chunk(bytes(data)))
-            if done is not None:
-                return done
-        raise _erased_during_write_error()
+        return await write_expiring(self, bytes(data), None)
 
-    async def _write(self, pieces: AsyncIterator[bytes]) -> Committed | None:
+    async def _write(
+        self, pieces: AsyncIterator[bytes], ttl_ms: int | None = None
+    ) -> Committed | None:
         """Replace the blob by pieces of any size, of which a few are held at a time.
 
         Returns ``None``, and leaves the blob as it was, if an erasure of the person whom it is
@@ -175,10 +173,11 @@ class Blob:
         async def store_parts() -> None:
             nonlocal written, step
             begun[:], before_us = [name], self._backend.now_us()
-            steps = [self._map.set([_WRITES, name], begun_us)]
+            steps = [self._map.set([_WRITES, name], begun_us, ttl_ms=ttl_ms)]
             if not written:
-                steps.append(self._map.set([_PARTS, name, _BEGUN], True))
-            await self._commit([*steps, *self._parts(name, written, held[:step])], locally=True)
+                steps.append(self._map.set([_PARTS, name, _BEGUN], True, ttl_ms=ttl_ms))
+            steps += self._parts(name, written, held[:step], ttl_ms)
+            await self._commit(steps, locally=True)
             written += step
             del held[:step]
             step = at_once if self._backend.now_us() - before_us < step * _QUICK_PART_US else 1
@@ -203,20 +202,22 @@ class Blob:
                 await self._remove(begun)
             raise
         if written + len(held) <= 1:
-            steps = [self._register.set(small_blob(b"".join(held)))]
+            steps = [self._register.set(small_blob(b"".join(held)), ttl_ms=ttl_ms)]
         else:
             described = {"size": size, "id": name, "parts": written + len(held)}
-            end = self._map.set([_WRITES, name], 0)
-            register = self._register.set({_TAG: described})
-            steps = [end, *self._parts(name, written, held), register]
+            end = self._map.set([_WRITES, name], 0, ttl_ms=ttl_ms)
+            register = self._register.set({_TAG: described}, ttl_ms=ttl_ms)
+            steps = [end, *self._parts(name, written, held, ttl_ms), register]
         done = await self._commit(steps)
         await self._remove_unused_parts()
         return done
 
-    def _parts(self, write: str, first: int, parts: Sequence[bytes]) -> Iterator[Operation]:
+    def _parts(
+        self, write: str, first: int, parts: Sequence[bytes], ttl_ms: int | None
+    ) -> Iterator[Operation]:
         """Yield the steps that store parts of a write, numbered from ``first``."""
         for number, part in enumerate(parts, first):
-            yield self._map.set([_PARTS, write, str(number)], part)
+            yield self._map.set([_PARTS, write, str(number)], part, ttl_ms=ttl_ms)
 
     async def delete(self) -> Committed:
         """Delete the blob. A write that is still under way survives."""
@@ -253,6 +254,18 @@ async def read_stored(blob: Blob) -> StoredBlob | None:
     In the process of the memory these are the stored parts themselves: nothing is copied.
     """
     return await blob._stored(None, None)
+
+
+async def write_expiring(blob: Blob, data: bytes, ttl_ms: int | None) -> Committed:
+    """Replace a blob by one that expires after ``ttl_ms``, or never; see ``Blob.write``.
+
+    To prolong it, prolong both the register and the map of its key.
+    """
+    for _ in range(_ATTEMPTS):
+        done = await blob._write(_as_single_chunk(data), ttl_ms)
+        if done is not None:
+            return done
+    raise _erased_during_write_error()
 
 
 async def write_pieces(blob: Blob, pieces: AsyncIterator[bytes]) -> Committed:

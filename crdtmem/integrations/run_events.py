@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any, Final, Self
 
@@ -76,8 +75,7 @@ class RunEvents:
         value, more["cut"] = _to_event_value(value)
         headers = headers | {name: text for name, text in more.items() if text}
         given = {"kind": kind, "key": key, "headers": headers}
-        about = (*self._about, *([str(user)] if user else []))
-        done = self._writer.submit(self._publish, begun, value, given, about)
+        done = self._writer.submit(self._publish, begun, value, given, user)
         self._waiting.add(done)
         done.add_done_callback(self._after_publish)
         if begins:
@@ -87,16 +85,21 @@ class RunEvents:
             log.warning("%d calls of agents wait: the result of the oldest is lost", _WAITING)
 
     def _publish(
-        self, begun: Future[str] | None, value: Any, given: dict[str, Any], about: Sequence[str]
+        self, begun: Future[str] | None, value: Any, given: dict[str, Any], user: Any
     ) -> str:
         if begun is not None and not begun.cancelled() and begun.exception() is None:
             given["answers"] = begun.result()
         space, stream = self._place
-        return self._memory.run(
-            lambda memory: (
-                memory.session(about=about).space(*space).stream(stream).publish(value, **given)
-            )
-        ).dot
+
+        async def publish(memory: Any) -> str:
+            session = await self._session(memory, user)
+            return str((await session.space(*space).stream(stream).publish(value, **given)).dot)
+
+        return self._memory.run(publish)
+
+    async def _session(self, memory: Any, user: Any) -> Any:
+        """Return the session that publishes an event which was queued with ``user``."""
+        return memory.session(about=(*self._about, *([str(user)] if user else [])))
 
     def _after_publish(self, done: Future[str]) -> None:
         self._waiting.discard(done)

@@ -1,21 +1,44 @@
-"""``CrdtEvents``: writes the runs of graphs, and of LangChain's agents, as events of a stream."""
+"""``CrdtEvents``: writes the runs of graphs, and of LangChain's agents, as events of a stream.
+
+LangGraph passes a callback only the metadata of a run, but a user may also be named in its
+``configurable`` or its context. So the config is taken from the running node, and at the start of a
+run from the graph's call on the stack.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import logging
+from typing import Any, NamedTuple
 
+from langchain_core.runnables.config import var_child_runnable_config
 from langgraph.callbacks import GraphCallbackHandler
 from langgraph.errors import GraphInterrupt
 
+from crdtmem.errors import Forbidden
+from crdtmem.integrations.langgraph.marks import users_of
+from crdtmem.integrations.langgraph.own_types import graph_calls
+from crdtmem.integrations.langgraph.saver import CrdtSaver
+from crdtmem.integrations.langgraph.threads import Namespace, Threads
 from crdtmem.integrations.run_events import RunEvents
+
+_log = logging.getLogger("crdtmem.langgraph")
+
+
+class _Run(NamedTuple):
+    """The users that a run names, and its thread with the saver of that, if it is a CrdtSaver."""
+
+    users: frozenset[str]
+    thread: str
+    saver: CrdtSaver | None
 
 
 class CrdtEvents(RunEvents, GraphCallbackHandler):
     """A callback handler that publishes the runs of graphs as events of a stream.
 
     Use it as ``graph.invoke(…, {"callbacks": [CrdtEvents(memory)]})``. The events are marked with
-    the persons in ``about=``, and with the ``user_id`` in the config's metadata. See ``RunEvents``
-    for the arguments.
+    the persons in ``about=``, and with the ``user_id`` in the config or context of the run. If the
+    graph has a ``CrdtSaver``, they also get its author and persons, and those of a run that names
+    no user get the persons of its thread. See ``RunEvents`` for the arguments.
     """
 
     run_inline = True  # which keeps the events of a run in order
@@ -33,8 +56,24 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
         given = run.get("metadata") or {}
         agent = given.get("lc_agent_name") or given.get("langgraph_node") or ""
         key = str(given.get("thread_id") or run["run_id"])
-        user = given.get("user_id")
-        self.add(kind, value, key, begins=run["run_id"], user=user, agent=agent, **headers)
+        marks = _running(key, given)
+        self.add(kind, value, key, begins=run["run_id"], user=marks, agent=agent, **headers)
+
+    async def _session(self, memory: Any, user: Any) -> Any:
+        if not isinstance(user, _Run):
+            return await super()._session(memory, user)
+        users, thread, saver = user
+        if saver is None:
+            return memory.session(about=sorted({*self._about, *users}))
+        if not users:
+            try:
+                threads = Threads(memory, saver._root, memory)
+                users = await threads.persons(Namespace(thread, ""), None)
+            except Forbidden as error:
+                _log.warning("an event lacks the persons of the thread %r: %s", thread, error)
+        options = saver.writer(memory, author=saver._author).options
+        about = sorted({*self._about, *users, *options.about})
+        return memory.session(author=options.author, about=about)
 
     def on_chain_end(self, outputs: Any, **run: Any) -> None:
         """Publish a graph's last message, or else its whole output, as an ``answer`` event."""
@@ -55,6 +94,16 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
     def on_interrupt(self, event: Any) -> None:
         """Publish the values of a graph's interrupts as an ``approval`` event."""
         self.add("approval", [one.value for one in event.interrupts], ends=event.run_id)
+
+
+def _running(thread: str, metadata: dict[str, Any]) -> _Run:
+    """Return the run whose callback is being called."""
+    call = next(graph_calls(), {})
+    configs = [one for one in (call.get("config"), var_child_runnable_config.get()) if one]
+    users = users_of({"metadata": metadata}, call.get("context")).union(*map(users_of, configs))
+    savers = [one.get("configurable", {}).get("__pregel_checkpointer") for one in configs]
+    savers.append(getattr(call.get("self"), "checkpointer", None))
+    return _Run(users, thread, next((one for one in savers if isinstance(one, CrdtSaver)), None))
 
 
 def _content(message: Any) -> Any:

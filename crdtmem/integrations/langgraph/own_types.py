@@ -13,7 +13,7 @@ import dataclasses
 import gc
 import inspect
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
@@ -64,12 +64,16 @@ def _ignore(_: object) -> None:
 
 def calling_graphs() -> list[Any]:
     """Return the LangGraph graphs that have a method on the current call stack."""
-    callers, frame = [], inspect.currentframe()
+    return _graphs_among([variables.get("self") for variables in graph_calls()])
+
+
+def graph_calls() -> Iterator[Mapping[str, Any]]:
+    """Yield the local variables of the calls of graphs on the current stack, innermost first."""
+    frame = inspect.currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__") == _GRAPHS:
-            callers.append(frame.f_locals.get("self"))
+            yield frame.f_locals
         frame = frame.f_back
-    return _graphs_among(callers)
 
 
 def all_graphs() -> list[Any]:

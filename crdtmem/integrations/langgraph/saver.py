@@ -43,8 +43,10 @@ from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import RESUME
 
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.crdt.slices import sliced
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.errors import InvalidValue, NotCovered
+from crdtmem.integrations.langgraph import pruning
+from crdtmem.integrations.langgraph.marks import users_of
 from crdtmem.integrations.langgraph.own_types import (
     TypeName,
     all_graphs,
@@ -57,8 +59,10 @@ from crdtmem.integrations.langgraph.threads import (
     PendingWrite,
     StoredCheckpoint,
     Threads,
+    history_entries,
 )
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
+from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, sync_method
 
 AllowedType = type | tuple[str, str]
@@ -184,12 +188,8 @@ _AT_ONCE: Final = 16
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task under which LangGraph writes the answer of a resumption."""
 
-_USER_NAMES: Final = ("user_id", "langgraph_auth_user_id")
-"""The names in a config of the user whom a run serves; the second one is set by LangGraph's server.
-"""
-
-_THREADS_AT_MOST: Final = 10_000
-"""The most threads whose persons a saver remembers."""
+_PERSONS_AT_MOST: Final = 20_000
+"""The most checkpoints and threads whose persons a saver remembers."""
 
 _AT_LEAST: Final = "crdtmem_at_least"
 """The name of a context in a config: reads wait until it has been joined."""
@@ -211,6 +211,11 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     - ``serde`` is a serializer in place of LangGraph's, such as an ``EncryptedSerializer``.
     - ``root`` is the first label of all spaces, and ``author`` the author of all writes.
     - ``timeout_ms`` is how long a read waits for a thread from another region: see ``ahandover``.
+    - ``store_once`` stores only what a channel's value adds to its predecessor, so that a chat
+      takes the room of its messages. Savers of 0.4.0 and earlier cannot read such a thread, and
+      later ones continue it in that form.
+    - ``ttl_ms`` lets a thread expire as a whole, between 1 and 1.25 times so many milliseconds
+      after its last checkpoint.
 
     ```python
     with CrdtSaver("sqlite:///agents.db") as saver:
@@ -228,14 +233,23 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         root: str = "checkpoints",
         author: str = "",
         timeout_ms: int = 10_000,
+        store_once: bool = False,
+        ttl_ms: int | None = None,
     ) -> None:
+        if ttl_ms is not None and (type(ttl_ms) is not int or ttl_ms <= 0):
+            raise InvalidValue(
+                f"a ttl_ms of {ttl_ms!r:.40}", hint="pass a whole number of milliseconds above 0"
+            )
         BaseCheckpointSaver.__init__(self, serde=strict_serializer(serde, types))
         AdapterMemory.__init__(self, memory)
         self._root = root
         self._author = author
         self._timeout_ms = timeout_ms
-        # The persons of the checkpoints that were read or written last.
-        self._persons: dict[Namespace, frozenset[str]] = {}
+        self._store_once = store_once
+        self._ttl_ms = ttl_ms
+        self._recent = Recent()
+        # The persons of recent checkpoints; under ``None`` those of the last one in a namespace.
+        self._persons = BoundedDict[tuple[Namespace, str | None], frozenset[str]](_PERSONS_AT_MOST)
 
     # ------------------------------------------------------------------ coroutines
 
@@ -254,8 +268,23 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """Return the checkpoint that a config names, else the thread's newest; ``None`` if none."""
         place = _namespace(config), get_checkpoint_id(config)
         stored = await self._ask(lambda threads: threads.load(*place), config)
-        self._remember_persons(place[0], frozenset() if stored is None else stored.about)
+        about = frozenset[str]() if stored is None else stored.about
+        self._remember_persons(place[0], stored.id if stored else None, about)
+        self._recent.note(place[0], stored)
         return None if stored is None else self._tuple(stored)
+
+    async def aget_delta_channel_history(self, *, config: Any, channels: Sequence[str]) -> Any:
+        """Return each ``DeltaChannel``'s last snapshot before a checkpoint, and later writes."""
+        wanted = _namespace(config), get_checkpoint_id(config), channels
+        histories = await self._ask(lambda threads: threads.histories(*wanted), config)
+        found: dict[str, dict[str, Any]] = {name: {"writes": []} for name in histories}
+        for name, history in histories.items():
+            for task, data in history_entries(history):
+                if task is None:
+                    found[name]["seed"] = self._load(data)
+                else:
+                    found[name]["writes"].append((task, name, self._load(data)))
+        return found
 
     async def aget_transcript(self, *, config: Any, ref: Any) -> Any:
         """Return the list that a ``TranscriptChannel`` had at a checkpoint."""
@@ -273,7 +302,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     async def aput(self, config: Any, checkpoint: Any, metadata: Any, new_versions: Any) -> Any:
         """Store a checkpoint, and return the config that names it.
 
-        Raises ``NotCovered`` if the run resumes a thread that has no checkpoint in this region.
+        Raises ``NotCovered`` if the run resumes a thread that has no checkpoint in this region,
+        and ``ConditionFailed`` if a ``DeltaChannel`` or transcript continues what was deleted.
         """
         namespace = _namespace(config)
         values = checkpoint["channel_values"]
@@ -297,15 +327,19 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             "metadata": json.loads(json.dumps(said, default=str)),
             **({"transcripts": pointers} if pointers else {}),
         }
-        channels = parts | {
-            f"{name}/{version}": self._dump(values[name])
-            for name, version in new_versions.items()
-            if name in values
+        changed = {
+            name: self._dump(values[name]) if name in values else None for name in new_versions
         }
-        stored = namespace, checkpoint["id"], record, self._dump(rest), channels
+        unchanged = {name: partial(self._dump, values[name]) for name in values.keys() - changed}
+        new = NewCheckpoint(
+            namespace, checkpoint["id"], record, self._dump(rest), changed, unchanged, parts
+        )
         about = await self._persons_of(config)
-        self._remember_persons(namespace, about)
-        await self._ask(lambda threads: threads.put(*stored), about=about)
+        self._remember_persons(namespace, checkpoint["id"], about)
+        await self._ask(
+            lambda threads: Writing(threads, self._recent, new).put(once=self._store_once),
+            about=about,
+        )
         return _config(namespace, checkpoint["id"])
 
     async def aput_writes(
@@ -330,12 +364,12 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     async def adelete_thread(self, thread_id: str) -> None:
         """Delete a thread with all its namespaces."""
-        await self._ask(lambda threads: threads.delete(str(thread_id)))
+        await self._ask(lambda threads: pruning.delete(threads, str(thread_id)))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of runs, in all threads."""
         if run_ids:
-            await self._ask(lambda threads: threads.delete_runs([*map(str, run_ids)]))
+            await self._ask(lambda threads: pruning.delete_runs(threads, [*map(str, run_ids)]))
 
     async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copy a thread with all its checkpoints."""
@@ -352,6 +386,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     handover = sync_method(ahandover)
     get_tuple = sync_method(aget_tuple)
+    get_delta_channel_history = sync_method(aget_delta_channel_history)
     get_transcript = sync_method(aget_transcript)
     put = sync_method(aput)
     put_writes = sync_method(aput_writes)
@@ -402,22 +437,24 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
                     hint="retry later, or in the region where it ran",
                 ) from error
         writer = self.writer(memory, author=self._author, about=about)
-        return await call(Threads(memory, self._root, writer))
+        return await call(Threads(memory, self._root, writer, self._ttl_ms))
 
     async def _persons_of(self, config: Any) -> frozenset[str]:
         """Return a run's data subjects: its users, and the subjects of the state it continues."""
         namespace, before = _namespace(config), get_checkpoint_id(config)
-        if namespace not in self._persons and before is not None:
-            stored = await self._ask(lambda threads: threads.load(namespace, before))
-            self._remember_persons(namespace, frozenset() if stored is None else stored.about)
-        graph = Namespace(namespace.thread, "")
-        known = [self._persons.get(one, frozenset()) for one in (namespace, graph)]
-        return frozenset(_users_of(config)).union(*known)
+        if (namespace, None) not in self._persons and before is not None:
+            about = await self._ask(lambda threads: threads.persons(namespace, before))
+            self._remember_persons(namespace, before, about)
+        # A fork has also read the newest checkpoint, whose persons are not its own.
+        known = self._persons.get((namespace, before), self._persons.get((namespace, None), ()))
+        graph = self._persons.get((Namespace(namespace.thread, ""), None), ())
+        return users_of(config).union(known, graph if namespace.name else ())
 
-    def _remember_persons(self, namespace: Namespace, about: frozenset[str]) -> None:
-        if len(self._persons) >= _THREADS_AT_MOST and namespace not in self._persons:
-            self._persons.clear()
-        self._persons[namespace] = about
+    def _remember_persons(
+        self, namespace: Namespace, checkpoint_id: str | None, about: frozenset[str]
+    ) -> None:
+        self._persons.put((namespace, checkpoint_id), about)
+        self._persons.put((namespace, None), about)
 
     # ------------------------------------------------------------------ serialization
 
@@ -430,17 +467,17 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         return self.serde.loads_typed((kind.decode(), data))
 
     def _tuple(self, stored: StoredCheckpoint) -> CheckpointTuple:
-        namespace, checkpoint_id, record, channels, writes, _ = stored
+        namespace, checkpoint_id, record, data, _, writes, _ = stored
         checkpoint: Any = {
-            **self._load(record["data"]),
-            "channel_versions": record["versions"],
-            "channel_values": {name: self._load(data) for name, data in channels.items()},
+            **self._load(data),
+            "channel_versions": dict(record["versions"]),
+            "channel_values": {name: self._load(one) for name, one in stored.channels.items()},
         }
         parent = record["parent"]
         return CheckpointTuple(
             config=_config(namespace, checkpoint_id),
             checkpoint=checkpoint,
-            metadata=record["metadata"],
+            metadata=dict(record["metadata"]),
             parent_config=None if parent is None else _config(namespace, parent),
             pending_writes=[(one.task, one.channel, self._load(one.data)) for one in writes],
         )
@@ -462,7 +499,7 @@ class _Listing:
         self._id = named.get("checkpoint_id")
         self._wanted = dict(filter or {})
         self._before = (get_checkpoint_id(before) if before else None) or ""
-        self._left = limit
+        self._left = sys.maxsize if limit is None else limit
         self._names: list[tuple[str, Namespace]] | None = None
         self._after: str | None = None
         self.ended = limit is not None and limit <= 0
@@ -479,14 +516,15 @@ class _Listing:
             next_names, self._names = self._names[:_AT_ONCE], self._names[_AT_ONCE:]
             records = await threads.records(next_names)
             self.ended = not self._names
-        fitting = [one for one in records if self._fits(one[1], one[2])][: self._left]
-        if self._left is not None:
-            self._left -= len(fitting)
-            self.ended = self.ended or self._left <= 0
+        fitting = [one for one in records if self._fits(one[1], one[2])]
         found: list[StoredCheckpoint] = []
-        for part in sliced(fitting, _AT_ONCE):
+        # A checkpoint that lacks content is left out, and does not count towards the limit.
+        while fitting and (count := min(_AT_ONCE, self._left - len(found))):
+            part, fitting = fitting[:count], fitting[count:]
             loaded = await asyncio.gather(*[threads.load(*one) for one in part])
             found += [stored for stored in loaded if stored is not None]
+        self._left -= len(found)
+        self.ended = self.ended or not self._left
         return found
 
     def _fits(self, checkpoint_id: str, record: Mapping[str, Any]) -> bool:
@@ -501,17 +539,6 @@ class _Listing:
 def _namespace(config: Any) -> Namespace:
     named = config["configurable"]
     return Namespace(str(named["thread_id"]), named.get("checkpoint_ns", ""))
-
-
-def _users_of(config: Any) -> Iterator[str]:
-    """Yield the user ids in a run's ``configurable``, metadata and runtime context."""
-    named = config["configurable"]
-    context = getattr(named.get("__pregel_runtime"), "context", None)
-    for names in (named, config.get("metadata"), context):
-        for name in _USER_NAMES:
-            user = names.get(name) if isinstance(names, Mapping) else getattr(names, name, None)
-            if user:
-                yield str(user)
 
 
 def _config(namespace: Namespace, checkpoint_id: str) -> Any:
@@ -532,4 +559,4 @@ async def _prune(thread_ids: Sequence[str], strategy: str, threads: Threads) -> 
             f"no strategy is called {strategy!r:.40}", hint='use "keep_latest" or "delete"'
         )
     for thread in map(str, thread_ids):
-        await (threads.delete(thread) if strategy == "delete" else threads.prune(thread))
+        await (pruning.delete if strategy == "delete" else pruning.prune)(threads, thread)

@@ -1,18 +1,18 @@
 """Keeps the checkpoints of LangGraph's threads in a memory, as bytes that a saver serialized.
 
 A namespace of a thread has two spaces. In ``(root, "threads", thread, namespace)`` each checkpoint
-is a register, and its pending writes are a map of the same key. ``(root, "channels", thread,
-namespace)`` holds the values of channels, each under its channel and version, so that checkpoints
-share them. Everything is written once under a name of its own: regions never disagree.
+is a register with its *record*, and its pending writes are a map of the same key. ``(root,
+"channels", thread, namespace)`` holds the values of channels (see ``chains``) and the parts of
+transcripts, which checkpoints share. Everything is written under a name of its own: regions never
+disagree. Values beyond ``_INLINE_BYTES`` are blobs, written before the transaction that names them.
 
-The second space also has the parts of transcripts: see ``transcripts``. A record names those that
-its checkpoint points at.
+This module has the layout and the reads; ``writing`` stores checkpoints, and ``pruning`` deletes
+them. A checkpoint that lacks any of its content counts as deleted, and is never shown in part.
+That happens if one region deletes a thread while another continues it, or if an erasure takes
+single values.
 
 A checkpoint is about the user whom its run served, and about all persons of the checkpoint before,
 whose state it repeats.
-
-Values beyond ``_INLINE_BYTES`` are blobs in the second space, written before the transaction that
-names them. Deletions remove what no remaining checkpoint names.
 """
 
 from __future__ import annotations
@@ -20,36 +20,58 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+import msgpack
 from langgraph.checkpoint.serde.types import INTERRUPT, TASKS
 
+from crdtmem.api.blob import write_expiring
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
-from crdtmem.errors import LimitExceeded
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.errors import ConditionFailed
+from crdtmem.integrations.langgraph.chains import Tip, plain_key, tips_of, value_of
 from crdtmem.integrations.langgraph.transcripts import PARTS, Transcripts, entries_of
 
-_THREADS, _CHANNELS = "threads", "channels"
+THREADS, CHANNELS = "threads", "channels"
+HEADS: Final = "/heads/"
+"""The prefix of the keys of heads, among those of channels: see ``writing``."""
+
+SHORTENED: Final = "shortened"
+"""Marks a record whose metadata has long values, which lie beside those of the channels."""
+
+TRANSCRIPTS: Final = "transcripts"
+"""The name of a checkpoint's pointers in its record: ids of transcripts, and numbers of entries."""
+
+HISTORIES: Final = "histories"
+"""Names, in a record, each ``DeltaChannel`` whose tip leads to a history in place of a value."""
+
+ONCE: Final = "once"
+"""Marks a record that savers of 0.4.0 and earlier cannot read, and all that continue it."""
+
+NEWER_FORM: Final = b"a checkpoint with store_once, which needs crdtmem 0.5.0 or later\n"
+"""Precedes the data of such a checkpoint. An earlier saver raises it as an unknown format."""
+
+DELTA_COUNTERS: Final = "counters_since_delta_snapshot"
+"""Metadata that names the channels of which a checkpoint may hold only the latest changes."""
+
+KEYS_AT_ONCE: Final = 2_000
+PAGE: Final = 1_000
 _INLINE_BYTES: Final = 128 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
 _AT_ONCE: Final = 16
-_SHORTENED: Final = "shortened"
-"""Marks a record whose metadata has long values, which lie beside those of the channels."""
-
-_TRANSCRIPTS: Final = "transcripts"
-"""The name of a checkpoint's pointers in its record: ids of transcripts, and numbers of entries."""
-
-_SHORT_BYTES: Final = 1_024
-_DELETED_AT_ONCE: Final = 2_000
-_PAGE: Final = 1_000
 _TRIGGERS: Final = ("branch:to:", TASKS)
 """How the names of channels begin that have a value while a task is due."""
 
-_DELTA_COUNTERS: Final = "counters_since_delta_snapshot"
-"""Metadata that names the channels of which a checkpoint may hold only the latest changes."""
+NO_HISTORY: Final = b"history\n"
+"""An empty history. Pairs of a task and its write follow it; the task of a seed is ``None``."""
+
+_PERIODS: Final = 4
+"""An expiry is rounded up to a multiple of the lifetime divided by this."""
 
 
 class Namespace(NamedTuple):
@@ -82,95 +104,154 @@ class PendingWrite(NamedTuple):
 
 
 class StoredCheckpoint(NamedTuple):
-    """A checkpoint as it is stored: its record, its channels' values and its pending writes."""
+    """A checkpoint as it is stored; ``values`` has the values and histories of its channels."""
 
     namespace: Namespace
     id: str
     record: Record
-    channels: dict[str, bytes]
+    data: bytes
+    values: dict[str, bytes]
     writes: list[PendingWrite]
     about: frozenset[str]
 
+    @property
+    def channels(self) -> dict[str, bytes]:
+        """The values of its channels, without histories."""
+        histories = self.record.get(HISTORIES, ())
+        return {name: value for name, value in self.values.items() if name not in histories}
+
 
 class Threads:
-    """The threads of one saver, in one memory. ``writer`` is the session that writes."""
+    """The threads of one saver, in one memory, for one call. ``writer`` is the session that writes.
 
-    def __init__(self, memory: MemoryProtocol, root: str, writer: Any) -> None:
-        self._root = root
-        self._memory = writer
-        self._all = memory
+    With ``ttl_ms`` all writes expire at ``until_ms``. That time is rounded up, so that regions
+    agree on it and a busy thread is prolonged only a few times per lifetime.
+    """
 
-    def _space(self, kind: str, namespace: Namespace) -> Any:
-        return self._memory.space(self._root, kind, namespace.thread, namespace.label)
+    def __init__(
+        self, memory: MemoryProtocol, root: str, writer: Any, ttl_ms: int | None = None
+    ) -> None:
+        self.root = root
+        self.writer = writer
+        self.memory = memory
+        self._spaces: dict[tuple[str, Namespace], Any] = {}
+        self.until_ms: int | None = None
+        if ttl_ms is not None:
+            period = max(1, ttl_ms // _PERIODS)
+            self.until_ms = -(-(memory.now_us() // 1000 + ttl_ms) // period) * period
+
+    @property
+    def ttl_ms(self) -> int | None:
+        """The lifetime of a write that is made now."""
+        return self.until_ms and max(1, self.until_ms - self.memory.now_us() // 1000)
+
+    def space(self, kind: str, namespace: Namespace) -> Any:
+        """Return one of the two spaces of a namespace."""
+        if (kind, namespace) not in self._spaces:
+            labels = self.root, kind, namespace.thread, namespace.label
+            self._spaces[kind, namespace] = self.writer.space(*labels)
+        return self._spaces[kind, namespace]
+
+    async def heads_here(self, namespace: Namespace) -> str:
+        """Return the prefix of the keys of the heads that this node writes."""
+        backend = await backend_of(self.writer._backend, self.space(CHANNELS, namespace).name)
+        return f"{HEADS}{backend.replica_id:016x}/"
 
     # ------------------------------------------------------------------ writes
 
-    async def put(
-        self,
-        namespace: Namespace,
-        checkpoint_id: str,
-        record: Record,
-        data: bytes,
-        channels: Mapping[str, bytes],
-    ) -> None:
-        """Store a checkpoint with the values of its new channels, in one transaction."""
-        values = {**channels, f"/{checkpoint_id}": data}
-        if len(pack(freeze(record))) > self._all.limits.value_bytes // 2:
-            record, values[_metadata_key(checkpoint_id)] = _shortened(record)
-        large, left = [], _TRANSACTION_BYTES
+    def set_all(self, transaction: Any, space: SpaceName, values: Mapping[str, Any]) -> None:
+        """Add the writes of registers to a transaction."""
+        written = transaction.space(*space)
+        if (ttl_ms := self.ttl_ms) is None:
+            written.put_many(values)
+            return
         for key, value in values.items():
-            if len(value) > min(left, _INLINE_BYTES):
-                large.append(key)
+            written.put(key, value, ttl_ms=ttl_ms)
+
+    def apart(self, values: Mapping[str, bytes]) -> list[str]:
+        """Return the keys of the values that do not fit into one transaction with the others."""
+        found, left, places = [], _TRANSACTION_BYTES, self.memory.limits.batch_deltas // 2
+        for key, value in values.items():
+            if len(value) > min(left, _INLINE_BYTES) or not places:
+                found.append(key)
             else:
-                left -= len(value)
-        held = self._space(_CHANNELS, namespace)
-        for key in large:
-            await held.blob(key).write(values.pop(key))
-        # The record names the values, so those beyond its transaction come first.
-        parts = list(sliced(list(values.items()), self._all.limits.batch_deltas // 2))
-        for part in parts[:-1]:
-            await held.put_many(dict(part))
-        async with self._memory.transaction() as transaction:
-            transaction.space(*held.name).put_many(dict(*parts[-1:]))
-            transaction.space(*self._space(_THREADS, namespace).name).put(checkpoint_id, record)
+                left, places = left - len(value), places - 1
+        return found
+
+    async def store(self, space: Any, values: Mapping[str, bytes]) -> None:
+        """Store values of any size and number, in as many transactions as that takes."""
+        left = dict(values)
+        for key in [key for key, value in values.items() if len(value) > _INLINE_BYTES]:
+            await write_expiring(space.blob(key), left.pop(key), self.ttl_ms)
+        while left:
+            later = {key: left.pop(key) for key in self.apart(left)}
+            async with self.writer.transaction() as transaction:
+                self.set_all(transaction, space.name, left)
+            left = later
 
     async def put_writes(
         self, namespace: Namespace, checkpoint_id: str, writes: Sequence[PendingWrite]
     ) -> None:
         """Store pending writes. One that is there is kept, unless its index is negative."""
-        pending = self._space(_THREADS, namespace).map(checkpoint_id)
-        tasks = {write.task: await pending.get([write.task], {}) for write in writes}
-        new = [one for one in writes if one.number < 0 or str(one.number) not in tasks[one.task]]
-        left = _TRANSACTION_BYTES
-        members: dict[tuple[str, str], list[Any]] = {}
-        for path, task, index, channel, data in new:
-            value: bytes | None = data
-            if len(data) > min(left, _INLINE_BYTES):
-                key = _write_key(checkpoint_id, task, index)
-                await self._space(_CHANNELS, namespace).blob(key).write(data)
-                value = None
-            else:
-                left -= len(data)
-            members[task, str(index)] = [path, channel, value]
-        if members:
-            async with self._memory.transaction() as transaction:
-                written = transaction.space(*self._space(_THREADS, namespace).name)
-                for name, member in members.items():
-                    written.map(checkpoint_id).set(list(name), member)
+        new = {_write_key(checkpoint_id, one.task, one.number): one for one in writes}
+        if not self.apart({key: one.data for key, one in new.items()}):
+            # Writes are seldom repeated, so a condition stands in for the read.
+            with suppress(ConditionFailed):
+                return await self._set_writes(namespace, checkpoint_id, new, Observed())
+        pending = self.space(THREADS, namespace).map(checkpoint_id)
+        tasks = {task: await pending.get([task], {}) for task in {one.task for one in writes}}
+        new = {
+            key: one
+            for key, one in new.items()
+            if one.number < 0 or str(one.number) not in tasks[one.task]
+        }
+        return await self._set_writes(namespace, checkpoint_id, new, None)
+
+    async def _set_writes(
+        self,
+        namespace: Namespace,
+        checkpoint_id: str,
+        writes: Mapping[str, PendingWrite],
+        expected: Observed | None,
+    ) -> None:
+        large = self.apart({key: one.data for key, one in writes.items()})
+        for key in large:
+            blob = self.space(CHANNELS, namespace).blob(key)
+            await write_expiring(blob, writes[key].data, self.ttl_ms)
+        if writes:
+            async with self.writer.transaction() as transaction:
+                written = transaction.space(*self.space(THREADS, namespace).name).map(checkpoint_id)
+                for key, (path, task, index, channel, data) in writes.items():
+                    member = [path, channel, None if key in large else data]
+                    written.set([task, str(index)], member, expect=expected, ttl_ms=self.ttl_ms)
+
+    async def prolong(self, thread: str) -> None:
+        """Let all of a thread that expires live until ``until_ms``."""
+        for kind in (CHANNELS, THREADS):
+            for space in await self.memory.spaces(prefix=(self.root, kind, thread)):
+                held, after = self.writer.space(*space), ""
+                while keys := await held.all_keys(after=after, limit=KEYS_AT_ONCE):
+                    after = max(keys)
+                    async with self.writer.transaction() as transaction:
+                        for place in places_of(keys):
+                            transaction.space(*space).handle(*place).prolong(ttl_ms=self.ttl_ms)
 
     # ------------------------------------------------------------------ reads
 
     async def has_ended(self, namespace: Namespace, checkpoint_id: str) -> bool:
         """Return whether a checkpoint is here, and the last of its run: no task waits."""
-        space, held = self._space(_THREADS, namespace), self._space(_CHANNELS, namespace)
-        record, tasks = await asyncio.gather(
-            space.get(checkpoint_id), space.map(checkpoint_id).get([], {})
+        stored = await self.load(namespace, checkpoint_id)
+        return not (
+            stored is None
+            or any(write.channel == INTERRUPT for write in stored.writes)
+            or any(name.startswith(_TRIGGERS) for name in stored.values)
         )
-        written = [channel for members in tasks.values() for _, channel, _ in members.values()]
-        if record is None or INTERRUPT in written:
-            return False
-        triggers = [key for key in _channel_keys(record) if key.startswith(_TRIGGERS)]
-        return all(value is None for value in await held.get_many(triggers))
+
+    async def persons(self, namespace: Namespace, checkpoint_id: str | None) -> frozenset[str]:
+        """Return the persons of a checkpoint, or else of the newest."""
+        space = self.space(THREADS, namespace)
+        key = checkpoint_id or "".join(await space.keys(reverse=True, limit=1))
+        return persons_of((await space.register(key).read()).entries if key else ())
 
     async def load(
         self, namespace: Namespace, checkpoint_id: str | None, record: Record | None = None
@@ -179,80 +260,152 @@ class Threads:
 
         ``record`` spares reading it; the result then names no persons.
         """
+        if checkpoint_id:
+            return await self._load(namespace, checkpoint_id, record)
+        space, lacking = self.space(THREADS, namespace), set[str]()
+        # Each round begins at the newest, since a checkpoint may be pruned for a newer one.
+        while ids := {*await space.keys(reverse=True, limit=2 * len(lacking) + 1)} - lacking:
+            for key in sorted(ids, reverse=True):
+                if (stored := await self._load(namespace, key, None)) is not None:
+                    return stored
+            lacking |= ids
+        return None
+
+    async def _load(
+        self, namespace: Namespace, checkpoint_id: str, record: Record | None
+    ) -> StoredCheckpoint | None:
         about = frozenset[str]()
-        space = self._space(_THREADS, namespace)
-        checkpoint_id = checkpoint_id or "".join(await space.keys(reverse=True, limit=1))
-        if not checkpoint_id:
-            return None
+        space = self.space(THREADS, namespace)
         if record is None:
-            reading, pending = await asyncio.gather(
-                space.register(checkpoint_id).read(), space.map(checkpoint_id).get()
-            )
+            reading = await space.register(checkpoint_id).read()
             record, about = reading.value, persons_of(reading.entries)
-        else:
-            pending = await space.map(checkpoint_id).get()
         if record is None:
             return None
-        names = [f"/{checkpoint_id}", *_channel_keys(record)]
-        if record.get(_SHORTENED):
-            (more,) = await self._values(namespace, [_metadata_key(checkpoint_id)])
-            if more is not None:
-                record = {**record, "metadata": {**record["metadata"], **json.loads(more)}}
-        values = await self._values(namespace, names)
-        data, *held = values
-        if data is None:
-            # It was deleted since its record was read.
-            return None
-        channels = {
-            name: value
-            for name, value in zip(record["versions"], held, strict=True)
-            if value is not None
-        }
-        writes = await self._pending(namespace, checkpoint_id, pending or {})
-        return StoredCheckpoint(
-            namespace, checkpoint_id, {**record, "data": data}, channels, writes, about
+        tips = tips_of(record)
+        own = [Tip(f"/{checkpoint_id}")]
+        if record.get(SHORTENED):
+            own.append(Tip(metadata_key(checkpoint_id)))
+        found, writes = await asyncio.gather(
+            self.values(namespace, [*own, *tips.values()]), self.pending(namespace, checkpoint_id)
         )
+        data, *more = found[: len(own)]
+        held = zip(tips, found[len(own) :], strict=True)
+        values = {name: value for name, value in held if value is not None}
+        if data is None:
+            return None
+        if "tips" in record and (lacking := [name for name in tips if name not in values]):
+            # A saver of an earlier version prunes without regard to tips, but keeps plain keys.
+            plain = [Tip(plain_key(name, record["versions"][name])) for name in lacking]
+            for name, value in zip(lacking, await self.values(namespace, plain), strict=True):
+                if value is None or name in record.get(HISTORIES, ()):
+                    return None
+                values[name] = value
+            record = {**record, "tips": record["tips"] | dict.fromkeys(lacking)}
+        if TRANSCRIPTS in record:
+            transcripts = await self.transcripts(namespace)
+            if not all(transcripts.is_whole(*one) for one in record[TRANSCRIPTS]):
+                return None
+        for long in filter(None, more):
+            record = {**record, "metadata": {**record["metadata"], **json.loads(long)}}
+        data = data.removeprefix(NEWER_FORM)
+        return StoredCheckpoint(namespace, checkpoint_id, record, data, values, writes, about)
+
+    async def histories(
+        self, namespace: Namespace, checkpoint_id: str | None, channels: Iterable[str]
+    ) -> dict[str, bytes]:
+        """Return for each channel its last value before a checkpoint, and the writes since.
+
+        A checkpoint stores that for each ``DeltaChannel``. Where it does not, as one of 0.4.0,
+        the records and pending writes of its ancestors are read, without their other values.
+        """
+        space = self.space(THREADS, namespace)
+        if not checkpoint_id:
+            newest = await self.load(namespace, None)
+            checkpoint_id = newest.id if newest else None
+        found, wanted = dict.fromkeys(channels, b""), {*channels}
+        key, seen = checkpoint_id, set[str]()
+        while wanted and key and key not in seen and (record := await space.get(key)) is not None:
+            seen.add(key)
+            is_ancestor, stored = key != checkpoint_id, record.get(HISTORIES, ())
+            writes = await self.pending(namespace, key) if is_ancestor else []
+            tips = {
+                name: tip
+                for name, tip in tips_of(record).items()
+                if name in wanted and (is_ancestor or name in stored)
+            }
+            values = dict(zip(tips, await self.values(namespace, [*tips.values()]), strict=True))
+            for name in [*wanted]:
+                found[name] = packed_writes(writes, name) + found[name]
+                if (value := values.get(name)) is not None:
+                    found[name] = (value if name in stored else seeded(value)) + found[name]
+                    wanted.remove(name)
+            key = record["parent"]
+        return found | {name: NO_HISTORY + found[name] for name in wanted}
+
+    async def transcripts(self, namespace: Namespace) -> Transcripts:
+        """Return the index of a namespace's transcripts."""
+        return Transcripts(await self.space(CHANNELS, namespace).keys(prefix=PARTS))
 
     async def entries(
         self, namespace: Namespace, transcript: str, head: int
     ) -> list[tuple[str, bytes]]:
         """Return the first entries of a transcript that are stored here, with their ids."""
-        keys = await self._space(_CHANNELS, namespace).keys(prefix=PARTS)
-        parts = Transcripts(keys).parts(transcript, head)
-        values = await self._values(namespace, [part.key for part in parts])
+        parts = (await self.transcripts(namespace)).parts(transcript, head)
+        values = await self.values(namespace, [Tip(part.key) for part in parts])
         held = map(entries_of, parts, values)
         return [entry for entries in held for entry in entries]
 
-    async def _values(self, namespace: Namespace, keys: Sequence[str]) -> list[bytes | None]:
-        """Return the values of channels, ``None`` for each that was not stored."""
-        held = self._space(_CHANNELS, namespace)
-        found: list[bytes | None] = []
-        for part in sliced(keys, _AT_ONCE):
-            for key, value in zip(part, await held.get_many(part), strict=True):
-                found.append(await held.blob(key).read() if type(value) is dict else value)
+    async def values(self, namespace: Namespace, tips: Sequence[Tip]) -> list[bytes | None]:
+        """Return the values at some tips, ``None`` for each that is not stored whole."""
+        found: dict[Tip, bytes | None] = {}
+        wanted = tips
+        # Pruning may make a piece whole and delete the older ones while a chain is being read.
+        for _ in range(2):
+            pieces = await self.pieces(namespace, wanted)
+            found |= {tip: value_of(tip, [pieces[key] for key in tip.pieces()]) for tip in wanted}
+            wanted = [tip for tip in wanted if tip.length and found[tip] is None]
+        return [found[tip] for tip in tips]
+
+    async def pieces(self, namespace: Namespace, tips: Sequence[Tip]) -> dict[str, bytes | None]:
+        """Return the pieces of some tips by their keys, in requests of about 2 MiB."""
+        held = self.space(CHANNELS, namespace)
+        requests, left = [list[str]()], _TRANSACTION_BYTES
+        for tip in tips:
+            is_small = 0 < tip.weight <= _TRANSACTION_BYTES
+            for keys in sliced(tip.pieces(), tip.length + 1 if is_small else 1):
+                size = tip.weight if is_small else _INLINE_BYTES
+                if size > left:
+                    requests.append([])
+                    left = _TRANSACTION_BYTES
+                requests[-1] += keys
+                left -= size
+        found: dict[str, bytes | None] = {}
+        for request in filter(None, requests):
+            for key, value in zip(request, await held.get_many(request), strict=True):
+                found[key] = await held.blob(key).read() if type(value) is dict else value
         return found
 
-    async def _pending(
-        self, namespace: Namespace, checkpoint_id: str, pending: Mapping[str, Any]
-    ) -> list[PendingWrite]:
+    async def pending(self, namespace: Namespace, checkpoint_id: str) -> list[PendingWrite]:
         """Return pending writes in the order in which a run applies them."""
-        held, found = self._space(_CHANNELS, namespace), []
-        for task, members in pending.items():
+        pending = await self.space(THREADS, namespace).map(checkpoint_id).get()
+        held, found = self.space(CHANNELS, namespace), []
+        for task, members in (pending or {}).items():
             for index, (path, channel, data) in members.items():
                 if data is None:
                     data = await held.blob(_write_key(checkpoint_id, task, int(index))).read()
                 found.append(PendingWrite(path, task, int(index), channel, data or b""))
         return sorted(found)
 
-    async def _namespaces(self, thread: str) -> list[Namespace]:
-        spaces = await self._all.spaces(prefix=(self._root, _THREADS, thread))
+    async def namespaces(self, thread: str) -> list[Namespace]:
+        """Return the namespaces of a thread that have checkpoints."""
+        spaces = await self.memory.spaces(prefix=(self.root, THREADS, thread))
         return [_namespace_of(space) for space in spaces]
 
     async def ids(self, thread: str, name: str | None, before: str) -> list[tuple[str, Namespace]]:
         """Return the ids of a thread's checkpoints, newest first, of one namespace or all."""
-        chosen = await self._namespaces(thread) if name is None else [Namespace(thread, name)]
+        chosen = await self.namespaces(thread) if name is None else [Namespace(thread, name)]
         listed = await asyncio.gather(
-            *[self._space(_THREADS, one).keys(reverse=True, after=before) for one in chosen]
+            *[self.space(THREADS, one).keys(reverse=True, after=before) for one in chosen]
         )
         found = [(key, one) for one, keys in zip(chosen, listed, strict=True) for key in keys]
         return sorted(found, reverse=True)
@@ -260,7 +413,7 @@ class Threads:
     async def records(self, names: Sequence[tuple[str, Namespace]]) -> list[NamedRecord]:
         """Return the records of checkpoints, without those that were deleted."""
         found = await asyncio.gather(
-            *[self._space(_THREADS, namespace).get(key) for key, namespace in names]
+            *[self.space(THREADS, namespace).get(key) for key, namespace in names]
         )
         return [
             (namespace, key, record)
@@ -272,130 +425,27 @@ class Threads:
         self, where: Mapping[str, Any], after: str | None
     ) -> tuple[list[NamedRecord], str | None]:
         """Return a page of the records of all threads that a filter selects, newest first."""
-        prefix = (self._root, _THREADS)
-        page = await self._all.select(prefix, where=where, newest=True, after=after)
+        prefix = (self.root, THREADS)
+        page = await self.memory.select(prefix, where=where, newest=True, after=after)
         return [(_namespace_of(item.space), item.key, item.value) for item in page], page.after
 
-    # ------------------------------------------------------------------ deletions and copies
-
-    async def delete(self, thread: str) -> None:
-        """Delete a thread."""
-        for kind in (_THREADS, _CHANNELS):
-            for space in await self._all.spaces(prefix=(self._root, kind, thread)):
-                held, after = self._memory.space(*space), ""
-                while keys := await held.all_keys(after=after, limit=_DELETED_AT_ONCE):
-                    await self._delete_keys(space, keys)
-                    after = max(keys)
-
-    async def _delete_keys(self, space: SpaceName, keys: Mapping[str, Iterable[str]]) -> None:
-        """Delete values of all datatypes, at once if that fits a transaction."""
-        places = [(datatype, key) for key, datatypes in keys.items() for datatype in datatypes]
-        try:
-            async with self._memory.transaction() as transaction:
-                for place in places:
-                    transaction.space(*space).handle(*place).delete()
-        except LimitExceeded:
-            for place in places:
-                await self._memory.space(*space).handle(*place).delete()
-
-    async def delete_runs(self, run_ids: Sequence[str]) -> None:
-        """Delete the checkpoints of runs, and what no other checkpoint names."""
-        found: dict[Namespace, set[str]] = {}
-        after: str | None = None
-        while True:
-            part, after = await self.page({"metadata.run_id": {"$in": list(run_ids)}}, after)
-            for namespace, key, _ in part:
-                found.setdefault(namespace, set()).add(key)
-            if after is None:
-                break
-        for namespace, keys in found.items():
-            records = await self._records_of(namespace)
-            await self._keep(namespace, records, records.keys() - keys)
-
-    async def prune(self, thread: str) -> None:
-        """Keep the newest checkpoint of each namespace, and those that its channels build upon."""
-        for namespace in await self._namespaces(thread):
-            records = await self._records_of(namespace)
-            if records:
-                await self._keep(namespace, records, await self._needed(namespace, records))
-
-    async def _records_of(self, namespace: Namespace) -> dict[str, Record]:
-        prefix, records = self._space(_THREADS, namespace).name, dict[str, Record]()
-        after: str | None = None
-        while True:
-            page = await self._all.select(prefix, after=after, limit=_PAGE)
-            records.update({item.key: item.value for item in page})
-            after = page.after
-            if after is None:
-                return records
-
-    async def _needed(self, namespace: Namespace, records: Mapping[str, Record]) -> set[str]:
-        """Return the newest checkpoint and the ancestors that hold parts of its channels."""
-        key: str | None = max(records)
-        lacking = set(records[max(records)]["metadata"].get(_DELTA_COUNTERS) or ())
-        stored = set(await self._space(_CHANNELS, namespace).keys()) if lacking else set()
-        kept: set[str] = set()
-        while key is not None and key in records and (lacking or not kept):
-            kept.add(key)
-            versions = records[key]["versions"]
-            lacking -= {
-                name
-                for name in lacking
-                if name in versions and _channel_key(name, versions[name]) in stored
-            }
-            key = records[key]["parent"]
-        return kept
-
-    async def _keep(
-        self, namespace: Namespace, records: Mapping[str, Record], kept: Iterable[str]
-    ) -> None:
-        """Delete the checkpoints that are not kept, with the values that only they name."""
-        kept = set(kept)
-        gone = records.keys() - kept
-        if not gone:
-            return
-        used = {name for key in kept for name in _channel_keys(records[key])}
-        unused = {name for key in gone for name in _channel_keys(records[key])} - used
-        for part in sliced(sorted(gone), _DELETED_AT_ONCE):
-            keys = dict.fromkeys(part, ("register", "map"))
-            await self._delete_keys(self._space(_THREADS, namespace).name, keys)
-        held = self._space(_CHANNELS, namespace)
-        if any(_TRANSCRIPTS in records[key] for key in gone):
-            transcripts = Transcripts(await held.keys(prefix=PARTS))
-
-            def parts(named: Iterable[str]) -> set[str]:
-                pointers = {
-                    tuple(one) for key in named for one in records[key].get(_TRANSCRIPTS, ())
-                }
-                return {part.key for one in pointers for part in transcripts.parts(*one)}
-
-            unused |= parts(gone) - parts(kept & records.keys())
-        after = ""
-        while keys := await held.all_keys(after=after, limit=_DELETED_AT_ONCE):
-            after = max(keys)
-            collected = {
-                key: datatypes
-                for key, datatypes in keys.items()
-                if key in unused or (key[0] == "/" and key.split("/")[1] in gone)
-            }
-            if collected:
-                await self._delete_keys(held.name, collected)
+    # ------------------------------------------------------------------ copies
 
     async def copy(self, thread: str, target: str) -> None:
         """Copy a thread, with all its checkpoints and pending writes, for the same persons."""
-        named = {*self._memory.options.about}
+        named = {*self.writer.options.about}
         after: str | None = ""
         while after is not None:
-            prefix = (self._root, _THREADS, thread)
-            page = await self._all.select(prefix, after=after or None, limit=_PAGE)
+            prefix = (self.root, THREADS, thread)
+            page = await self.memory.select(prefix, after=after or None, limit=PAGE)
             named.update(*[persons_of(item.reading.entries) for item in page])
             after = page.after
-        writer = self._memory.session(about=sorted(named)) if named else self._memory
-        for kind in (_CHANNELS, _THREADS):
-            for space in await self._all.spaces(prefix=(self._root, kind, thread)):
+        writer = self.writer.session(about=sorted(named)) if named else self.writer
+        for kind in (CHANNELS, THREADS):
+            for space in await self.memory.spaces(prefix=(self.root, kind, thread)):
                 copied = (*space[:2], target, *space[3:])
                 last = ""
-                while keys := await self._memory.space(*space).all_keys(after=last, limit=_AT_ONCE):
+                while keys := await self.writer.space(*space).all_keys(after=last, limit=_AT_ONCE):
                     last = max(keys)
                     await self._copy_keys(writer, space, copied, keys)
 
@@ -403,24 +453,24 @@ class Threads:
         self, writer: Any, space: SpaceName, target: SpaceName, keys: Mapping[str, Iterable[str]]
     ) -> None:
         source, copied = writer.space(*space), writer.space(*target)
-        registers = [key for key, datatypes in keys.items() if "register" in datatypes]
+        registers = [key for key in keys if "register" in keys[key] and not key.startswith(HEADS)]
         values = dict(zip(registers, await source.get_many(registers), strict=True))
         maps = [key for key, datatypes in keys.items() if "map" in datatypes]
-        if space[1] == _CHANNELS:
+        if space[1] == CHANNELS:
             for key in [key for key, value in values.items() if type(value) is dict]:
                 del values[key]
-                await copied.blob(key).write(await source.blob(key).read())
+                await write_expiring(copied.blob(key), await source.blob(key).read(), self.ttl_ms)
             maps = []
         pending = await asyncio.gather(*[source.map(key).get() for key in maps])
         if not values and not any(pending):
             return
         async with writer.transaction() as transaction:
             writing = transaction.space(*target)
-            writing.put_many(values)
+            self.set_all(transaction, target, values)
             for key, tasks in zip(maps, pending, strict=True):
                 for task, members in (tasks or {}).items():
                     for index, member in members.items():
-                        writing.map(key).set([task, index], member)
+                        writing.map(key).set([task, index], member, ttl_ms=self.ttl_ms)
 
 
 def _namespace_of(space: SpaceName) -> Namespace:
@@ -428,27 +478,33 @@ def _namespace_of(space: SpaceName) -> Namespace:
     return Namespace(space[2], label[1:] if label[0] == "-" else label)
 
 
-def _channel_key(name: str, version: object) -> str:
-    return f"{name}/{version}"
+def places_of(keys: Mapping[str, Iterable[str]]) -> list[tuple[str, str]]:
+    """Return the pairs of datatype and key in a result of ``all_keys``."""
+    return [(datatype, key) for key, datatypes in keys.items() for datatype in datatypes]
 
 
-def _channel_keys(record: Mapping[str, Any]) -> list[str]:
-    return [_channel_key(name, version) for name, version in record["versions"].items()]
+def seeded(value: bytes) -> bytes:
+    """Return a history that has only a seed: the value to which later writes are applied."""
+    return NO_HISTORY + bytes(msgpack.packb((None, value)))
 
 
-def _metadata_key(checkpoint_id: str) -> str:
+def packed_writes(writes: Iterable[PendingWrite], channel: str) -> bytes:
+    """Return the writes to one channel, in the form in which a history ends with them."""
+    return b"".join(
+        [msgpack.packb((one.task, one.data)) for one in writes if one.channel == channel]
+    )
+
+
+def history_entries(history: bytes) -> list[tuple[str | None, bytes]]:
+    """Return the tasks and writes of a history, oldest first; the task of a seed is ``None``."""
+    entries = msgpack.Unpacker(use_list=False, max_buffer_size=len(history))
+    entries.feed(history.removeprefix(NO_HISTORY))
+    return [*entries]
+
+
+def metadata_key(checkpoint_id: str) -> str:
+    """Return the key of the long values of a checkpoint's metadata."""
     return f"/{checkpoint_id}/metadata"
-
-
-def _shortened(record: Mapping[str, Any]) -> tuple[dict[str, Any], bytes]:
-    """Return a record without the long values of its metadata, and those as JSON."""
-    long = {
-        name: value
-        for name, value in record["metadata"].items()
-        if name != _DELTA_COUNTERS and len(json.dumps(value)) > _SHORT_BYTES
-    }
-    short = {name: value for name, value in record["metadata"].items() if name not in long}
-    return {**record, "metadata": short, _SHORTENED: True}, json.dumps(long).encode()
 
 
 def _write_key(checkpoint_id: str, task: str, index: int) -> str:

@@ -104,6 +104,19 @@ class Transcripts:
             if origin:
                 self._origins[name] = key, origin[0], int(origin[1])
 
+    def is_whole(self, transcript: str, head: int) -> bool:
+        """Return whether the first ``head`` entries of a transcript are all stored."""
+        stored = [
+            min(part.end, int(part.key.removeprefix(PARTS).split("/")[2])) - part.base
+            for part in self.parts(transcript, head)
+            if part.base < part.end
+        ]
+        return sum(stored) == head
+
+    def keys(self, pointers: Iterable[Sequence[Any]]) -> set[str]:
+        """Return the keys of the parts that some pointers need."""
+        return {part.key for one in {*map(tuple, pointers)} for part in self.parts(*one)}
+
     def parts(self, transcript: str, head: int) -> list[TranscriptPart]:
         """Return the parts that the first ``head`` entries of a transcript need, in order."""
         found: list[TranscriptPart] = []

@@ -16,6 +16,7 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import Command, interrupt
 
 from crdtmem import Shared, open_calls
+from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.integrations.langgraph.events import CrdtEvents
 
 
@@ -160,3 +161,41 @@ def test_closed_memory_does_not_disturb_a_run(caplog: pytest.LogCaptureFixture) 
     assert state["messages"][-1].content == "Hi."
     assert all("events of agents are lost" in line for line in caplog.messages)
     assert len(caplog.messages) == 2
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("place", ["configurable", "metadata", "context", "server"])
+def test_events_get_the_mark_and_author_of_checkpoints(
+    memory: Shared, place: str, is_async: bool
+) -> None:
+    answers = iter(
+        [calling(("weather", {"city": "Oslo"}), ("pay", {"amount": 3})), AIMessage("Ok")]
+    )
+    builder = StateGraph(MessagesState).add_node("model", lambda _: {"messages": [next(answers)]})
+    builder.add_node("tools", ToolNode([weather, pay])).add_edge("tools", "model")
+    builder.add_edge(START, "model").add_conditional_edges("model", tools_condition)
+    graph = builder.compile(CrdtSaver(memory, author="clerk"))
+
+    def run(said: Any, named: dict[str, Any]) -> None:
+        with CrdtEvents(memory) as events:
+            configurable = {"thread_id": "t", **named.get("configurable", {})}
+            if "server" in named:
+                configurable["langgraph_auth_user_id"] = "ada"
+            config = {"configurable": configurable, "callbacks": [events]}
+            given = said, config | {"metadata": named.get("metadata", {})}
+            if is_async:
+                asyncio.run(graph.ainvoke(*given, context=named.get("context")))
+            else:
+                graph.invoke(*given, context=named.get("context"))
+
+    run({"messages": [("user", "Hello")]}, {place: {"user_id": "ada"}})
+    # The resumption names no user, as is usual for the answer of an approval.
+    run(Command(resume=True), {})
+    kinds = {event.kind for event in events_of(memory)}
+    assert kinds == {"message", "call", "result", "paused", "approval", "answer"}
+    written = memory.run(lambda held: held.mentions(author="clerk"))
+    assert [one.about for one in written if one.space == ("runs",)] == [("ada",)] * len(
+        events_of(memory)
+    )
+    memory.run(lambda held: held.erase("ada", reason="asked for it"))
+    assert events_of(memory) == []

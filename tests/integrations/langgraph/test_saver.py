@@ -17,16 +17,17 @@ from langgraph.types import Command, interrupt
 
 from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.langgraph import CrdtSaver
+from tests.integrations.langgraph.chats import appended
 from tests.integrations.langgraph.scenes import config_of, keys_below
 from tests.support.processes import NodeProcess
 
 
-def check_conformance(url: str) -> None:
+def check_conformance(url: str, **options: Any) -> None:
     """Run LangGraph's own suite, with a new thread for each of its tests."""
 
     @checkpointer_test(name="CrdtSaver")
     async def saver() -> AsyncGenerator[CrdtSaver, None]:
-        async with CrdtSaver(url) as opened:
+        async with CrdtSaver(url, **options) as opened:
             yield opened
 
     report = asyncio.run(validate(saver))
@@ -39,6 +40,10 @@ def check_conformance(url: str) -> None:
 
 def test_saver_has_all_capabilities_of_langgraph() -> None:
     check_conformance("memory:")
+
+
+def test_saver_that_stores_once_and_expires_has_all_capabilities() -> None:
+    check_conformance("memory:", store_once=True, ttl_ms=3_600_000)
 
 
 def test_saver_of_node_has_all_capabilities(tmp_path: Path) -> None:
@@ -120,13 +125,8 @@ def test_prune_collects_values_that_no_checkpoint_names() -> None:
             saver.prune(["a"], strategy="keep_none")
 
 
-def joined(state: list[str], writes: list[list[str]]) -> list[str]:
-    """Return a state with all writes appended."""
-    return [*state, *[text for write in writes for text in write]]
-
-
 class Deltas(TypedDict, total=False):
-    notes: Annotated[list[str], DeltaChannel(joined, snapshot_frequency=4)]
+    notes: Annotated[list[str], DeltaChannel(appended, snapshot_frequency=4)]
 
 
 def test_prune_keeps_what_a_delta_channel_builds_upon() -> None:

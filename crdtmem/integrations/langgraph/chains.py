@@ -1,0 +1,102 @@
+"""Stores the values of a channel as a *chain*: a whole value, then the difference of each next one.
+
+Each member of a chain is a *piece* under a key of its own. A checkpoint's record has a ``Tip`` for
+each value, from which all keys follow, so that one request reads them. A chain ends once it would
+cost more than twice its value to read. Pruning may replace a difference by the whole value that it
+stands for; a reader begins at the last whole piece.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+from crdtmem.crdt.codec import pack, unpack
+from crdtmem.integrations.langgraph.differences import Difference, Step, difference, restored
+
+SHARED_BYTES: Final = 1_024
+"""A value that is shorter is always stored whole."""
+
+_DIFFERENCE: Final = b"\0"
+"""The first byte of a difference. A whole value begins with the name of its format."""
+
+_PIECE_BYTES: Final = 256
+"""What reading a piece is taken to cost, beyond its bytes."""
+
+
+class Tip(NamedTuple):
+    """The place of a value: the key ``first``, and ``length`` differences with keys in ``chain``.
+
+    ``weight`` is the cost of reading all pieces, and ``checksum`` is that of the value. Both are 0
+    without differences.
+    """
+
+    first: str
+    chain: str = ""
+    length: int = 0
+    weight: int = 0
+    checksum: int = 0
+
+    @property
+    def key(self) -> str:
+        """The key of the last piece."""
+        return f"{self.chain}/{self.length:06}" if self.length else self.first
+
+    def pieces(self) -> list[str]:
+        """Return the keys of all pieces, oldest first."""
+        return [self.first, *[f"{self.chain}/{n:06}" for n in range(1, self.length + 1)]]
+
+
+def plain_key(name: str, version: object) -> str:
+    """Return the key at which savers of all versions look for the value of a channel."""
+    return f"{name}/{version}"
+
+
+def plain_keys(record: Mapping[str, Any]) -> list[str]:
+    """Return the plain keys of all channels of a checkpoint, also of those without a value."""
+    return [plain_key(name, version) for name, version in record["versions"].items()]
+
+
+def tips_of(record: Mapping[str, Any]) -> dict[str, Tip]:
+    """Return the places of a checkpoint's values by channel.
+
+    A record of 0.4.0 or earlier does not say which channels have a value, so it gives all.
+    """
+    versions = record["versions"]
+    return {
+        name: Tip(*tip) if tip else Tip(plain_key(name, versions[name]))
+        for name, tip in record.get("tips", dict.fromkeys(versions)).items()
+    }
+
+
+def extended(tip: Tip, old: bytes, new: bytes, chain: str) -> tuple[Tip, bytes] | None:
+    """Return the tip and piece of ``new`` after ``old``; ``None`` if it is better stored whole.
+
+    ``chain`` is an unused prefix of keys, for the first difference after a whole value.
+    """
+    if len(new) < SHARED_BYTES:
+        return None
+    piece = _DIFFERENCE + pack(tuple(difference(old, new)))
+    weight = (tip.weight or len(old)) + len(piece) + _PIECE_BYTES
+    if len(piece) + _PIECE_BYTES > len(new) or weight > 2 * len(new):
+        return None
+    return Tip(tip.first, tip.chain or chain, tip.length + 1, weight, crc32(new)), piece
+
+
+def difference_in(piece: bytes) -> Difference | None:
+    """Return the difference that a piece holds, or ``None`` if it is a whole value."""
+    return Difference(*unpack(piece[1:])) if piece.startswith(_DIFFERENCE) else None
+
+
+def value_of(tip: Tip, pieces: Sequence[bytes | None]) -> bytes | None:
+    """Return the value that the pieces of a tip make, or ``None`` if one that it needs is gone."""
+    later: list[Sequence[Step]] = []
+    for piece in reversed(pieces):
+        if piece is None:
+            break
+        if (found := difference_in(piece)) is None:
+            value = restored(piece, later[::-1]) if later else piece
+            return value if not tip.length or crc32(value) == tip.checksum else None
+        later.append(found.steps)
+    return None
