@@ -29,6 +29,7 @@ SUITES = (
     "streams",
     "kafka",
     "tasks",
+    "agent",
     "tenants",
     "shards",
     "access",
@@ -75,7 +76,7 @@ def main() -> int:
     )
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
-        "--only", default="", help="parts of streams, tenants or wan, such as batches,redis"
+        "--only", default="", help="parts of agent, streams, tenants or wan, such as batches,redis"
     )
     given = parser.parse_args()
     rows, about = measure(given)

@@ -41,6 +41,12 @@ class LinkedNodes:
             if not region or region in ends:
                 link.cut()
 
+    @property
+    def carried_bytes(self) -> int:
+        """The bytes of all TCP connections that have ended; ask once the nodes are stopped."""
+        totals = [link.streams.totals for link in self._links.values()]
+        return sum(one.bytes_forward + one.bytes_backward for one in totals)
+
     def join(self) -> None:
         """Let everything through again."""
         for link in self._links.values():

@@ -1,0 +1,260 @@
+"""Measures what an agent waits for and stores, beside what its author would take instead.
+
+- ``saver``: a LangGraph chat in a file, beside LangGraph's SqliteSaver.
+- ``regions``: the bytes that this chat sends to a second node, beside SqliteSaver's file.
+- ``postgres``: the chat through a node, beside LangGraph's PostgresSaver; both on Unix sockets.
+- ``mem0``: adding and searching one user's facts, beside mem0's embedded store. Both use crdtmem's
+  default embeddings, and no language model.
+
+The sides take turns in one run, on one disk, and each checkpoint is durable before the next step.
+``CrdtSaver`` runs with ``store_once``. Times are medians. A part whose peer is not installed is
+left out, and the caption names what it needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import sqlite3
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+from crdtmem import Shared, SyncMemory
+from crdtmem.recall.embedders import make_embedder
+from tests.bench.clocks import timed
+from tests.bench.report import Row, show_progress
+from tests.support.linked import linked_nodes
+from tests.support.processes import NodeProcess
+
+_NOUNS: Final = (
+    "ticket", "harbour", "receipt", "cousin", "balcony", "autumn", "bicycle", "dentist",
+    "luggage", "library", "violin", "meadow", "supper", "meeting", "tariff", "blanket",
+)  # fmt: skip
+_THREAD: Final = {"configurable": {"thread_id": "chat"}}
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The turns of the chat; the users, their facts and the searches; the parts to run."""
+
+    turns: int = 100
+    users: int = 30
+    facts: int = 50
+    searches: int = 100
+    only: str = ""
+    directory: str = ""
+
+    @classmethod
+    def quick(cls) -> Plan:
+        """Return a small plan that ends in seconds; its chat is too short for the targets."""
+        return cls(turns=10, users=3, facts=10, searches=10)
+
+
+def _words(draw: random.Random, count: int) -> str:
+    return " ".join([f"{draw.choice(_NOUNS)}{draw.randrange(40)}" for _ in range(count)])
+
+
+def _by_turns(calls: Sequence[Callable[[], object]], times_ms: Sequence[list[float]]) -> None:
+    """Time one call of each side. The side that goes first changes each time."""
+    sides = [*zip(calls, times_ms, strict=True)]
+    for call, times in sides[:: -1 if len(times_ms[0]) % 2 else 1]:
+        with timed() as timing:
+            call()
+        times.append(timing.wall_s * 1_000)
+
+
+def _chat(savers: Sequence[Any], turns: int) -> list[list[float]]:
+    """Hold the same chat with each saver; return the milliseconds of each turn, by saver."""
+    from langgraph.graph import START, MessagesState, StateGraph
+
+    draw, said = random.Random(1), list[str]()
+    builder = StateGraph(MessagesState).add_node(
+        "model", lambda _: {"messages": [("ai", said[-1])]}
+    )
+    builder.add_edge(START, "model")
+    graphs = [builder.compile(saver) for saver in savers]
+    times_ms: list[list[float]] = [[] for _ in savers]
+    for _ in range(turns):
+        said += _words(draw, 50), _words(draw, 150)
+        asked = {"messages": [("user", said[-2])]}
+        _by_turns(
+            [partial(one.invoke, asked, _THREAD, durability="sync") for one in graphs], times_ms
+        )
+    for graph in graphs:
+        if [one.content for one in graph.get_state(_THREAD).values["messages"]] != said:
+            raise AssertionError(f"{type(graph.checkpointer).__name__} returns another chat")
+    return times_ms
+
+
+def _turn_rows(where: str, peer: str, times_ms: list[list[float]], late: float) -> list[Row]:
+    """Return the rows for the first and the last fifth of a chat; ``late`` is a target."""
+    (ours, theirs), count = times_ms, len(times_ms[0]) // 5
+    parts = ("early", slice(count), 1.0), ("late", slice(-count, None), late)
+    return [
+        Row(
+            f"a turn {name} in a chat, {where}",
+            median(ours[part]),
+            "ms",
+            peer,
+            median(theirs[part]),
+            target,
+        )
+        for name, part, target in parts
+    ]
+
+
+def _megabytes(file: Path) -> float:
+    """Return the size of a closed store with the files beside it."""
+    beside = [*file.parent.glob(f"{file.name}*"), *file.parent.glob(f"{file.name}*/**/*")]
+    return sum(one.stat().st_size for one in beside if one.is_file()) / 1e6
+
+
+def _beside_sqlite(folder: Path, savers: Sequence[Any], turns: int) -> tuple[list[Any], float]:
+    """Hold the chat with SqliteSaver as the last side; return the times, and its megabytes."""
+    from langgraph.checkpoint.sqlite import SqliteSaver
+
+    with closing(sqlite3.connect(folder / "peer.db", check_same_thread=False)) as connection:
+        times_ms = _chat([*savers, SqliteSaver(connection)], turns)
+    return times_ms, _megabytes(folder / "peer.db")
+
+
+def _saver(folder: Path, plan: Plan) -> list[Row]:
+    from crdtmem.integrations.langgraph import CrdtSaver
+
+    with CrdtSaver(folder / "once.db", store_once=True) as saver:
+        times_ms, theirs = _beside_sqlite(folder, [saver], plan.turns)
+    with CrdtSaver(folder / "whole.db") as saver:
+        _chat([saver], plan.turns)
+    return [
+        *_turn_rows("in a file", "SqliteSaver", times_ms, 1.3),
+        Row("that chat on disk", _megabytes(folder / "once.db"), "MB", "SqliteSaver", theirs, 15),
+        Row("the same without store_once", _megabytes(folder / "whole.db"), "MB"),
+    ]
+
+
+async def _sent_megabytes(folder: Path, turns: int, *, store_once: bool) -> float:
+    """Return what two nodes send each other over TCP, from their start until both have the chat."""
+    from crdtmem.integrations.langgraph import CrdtSaver
+
+    async with linked_nodes(folder, ("eu", "us")) as pair:
+        with Shared(pair.a.url) as here, Shared(pair.b.url) as there:
+            saver = CrdtSaver(here, store_once=store_once)
+            await asyncio.to_thread(_chat, [saver], turns)
+            arrived = await CrdtSaver(there).aget_tuple(await saver.ahandover(_THREAD))
+            if len(arrived.checkpoint["channel_values"]["messages"]) != 2 * turns:
+                raise AssertionError("the second region lacks messages")
+    return pair.carried_bytes / 1e6
+
+
+def _regions(folder: Path, plan: Plan) -> list[Row]:
+    _, theirs = _beside_sqlite(folder, [], plan.turns)
+    for name in ("once", "whole"):
+        (folder / name).mkdir()
+    once = asyncio.run(_sent_megabytes(folder / "once", plan.turns, store_once=True))
+    whole = asyncio.run(_sent_megabytes(folder / "whole", plan.turns, store_once=False))
+    return [
+        Row("that chat between two regions", once, "MB", "SqliteSaver's file", theirs, 15),
+        Row("the same without store_once", whole, "MB"),
+    ]
+
+
+def _postgres(folder: Path, plan: Plan) -> list[Row]:
+    from langgraph.checkpoint.postgres import PostgresSaver
+
+    from crdtmem.integrations.langgraph import CrdtSaver
+    from tests.support.postgres_server import Postgres
+
+    with (
+        Postgres("fsync=on") as server,
+        PostgresSaver.from_conn_string(server.url) as theirs,
+        NodeProcess(folder) as node,
+        CrdtSaver(node.url, store_once=True) as ours,
+    ):
+        theirs.setup()
+        times_ms = _chat([ours, theirs], plan.turns)
+    return _turn_rows("through a node", "PostgresSaver", times_ms, 1.0)
+
+
+def _mem0(folder: Path, plan: Plan) -> list[Row]:
+    # mem0 reads these as it is imported. Its client of OpenAI wants a key, and is never called.
+    os.environ.update(MEM0_TELEMETRY="false", MEM0_DIR=str(folder), OPENAI_API_KEY="unused")
+    import mem0
+
+    embedder, draw = make_embedder(), random.Random(1)
+
+    def embed(text: str, *_: object, **__: object) -> Any:
+        return embedder.embed([text]).rows[0].tolist()
+
+    vectors = {
+        "path": str(folder / "qdrant"),
+        "on_disk": True,
+        "embedding_model_dims": len(embed("a")),
+    }
+    peer = mem0.Memory.from_config(
+        {
+            "vector_store": {"provider": "qdrant", "config": vectors},
+            "history_db_path": str(folder / "history.db"),
+        }
+    )
+    peer.embedding_model.embed = embed
+    adds, searches = ([], []), ([], [])
+    with (
+        closing(peer.vector_store.client),
+        SyncMemory.open(f"sqlite:///{folder}/ours.db") as memory,
+    ):
+        facts = {
+            f"u{number}": memory.space("app").facts.of(user=f"u{number}")
+            for number in range(plan.users)
+        }
+        for user in [*facts] * plan.facts:
+            said = _words(draw, 10)
+            theirs = partial(peer.add, said, user_id=user, infer=False)
+            _by_turns([partial(facts[user].add, said), theirs], adds)
+        for user in draw.choices([*facts], k=plan.searches):
+            asked = _words(draw, 5)
+            theirs = partial(peer.search, asked, filters={"user_id": user})
+            _by_turns([partial(facts[user].recall, asked), theirs], searches)
+        if not (facts[user].recall(asked) and theirs()["results"]):
+            raise AssertionError("a search finds nothing")
+    searched = f"search one user's facts among {plan.users * plan.facts:,}"
+    return [
+        Row(name, median(times[0]), "ms", "mem0, embedded", median(times[1]), target)
+        for name, times, target in (("add a fact", adds, 3), (searched, searches, 6.4))
+    ]
+
+
+_PARTS: Final[dict[str, tuple[Callable[[Path, Plan], list[Row]], tuple[str, ...]]]] = {
+    "saver": (_saver, ("langgraph", "langgraph-checkpoint-sqlite")),
+    "regions": (_regions, ("langgraph", "langgraph-checkpoint-sqlite")),
+    "postgres": (_postgres, ("langgraph", "langgraph-checkpoint-postgres")),
+    "mem0": (_mem0, ("mem0ai",)),
+}
+"""Each part with the packages that it needs."""
+
+
+def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
+    """Run the suite; return its rows, and what they were measured on."""
+    chosen = plan.only.split(",") if plan.only else [*_PARTS]
+    if unknown := sorted({*chosen} - _PARTS.keys()):
+        raise SystemExit(f"the suite agent has no part {unknown[0]}; it has {', '.join(_PARTS)}")
+    rows: list[Row] = []
+    about: dict[str, Any] = {"turns": plan.turns, "cores": os.cpu_count()}
+    for name in chosen:
+        measure, packages = _PARTS[name]
+        try:
+            about |= {package: version(package) for package in packages}
+        except PackageNotFoundError:
+            about[f"without {name}"] = f"it needs {' and '.join(packages)}"
+            continue
+        show_progress(f"agent: {name}")
+        with tempfile.TemporaryDirectory(dir=plan.directory or None) as folder:
+            rows += measure(Path(folder), plan)
+    return rows, about
