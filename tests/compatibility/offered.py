@@ -86,6 +86,7 @@ Recalled: degraded filtered trusted
 Recollection: turns
 Stream SyncStream: subscribe
 Task: holder
+crdtmem.integrations.langgraph.CrdtSaver: aget_delta_channel_history
 crdtmem.integrations.langchain.CrdtMemory
 crdtmem.integrations.langchain.CrdtMemory: awrap_model_call wrap_model_call
 Conversation: afind aremember find remember

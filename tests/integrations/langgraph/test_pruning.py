@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from copy import deepcopy
+from collections import defaultdict
+from copy import copy, deepcopy
 from operator import methodcaller
 from pathlib import Path
 from typing import Annotated, Any, TypedDict
@@ -76,7 +77,6 @@ class Mirror:
 
     def __init__(self) -> None:
         self.saver = InMemorySaver()
-        self.graph = chat_graph(self.saver)
         self.unsent: list[methodcaller] = []
 
     def write(self, method: str, *arguments: Any) -> None:
@@ -98,7 +98,13 @@ class Mirrored(CrdtSaver):
     def put(self, config: Any, checkpoint: Any, metadata: Any, new_versions: Any) -> Any:
         named = super().put(config, checkpoint, metadata, new_versions)
         self.mirror.write("put", config, deepcopy(checkpoint), metadata, new_versions)
-        self.play.states[checkpoint["id"]] = self.mirror.graph.get_state(named).values
+        # LangGraph's saver replays all writes to ancestors, so it would mix in those that a branch
+        # of the other region has added since. It is shown the writes of this branch only.
+        parent = config["configurable"].get("checkpoint_id")
+        place, branch = (self.play.thread, "", parent), copy(self.mirror.saver)
+        writes = self.play.writes.get(parent, {}) | {place: {**branch.writes.get(place, {})}}
+        self.play.writes[checkpoint["id"]], branch.writes = writes, defaultdict(dict, writes)
+        self.play.states[checkpoint["id"]] = chat_graph(branch).get_state(named).values
         self.play.kept.add(checkpoint["id"])
         return named
 
@@ -114,6 +120,7 @@ class Play:
         self.draw, self.thread = random.Random(seed), f"{seed}"
         self.mirrors = Mirror(), Mirror()
         self.states: dict[str, Any] = {}
+        self.writes: dict[str, Any] = {}
         self.kept: set[str] = set()
         self.was_deleted = False
         # Each region has two processes.
