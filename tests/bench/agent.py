@@ -3,6 +3,7 @@
 - ``saver``: a LangGraph chat in a file, beside LangGraph's SqliteSaver.
 - ``regions``: the bytes that this chat sends to a second node, beside SqliteSaver's file.
 - ``postgres``: the chat through a node, beside LangGraph's PostgresSaver; both on Unix sockets.
+- ``turn``: what ``AgentMemory`` adds to a turn of a user with 500 earlier turns, through a node.
 - ``mem0``: adding and searching one user's facts, beside mem0's embedded store. Both use crdtmem's
   default embeddings, and no language model.
 
@@ -24,10 +25,10 @@ from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from statistics import median
+from statistics import median, quantiles
 from typing import Any, Final
 
-from crdtmem import Shared, SyncMemory
+from crdtmem import AgentMemory, Shared, SyncMemory
 from crdtmem.recall.embedders import make_embedder
 from tests.bench.clocks import timed
 from tests.bench.report import Row, show_progress
@@ -183,6 +184,26 @@ def _postgres(folder: Path, plan: Plan) -> list[Row]:
     return _turn_rows("through a node", "PostgresSaver", times_ms, 1.0)
 
 
+def _turn(folder: Path, plan: Plan) -> list[Row]:
+    """Time ``before`` and ``after`` together; each stores a turn durably, and the first recalls."""
+    draw, times_ms = random.Random(1), []
+    with NodeProcess(folder) as node, AgentMemory(node.url, learn=True) as memory:
+        for number in range(plan.turns * 5):
+            chat, asked, answer = (
+                memory.of("u", f"{number // 10}"),
+                _words(draw, 20),
+                _words(draw, 60),
+            )
+            with timed() as timing:
+                chat.after(answer, chat.before(asked))
+            times_ms.append(timing.wall_s * 1_000)
+    later = times_ms[len(times_ms) // 2 :]
+    return [
+        Row("AgentMemory in a turn, median", median(later), "ms"),
+        Row("the same at p99", quantiles(later, n=100)[-1], "ms", "limit", 10),
+    ]
+
+
 def _mem0(folder: Path, plan: Plan) -> list[Row]:
     # mem0 reads these as it is imported. Its client of OpenAI wants a key, and is never called.
     os.environ.update(MEM0_TELEMETRY="false", MEM0_DIR=str(folder), OPENAI_API_KEY="unused")
@@ -235,6 +256,7 @@ _PARTS: Final[dict[str, tuple[Callable[[Path, Plan], list[Row]], tuple[str, ...]
     "saver": (_saver, ("langgraph", "langgraph-checkpoint-sqlite")),
     "regions": (_regions, ("langgraph", "langgraph-checkpoint-sqlite")),
     "postgres": (_postgres, ("langgraph", "langgraph-checkpoint-postgres")),
+    "turn": (_turn, ()),
     "mem0": (_mem0, ("mem0ai",)),
 }
 """Each part with the packages that it needs."""

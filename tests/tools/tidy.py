@@ -388,7 +388,9 @@ def unmirrored_folders(root: Path) -> list[str]:
     for folder in sorted({path.parent for path in (root / "tests").rglob("test_*.py")}):
         parts = folder.relative_to(root / "tests").parts
         source = root.joinpath(*(() if parts[:1] == ("gossip",) else ("crdtmem",)), *parts)
-        is_mirror = source.is_dir() or source.with_suffix(".py").is_file()
+        # The folder of an integration is named like its extra, which may have a hyphen.
+        module = source.with_name(f"{source.name.replace('-', '_')}.py")
+        is_mirror = source.is_dir() or module.is_file()
         if not is_mirror and not _within(".".join(parts), KINDS_OF_TESTS):
             offences.append(f"{folder.relative_to(root)} mirrors no package")
     return offences
