@@ -50,6 +50,7 @@ CHECKS: Final = MappingProxyType({
     "budgets": ("budget_stranded",),
     "erasures": ("erasure_pending",),
     "judge": ("judge",),
+    "learning": ("learning",),
     "embedding": ("embedding",),
     "versions": ("member_older",),
     "clocks": ("clock_skew",),

@@ -296,7 +296,7 @@ def test_http_accepts_loopback_addresses(address: str) -> None:
 def test_setting_names_end_in_their_unit() -> None:
     for name, value in ((row.name, row.value) for row in explain(Settings())):
         # A shard's number is a name, and trust is a rank.
-        if type(value) is int and name not in ("shards.number", "judge.trust"):
+        if type(value) is int and name not in ("shards.number", "judge.trust", "learn.trust"):
             assert name.endswith(
                 (
                     *("_bytes", "_ms", "_days", "deltas", "siblings", "_per_peer", "members"),

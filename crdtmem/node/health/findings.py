@@ -100,7 +100,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
 def _embedding_findings(node: NodeParts) -> Iterator[Finding]:
     """Yield a finding if the model fails. ``/readyz`` is public, so it quotes no service."""
     if failure := node.memory.recall_indexer.health.failure:
-        status = re.search(r" ([45]\d\d)[ ,]", failure)
+        status = re.search(r"status ([45]\d\d)", failure)
         cause = f" (its service answers {status[1]})" if status else ""
         yield Finding(
             "embedding", WARNING, f"the embedding model fails{cause}: recall goes by words alone",

@@ -22,6 +22,7 @@ from yarl import URL
 
 from crdtmem.api.export import from_json, to_json
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallPage, RecallQuery
+from crdtmem.api.listing import keys_of
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.tasks.reads import RegisterTaskReads
@@ -529,7 +530,7 @@ class HttpMemory(MemoryBase):
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         """Return all streams: HTTP has no route for it, since an audit runs in Python."""
-        return await self.keys(space, "stream")
+        return await keys_of(self, space, "stream")
 
     async def recall(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Return the facts of a space that answer a question best."""
