@@ -15,6 +15,9 @@ Findings = Iterator[str]
 _CANCELLED: Final = "CancelledError"
 """The error of a handler that has lost its task, and of the call that it was making."""
 
+_HOME_IS_LATE: Final = "has not answered yet"
+"""In the ``unreachable`` of a request about a task that is kept for its home."""
+
 _LOST: Final = frozenset({"unreachable", _CANCELLED})
 _JOINING: Final = frozenset({"not_caught_up", "not_covered", "overloaded", "durability_timeout"})
 """A node that joins turns clients away, and their writes may time out while they wait."""
@@ -106,4 +109,7 @@ def explanation(step: Step, accidents: Iterable[Accident]) -> str:
         # Follow-ups are cancelled on purpose, and a handler's calls are judged with the handler.
         return "cancellation"
     kinds = [accident.kind for accident in accidents_during(step, accidents)]
+    if "narrow" in kinds and _HOME_IS_LATE in step.message:
+        # The request waits behind the backlog, as an acknowledgement of durability does.
+        return "narrow"
     return next((kind for kind in kinds if step.error in EXPLAINED.get(kind, ())), "")
