@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from crdtmem.api.places import AnyDatatype, AnySpace
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import STREAM
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.streams.event import EventsRead
 from crdtmem.crdt.timestamps import Moment
@@ -437,13 +439,21 @@ class InternalBackend(Backend, Protocol):
         """Return the backend of a space's shard, or of all shards: see ``api.shards.tenants``."""
         return [self]
 
-    @abstractmethod
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""
+        from crdtmem.replica.facts.index import FOUND_AT_MOST
 
-    @abstractmethod
+        total, query = 0, replace(query, after=None, limit=FOUND_AT_MOST)
+        while True:
+            page = await self.find_facts(space, query)
+            total += len(page.facts)
+            if page.after is None:
+                return total
+            query = replace(query, after=page.after)
+
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
-        """Return the streams that may have events with a key."""
+        """Return the streams that may have events with a key; without an index, all streams."""
+        return await self.keys(space, STREAM)
 
     @abstractmethod
     async def written_keys(

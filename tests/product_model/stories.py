@@ -50,3 +50,7 @@ def _told_by(person: str) -> list[Change]:
         for one in own.questions
         if one.kind == "current" and one.outdated
     ]
+
+
+CHATS = ("chats",)
+"""The space in which an agent stores turns, and learns from them."""

@@ -16,7 +16,6 @@ import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import InternalBackend, TaskReads
@@ -355,17 +354,10 @@ class VerbReads(InternalBackend):
 
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         from crdtmem.api.wire.queries import encode_fact_query
-        from crdtmem.replica.facts.index import FOUND_AT_MOST
 
         with _UNLESS_UNKNOWN:
             return int(await self._answer("count_facts", *encode_fact_query(space, query)))
-        total, query = 0, replace(query, after=None, limit=FOUND_AT_MOST)
-        while True:
-            page = await self.find_facts(space, query)
-            total += len(page.facts)
-            if page.after is None:
-                return total
-            query = replace(query, after=page.after)
+        return await super().count_facts(space, query)
 
     @traces_reads(*READS["recall"])
     async def recall(
@@ -384,7 +376,7 @@ class VerbReads(InternalBackend):
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         with _UNLESS_UNKNOWN:
             return list(await self._answer("streams_with_key", space, key))
-        return await self.keys(space, _STREAM)
+        return await super().streams_with_key(space, key)
 
     async def erasures_digest(self) -> int:
         with _UNLESS_UNKNOWN:

@@ -238,7 +238,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     ) -> None:
         if ttl_ms is not None and (type(ttl_ms) is not int or ttl_ms <= 0):
             raise InvalidValue(
-                f"a ttl_ms of {ttl_ms!r:.40}", hint="pass a whole number of milliseconds above 0"
+                f"a ttl_ms of {ttl_ms!r:.40} is no whole number above 0", hint="pass milliseconds"
             )
         BaseCheckpointSaver.__init__(self, serde=strict_serializer(serde, types))
         AdapterMemory.__init__(self, memory)

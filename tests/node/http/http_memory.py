@@ -12,7 +12,6 @@ import io
 import json
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -22,7 +21,6 @@ from yarl import URL
 
 from crdtmem.api.export import from_json, to_json
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallPage, RecallQuery
-from crdtmem.api.listing import keys_of
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.tasks.reads import RegisterTaskReads
@@ -521,16 +519,6 @@ class HttpMemory(MemoryBase):
         after = (0, len(self._cursors))
         self._cursors[after] = said["cursor"]
         return FactPage(facts, after)
-
-    async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
-        """Return the number of facts on all pages."""
-        page = await self.find_facts(space, query)
-        rest = page.after and await self.count_facts(space, replace(query, after=page.after))
-        return len(page.facts) + (rest or 0)
-
-    async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
-        """Return all streams: HTTP has no route for it, since an audit runs in Python."""
-        return await keys_of(self, space, "stream")
 
     async def recall(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Return the facts of a space that answer a question best."""

@@ -21,6 +21,7 @@ from tests.compatibility.released_node import WHEELS, unpacked
 from tests.product_model.answers import as_json
 from tests.product_model.calls import CLASS, Call, NotOffered, Refusal, links_of, plain
 from tests.product_model.doors.base import Answer, Door, in_json, parts_of
+from tests.product_model.stories import CHATS
 from tests.support.capabilities import ROOT
 
 
@@ -79,6 +80,9 @@ class Released(Door):
             raise NotOffered
         # A client of 0.4.0 turns an empty error into a failure.
         if options.get("error") == "" and self.name == "0.4.0":
+            raise NotOffered
+        # Clients of releases show a turn and the fact that was learned from it as two hits.
+        if method == "recall" and parts_of(call).space == CHATS:
             raise NotOffered
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):

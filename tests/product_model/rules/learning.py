@@ -9,8 +9,7 @@ from tests.product_model.calls import MEMORY
 from tests.product_model.model import REMOVED
 from tests.product_model.rules.facts import check_facts, note_fact
 from tests.product_model.step import Step, rule
-
-SPACE = ("chats",)
+from tests.product_model.stories import CHATS
 
 
 def _rule_model(_: str, question: str) -> str:
@@ -25,7 +24,7 @@ def learn_from_a_turn(step: Step) -> None:
 
     Later rules erase the person, and find both gone.
     """
-    step.key, step.labels, step.author = None, SPACE, "agent"
+    step.key, step.labels, step.author = None, CHATS, "agent"
     town = step.text("turn", step.user)
     told, learned, talk = (
         f"I moved to {town}",
@@ -33,13 +32,13 @@ def learn_from_a_turn(step: Step) -> None:
         f"talk {len(step.model.tags)}",
     )
     extractor = ModelExtractor.using(_rule_model, "rule")
-    with AgentMemory(step.cluster.url(step.region), extractor, space=SPACE) as agent:
+    with AgentMemory(step.cluster.url(step.region), extractor, space=CHATS) as agent:
         agent.of(step.user, talk).before(told)
         assert agent.wait_for_learning()
         step.cluster.settle()
         memories = agent.of(step.user).before(f"Is it {town}?", store=False)
     assert f"- {learned} (extractor, " in memories.text, memories
-    facts = MEMORY.space(*SPACE).facts.of(user=step.user, session=talk)
+    facts = MEMORY.space(*CHATS).facts.of(user=step.user, session=talk)
     (hit,) = step.read(facts.recall(town)).hits
     step.expect((str(hit.fact), [*map(str, hit.turns)]), (learned, [told]))
     prompt = step.read(facts.assemble(town, budget_tokens=200))
@@ -47,9 +46,9 @@ def learn_from_a_turn(step: Step) -> None:
     note_fact(step, hit.turns[0].id, told)
     step.author = "extractor"
     note_fact(step, hit.fact.id, learned)
-    check_facts(step, SPACE, step.user)
+    check_facts(step, CHATS, step.user)
     if step.one_of(True, False):
         step.expect(step.write(facts.delete_all())["deleted"], 2)
         for fact in (hit.fact, *hit.turns):
             note_fact(step, fact.id, REMOVED)
-        check_facts(step, SPACE, step.user)
+        check_facts(step, CHATS, step.user)
