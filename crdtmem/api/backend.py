@@ -14,9 +14,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
-from crdtmem.api.places import AnyDatatype, AnySpace
+from crdtmem.api.places import AnyDatatype, AnySpace, code_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import STREAM
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.streams.event import EventsRead
 from crdtmem.crdt.timestamps import Moment
@@ -453,7 +452,7 @@ class InternalBackend(Backend, Protocol):
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         """Return the streams that may have events with a key; without an index, all streams."""
-        return await self.keys(space, STREAM)
+        return await self.keys(space, code_of("stream"))
 
     @abstractmethod
     async def written_keys(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -109,6 +110,10 @@ def explanation(step: Step, accidents: Iterable[Accident]) -> str:
         # Follow-ups are cancelled on purpose, and a handler's calls are judged with the handler.
         return "cancellation"
     kinds = [accident.kind for accident in accidents_during(step, accidents)]
+    if step.name == "leave" and step.error == "not_covered":
+        # It follows the call that failed, by a client that has seen writes which went with a disk.
+        earlier = replace(step, began_s=step.began_s - _REPLICATED_S)
+        kinds += [one.kind for one in accidents_during(earlier, accidents) if one.loses_disk]
     if "narrow" in kinds and _HOME_IS_LATE in step.message:
         # The request waits behind the backlog, as an acknowledgement of durability does.
         return "narrow"
