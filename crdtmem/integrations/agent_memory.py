@@ -118,7 +118,8 @@ class AgentMemory:
             )
         if if_unreachable not in ("raise", "continue"):
             raise InvalidValue(
-                f"if_unreachable is {if_unreachable!r:.40}", hint='pass "raise" or "continue"'
+                f'if_unreachable must be "raise" or "continue", not {if_unreachable!r:.40}',
+                hint="leave it out to raise",
             )
         CallBudget(calls_per_hour)
         self._space = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
@@ -155,7 +156,8 @@ class AgentMemory:
         """
         if not (isinstance(user, str) and user):
             raise InvalidValue(
-                f"the user of a conversation is {user!r:.40}", hint="pass the user's id as a text"
+                f"the user must be non-empty text, not {user!r:.40}",
+                hint="pass the user's id as a text",
             )
         given = {"agent": agent, "session": conversation}
         named = {name: str(one) for name, one in given.items() if one}
