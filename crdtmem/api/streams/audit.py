@@ -10,14 +10,33 @@ from typing import Any
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.listing import keys_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import ANSWER, SPEAKERS
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
+
+
+class _PastFacts(FactsRead):
+    """The facts of a space at one past moment. Those that verdicts name are read only once."""
+
+    def __init__(self, backend: InternalBackend, space: SpaceName) -> None:
+        super().__init__(backend, space, Instructions(None), {})
+        self._named: StoredFacts | None = None
+
+    def _stored(
+        self, at_least: Context | None = None, as_of: AnyContext | None = None
+    ) -> StoredFacts:
+        self._named = self._named or super()._stored(at_least, as_of)
+        return self._named
+
+    def above(self) -> _PastFacts | None:
+        """Return the facts of the space above, if there is one."""
+        return _PastFacts(self._backend, self._space[:-1]) if self._space[1:] else None
 
 
 async def audit(
@@ -46,9 +65,9 @@ async def audit(
         said = _said(await _with_text_of_turn(backend, space, event))
         # Any client may have written the header.
         basis: Any = event.headers.get("basis")
+        past = _PastFacts(backend, space)
         known = [
-            await _fact(backend, space, fact, str(basis.get("context")))
-            for fact in _listed(basis, "facts")
+            await _fact(past, fact, str(basis.get("context"))) for fact in _listed(basis, "facts")
         ]
         dots = _listed(basis, "events")
         texts = {dot: told[dot]["said"] for dot in dots if dot in told}
@@ -116,9 +135,8 @@ async def _streams_to_read(backend: InternalBackend, space: SpaceName, key: str)
     )
 
 
-async def _fact(backend: InternalBackend, space: SpaceName, fact: str, context: str) -> str:
+async def _fact(facts: _PastFacts, fact: str, context: str) -> str:
     """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
-    facts = FactsRead(backend, space, Instructions(None), {})
     try:
         found = await facts.get(fact, as_of=context)
         named = [one for one in (found.evidence if found else ()) if one.startswith("fact:")]
@@ -130,4 +148,5 @@ async def _fact(backend: InternalBackend, space: SpaceName, fact: str, context: 
     if found is not None:
         turns = [one.describe() for one in sources if one and one.source in SPEAKERS]
         return "; learned from: ".join([found.describe(), *turns])
-    return await _fact(backend, space[:-1], fact, context) if space[1:] else f"{fact}: not here"
+    above = facts.above()
+    return await _fact(above, fact, context) if above else f"{fact}: not here"

@@ -114,3 +114,27 @@ def test_audit_lists_every_fact_and_event_that_the_prompt_had_with_its_marks() -
         assert elsewhere == f"the event {other.dot}"
 
     with_memory(fresh_url(), scene)
+
+
+def test_audit_reads_each_fact_of_a_basis_at_most_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each fact of a chain of replacements names the others by its verdicts."""
+    reads, read = [], Memory.read
+
+    def counted(memory: Memory, *arguments: Any, **options: Any) -> Any:
+        reads.append(arguments)
+        return read(memory, *arguments, **options)
+
+    async def scene(memory: Memory) -> None:
+        space = memory.space("desk")
+        facts = space.facts.of(user="ada")
+        ids = [(await facts.add(f"The budget is {number} euros.")).id for number in range(8)]
+        for at, later in enumerate(ids):
+            for earlier in ids[max(0, at - 3) : at]:
+                await facts.relate(later, "replaces", earlier)
+        await space.stream("calls").publish(1, key="run", basis=await facts.recall("Budget?"))
+        monkeypatch.setattr(Memory, "read", counted)
+        (event,) = await space.audit("run")
+        assert [line.endswith("outdated") for line in event["known"]].count(True) == 7
+        assert len(ids) <= len(reads) <= 2 * len(ids)
+
+    with_memory(fresh_url(), scene)
