@@ -33,6 +33,9 @@ _TAKE: Final = (
     "--durability=majority",
 )  # fmt: skip
 
+_FOLLOWER_LAG_US: Final = 20_000_000
+"""How much older than its last page the changes may be that a follower has not applied."""
+
 
 class Bridge:
     """One bridge, restarted as by a service manager. An end that was not asked for is an error."""
@@ -199,8 +202,10 @@ class Bridges:
                 bridge.start()
 
     async def _tamper_and_verify(self) -> None:
-        database, since_us = self._database, time.time_ns() // 1_000
+        database = self._database
         await self._stop(signal.SIGTERM)
+        # The verification first applies the changes that the follower still lacks.
+        since_us = await database.last_page_us() - _FOLLOWER_LAG_US
         # The application must leave the row alone: its next change would mend it.
         key = database.frozen_key = database.draw(self._staff.customers)
         await database.migrate(key)

@@ -132,6 +132,13 @@ class Database:
         changed = f"visits + CASE id WHEN {key} THEN 1000 ELSE 0 END"
         await self._statement(f"ALTER TABLE {TABLE} ALTER visits TYPE int USING {changed}")
 
+    async def last_page_us(self) -> int:
+        """Return the time at which the follower last wrote a page of changes."""
+        ((at_us,),) = await self.query(
+            f"SELECT extract(epoch FROM min(written_at)) * 1e6 FROM {SCHEMA}.crdtmem_bridges"
+        )
+        return int(at_us)
+
     async def damage_copy(self) -> list[str]:
         """Change a fact in the bridge's tables, and add a value; return their names.
 
