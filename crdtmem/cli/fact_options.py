@@ -15,7 +15,7 @@ from rich.table import Table
 
 from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found
-from crdtmem.api.facts.fact import until
+from crdtmem.api.facts.fact import began_us, until
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json
@@ -190,11 +190,6 @@ def marked_text(fact: Fact) -> str:
     ended = until(fact) and f" [{until(fact).removeprefix(', ')}]"
     against = "".join([f" [contradicted by: {claim}]" for claim in fact.rivals.values()])
     return f"{fact}{ended}{' [outdated]' if fact.replaced_by else against}"
-
-
-def began_us(fact: Fact) -> int:
-    """Return the time since which a fact holds, or else that at which it was stated."""
-    return fact.valid_at_us or fact.created_at_us or fact.recorded_at_us
 
 
 def authors_of(fact: Fact) -> str:

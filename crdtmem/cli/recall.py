@@ -10,6 +10,7 @@ from click.core import ParameterSource
 from rich.table import Table
 
 from crdtmem.api.facts import Assembled, Facts, Recalled
+from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.prompt import FILTER, HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.search_query import HITS_AT_MOST, PARTS_EXPLAINED, WEIGHTS
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
@@ -17,7 +18,6 @@ from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.fact_options import (
     ask_facts,
     authors_of,
-    began_us,
     competing_authors,
     everybody_option,
     filter_of,

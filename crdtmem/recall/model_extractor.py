@@ -13,10 +13,12 @@ import json
 import re
 import unicodedata
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.learning.extractor import NewFact
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of
@@ -122,8 +124,7 @@ class ModelExtractor:
     ) -> list[NewFact]:
         """Return the facts that the user states in a stored turn: see ``Extractor``."""
         said = [Message(SPEAKERS.get(one.source, USER), str(one)) for one in before]
-        at_us = turn.valid_at_us or turn.created_at_us or turn.recorded_at_us
-        return await self._ask(str(turn), at_us, said, known)
+        return await self._ask(str(turn), began_us(turn), said, known)
 
     async def __call__(self, messages: Iterable[Any]) -> list[str]:
         """Return the facts that the user states in some messages, by one call for each."""
@@ -151,12 +152,10 @@ class ModelExtractor:
 
     def _items(self, answer: str) -> list[dict[str, Any]]:
         """Return the facts of an answer, which may have a fence or words around its object."""
-        try:
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
             items = json.JSONDecoder().raw_decode(answer, answer.index("{"))[0]["facts"]
             if all(type(item["quote"]) is type(item["text"]) is str for item in items):
                 return list(items)
-        except (ValueError, LookupError, TypeError, RecursionError):
-            items = None
         raise InvalidValue(
             f"the extractor {self.name} answers with something other than a list of facts",
             hint="if that is frequent, choose a larger model or a server with structured output",

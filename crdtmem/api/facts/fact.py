@@ -27,6 +27,11 @@ def listing(name: str, lines: Sequence[str]) -> str:
     return "\n  ".join(shown) + ">"
 
 
+def began_us(claim: Claim) -> int:
+    """Return the time since which a claim holds, or else that at which it was stated."""
+    return claim.valid_at_us or claim.created_at_us or claim.recorded_at_us
+
+
 def until(claim: Claim) -> str:
     """Return the end of a claim's validity, to be added to a text; empty if it has none."""
     return "" if claim.invalid_at_us is None else f", until {as_text(claim.invalid_at_us)[:10]}"

@@ -27,7 +27,7 @@ from dataclasses import dataclass, field, replace
 from numbers import Real
 from typing import Any, Final, NamedTuple, cast
 
-from crdtmem.api.facts.fact import Claim, Fact, one_line, until
+from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
 from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.trusted_answers import trusted_answers
@@ -413,7 +413,7 @@ def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
 
 def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
     """Return the authors and the dates of a claim."""
-    when = as_text(claim.valid_at_us or claim.created_at_us or claim.recorded_at_us)[:10]
+    when = as_text(began_us(claim))[:10]
     return ", ".join((*filter(None, authors), when + until(claim)))
 
 

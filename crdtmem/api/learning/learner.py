@@ -20,6 +20,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.learning.authors import PreferredAuthor
@@ -207,7 +208,7 @@ class Learner:
             return
         said: dict[str, Any] = {
             "evidence": [f"fact:{turn.id}"],
-            "valid_at": _said_at_us(turn),
+            "valid_at": began_us(turn),
             "tags": turn.tags,
             "metadata": turn.metadata,
         }
@@ -258,10 +259,6 @@ class Learner:
             self.counts.verdicts += 1
 
 
-def _said_at_us(fact: Fact) -> int:
-    return fact.valid_at_us or fact.created_at_us or fact.recorded_at_us
-
-
 def _verdicts_of(fact_id: str, new: NewFact, turn: Fact, known: Sequence[Fact]) -> list[_Verdict]:
     """Return one verdict for each known fact that a new one names: the one that hides least."""
     verdicts = []
@@ -269,7 +266,7 @@ def _verdicts_of(fact_id: str, new: NewFact, turn: Fact, known: Sequence[Fact]) 
         if other.id in new.contradicts:
             relation = CONFLICTS
         elif other.id in new.replaces:
-            relation = REPLACES if _said_at_us(other) <= _said_at_us(turn) else CONFLICTS
+            relation = REPLACES if began_us(other) <= began_us(turn) else CONFLICTS
         elif other.id in new.repeats:
             relation = SAME
         else:
