@@ -74,7 +74,7 @@ def question_vector(
     """Return the vector of a question, if it has one, and whether the model has failed."""
     if not asked.strip():
         return None, False
-    attempt = attempted(embedder, [asked])
+    attempt = attempted(embedder, [asked], is_question=True)
     has_failed = health.note(embedder, attempt)
     return None if attempt.vectors[0] is None else attempt.vectors[0][0], has_failed
 

@@ -6,6 +6,10 @@ with many texts at once. Texts that no model can use are refused before the call
 validated after it. ``attempted`` is for callers that go on without a vector: it reports the outcome
 for each text.
 
+Some models embed a question differently from the text that answers it, usually by a prefix. Such an
+embedder has a second one for questions as its attribute ``for_questions``; their vectors may be
+compared.
+
 Invariant: an embedder returns one vector per text, in order, and near vectors for equal texts.
 """
 
@@ -13,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import field
+from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
 
 import numpy as np
@@ -66,6 +71,18 @@ class PartialEmbedder(Embedder, Protocol):
         """
 
 
+def for_questions(embedder: Embedder) -> Embedder:
+    """Return the embedder for the questions to another's texts; for most models it is the same."""
+    return getattr(embedder, "for_questions", None) or embedder
+
+
+def versioned(version: str, text_prefix: str) -> str:
+    """Return the version of a model that puts a prefix before texts, which changes its vectors."""
+    if not text_prefix:
+        return version
+    return f"{version}+{blake2b(text_prefix.encode(), digest_size=4).hexdigest()}"
+
+
 def checked(texts: Sequence[str]) -> list[str]:
     """Return the texts as a list.
 
@@ -98,11 +115,13 @@ class Attempt:
     is_away: bool = False
 
 
-def attempted(embedder: Embedder, texts: Sequence[str]) -> Attempt:
+def attempted(embedder: Embedder, texts: Sequence[str], is_question: bool = False) -> Attempt:
     """Embed all texts that can be embedded, independently of the others.
 
     Never raises for the model: its errors are in ``failure``.
     """
+    if is_question:
+        embedder = for_questions(embedder)
     result = Attempt([None] * len(texts))
     usable = []
     for at, text in enumerate(texts):
@@ -170,6 +189,7 @@ class FunctionEmbedder:
     """An embedder made of a function from a list of texts to as many vectors."""
 
     travels = True
+    for_questions: Embedder | None = None
 
     def __init__(
         self, function: Callable[[list[str]], Any], name: str, dimensions: int, version: str = "1"

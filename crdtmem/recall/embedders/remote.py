@@ -31,7 +31,7 @@ import aiohttp
 
 from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
-from crdtmem.recall.embedders.base import FunctionEmbedder
+from crdtmem.recall.embedders.base import FunctionEmbedder, versioned
 from crdtmem.recall.model_service import ModelService, Response
 
 _BATCH: Final = 128
@@ -74,14 +74,30 @@ class _Halves:
 class RemoteEmbedder(FunctionEmbedder):
     """The model ``model`` at ``url``, the address below which ``/embeddings`` lies.
 
+    The prefixes are put before each question and each other text, such as ``"query: "``.
+
     Besides the errors of every embedder, it raises ``Unreachable`` if the service does not answer,
     and ``ConfigError`` if the service refuses the request.
     """
 
     def __init__(
-        self, url: str, model: str, dimensions: int, *, key: str = "", timeout_ms: int = 30_000
+        self,
+        url: str,
+        model: str,
+        dimensions: int,
+        *,
+        key: str = "",
+        timeout_ms: int = 30_000,
+        question_prefix: str = "",
+        text_prefix: str = "",
     ) -> None:
-        super().__init__(self._embed_all, model, dimensions, "remote")
+        super().__init__(self._embed_all, model, dimensions, versioned("remote", text_prefix))
+        self._prefix = text_prefix
+        if question_prefix != text_prefix:
+            self.for_questions = RemoteEmbedder(
+                url, model, dimensions, key=key, timeout_ms=timeout_ms,
+                question_prefix=question_prefix, text_prefix=question_prefix,
+            )  # fmt: skip
         self._service = ModelService(url, "embeddings", model, key, follows_redirects=True)
         self._timeout_ms = timeout_ms
         self._parameters: dict[str, Any] = {"model": model}
@@ -203,7 +219,7 @@ class RemoteEmbedder(FunctionEmbedder):
     async def _post(
         self, session: aiohttp.ClientSession, texts: Sequence[str], **more: Any
     ) -> Response:
-        asked = {**self._parameters, **more, "input": [*texts]}
+        asked = {**self._parameters, **more, "input": [self._prefix + text for text in texts]}
         return await self._service.post(session, asked, _ANSWER_BYTES)
 
     def _vectors(self, response: Response, count: int) -> list[Any]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 import pytest
 from aiohttp import web
@@ -11,7 +13,8 @@ from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders import EMBEDDERS, make_embedder, remote
 from crdtmem.recall.embedders.base import Embedder, FunctionEmbedder, attempted
 from crdtmem.recall.embedders.remote import RemoteEmbedder
-from crdtmem.recall.index_keeper import IndexKeeper
+from crdtmem.recall.index_keeper import IndexKeeper, question_vector
+from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.vectors import cosines, inverse_lengths
 from tests.support.capabilities import needs
 from tests.support.embedding_service import lengths, service
@@ -146,6 +149,25 @@ def test_remote_embedder_reports_invalid_responses_without_key(
     with service(answer) as url, pytest.raises(error) as raised:
         RemoteEmbedder(url, "small", 3, key="secret").embed(["text"])
     assert "secret" not in str(raised.value)
+
+
+def test_index_sends_texts_and_questions_with_their_own_prefixes() -> None:
+    limited = Limited()
+    with service(limited.answer) as url:
+        model = RemoteEmbedder(url, "e5", 3, question_prefix="query: ", text_prefix="passage: ")
+        keeper = IndexKeeper(model)
+        keeper.apply([], [SearchDocument("a", 1, "Bruno barks")])
+        assert question_vector(model, "dog", ModelHealth())[0] is not None
+        keeper.close()
+    assert limited.embedded == ["passage: Bruno barks", "query: dog"]
+
+
+def test_only_prefix_of_texts_changes_version_of_model() -> None:
+    def version(**prefixes: Any) -> str:
+        return RemoteEmbedder("http://127.0.0.1:1/v1", "e5", 3, **prefixes).version
+
+    assert version() == version(question_prefix="query: ") == "remote"
+    assert len({version(text_prefix=prefix) for prefix in ("", "passage: ", "passage:")}) == 3
 
 
 def test_remote_embedder_raises_unreachable_without_service(

@@ -60,4 +60,6 @@ def vector_of(text: str, model: str = "static") -> str:
     ``model`` must be the one that the bridge was given with ``--vectors``. This function blocks,
     and its first call loads the model.
     """
-    return str(_cached_embedder(model).embed([text]).rows[0].tolist())
+    from crdtmem.recall.embedders.base import for_questions
+
+    return str(for_questions(_cached_embedder(model)).embed([text]).rows[0].tolist())
