@@ -31,7 +31,7 @@ from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.learning.learner import Learner
-from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn, was_stored
+from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
@@ -258,7 +258,8 @@ class Conversation:
 
     Each method blocks, and has a twin for event loops whose name begins with ``a``. A message is a
     text, a pair of role and content, or a dict or object with ``role``, ``content`` and perhaps
-    ``id``. A message with an id is stored once, however often it is passed.
+    ``id``. A message with an id is stored once, however often it is passed. If it was deleted, then
+    ``before`` and ``store`` leave it deleted, as long as the history has it.
     """
 
     def __init__(self, memory: AgentMemory, scopes: dict[str, str]) -> None:
@@ -340,8 +341,7 @@ class Conversation:
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
 
-        A message with an id that was stored and then deleted stays deleted, as long as the history
-        has it. So a whole conversation can be passed after each turn.
+        If the messages have ids, a whole conversation can be passed after each turn.
         """
         for message in map(message_of, messages):
             if message.role in (USER, ASSISTANT):
@@ -350,7 +350,8 @@ class Conversation:
     async def _store_unless_known(self, message: Message, session: Session) -> None:
         facts = session.space(*self._space).facts.of(**self._scopes)
         for key, turn in parts_of(message, session._backend.draw_number()):
-            if not (message.id and await was_stored(facts, key)):
+            # Most of these turns are held, which a read shows sooner than the history.
+            if not (message.id and await facts.get(key=key)):
                 await self._store_turn(session, key, turn, None)
 
     async def afind(self, question: str) -> list[Fact]:

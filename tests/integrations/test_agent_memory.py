@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from crdtmem import AgentMemory, InvalidValue, ModelExtractor, Shared, Unreachable
+from crdtmem import AgentMemory, InvalidValue, ModelExtractor, Policy, Shared, Unreachable
 from tests.support.cluster import free_ports
 from tests.support.scripted_model import homes_and_pets
 
@@ -91,14 +91,20 @@ def test_only_new_messages_of_user_and_assistant_are_stored(agent, shared):
     assert (texts(shared), memories.text) == (["Book it.", "Booked."], "")
 
 
-def test_conversation_stored_again_adds_no_task_and_brings_back_nothing_forgotten(agent, shared):
+@pytest.mark.parametrize("per_user", [False, True])
+@pytest.mark.parametrize("method", ["before", "store"])
+def test_messages_passed_again_add_no_task_and_bring_back_nothing_forgotten(
+    agent, shared, method, per_user
+):
+    shared.run(lambda memory: memory.space("memories").set_policy(Policy(facts_per_user=per_user)))
     chat = agent.of("alice", "may")
     said = [{"role": "user", "content": f"I have a {pet}.", "id": pet} for pet in ("cat", "dog")]
-    chat.store(said)
+    getattr(chat, method)(said)
     assert agent.wait_for_learning()
     chat.call_tool("forget", chat.find("cat")[0].id)
-    chat.store(said)
-    assert len(agent._tasks) == 2
+    with AgentMemory(shared, learn=True) as restarted:
+        getattr(restarted.of("alice", "may"), method)(said)
+    assert len(shared.run(lambda memory: memory.space("memories", "learning").tasks.list())) == 2
     assert texts(shared) == ["I have a dog.", "The user has a dog."]
 
 

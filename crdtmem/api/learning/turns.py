@@ -6,8 +6,10 @@ turn that nothing will learn from.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
@@ -39,6 +41,10 @@ class StoredTurn(NamedTuple):
 
     id: str
     task: Task | None
+
+
+class _StoredBefore(Exception):
+    """Discards the transaction of a turn that was stored before."""
 
 
 def parts_of(message: Message, drawn: int) -> Iterator[tuple[str, Message]]:
@@ -73,31 +79,39 @@ async def store_turn(
 ) -> StoredTurn:
     """Store a turn, with its task if it is the user's and ``learn`` is set.
 
-    With a ``basis``, an event says what the agent knew when it gave this answer. ``said`` are
+    With a ``basis``, an event says what the agent knew when it gave this answer. Any other turn
+    with an id is left out if it was stored before, also if it has been deleted since. ``said`` are
     further fields of the fact.
     """
     about, is_users = [scopes["user"]] if "user" in scopes else [], turn.role == USER
     task = None
-    async with session.transaction() as together:
-        place = together.space(*space, about=about)
-        source = USER_TURN if is_users else ASSISTANT_TURN
-        added = await place.facts.of(**scopes).add(turn.text, key=key, source=source, **said)
-        if learn and is_users:
-            task = await together.space(*space, LEARNING, about=about).tasks.add(
-                {"turn": added.id, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
-            )
-        if basis is not None:
-            # The text stays in the fact alone, so that deleting the conversation removes it.
-            place.stream(ANSWERS).publish(
-                {"turn": added.id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
-            )
+    with suppress(_StoredBefore):
+        async with session.transaction() as together:
+            place = together.space(*space, about=about)
+            source = USER_TURN if is_users else ASSISTANT_TURN
+            adding = place.facts.of(**scopes).add(turn.text, key=key, source=source, **said)
+            if turn.id and basis is None:
+                # ``add`` reads too, so both reads share one round trip.
+                facts = session.space(*space).facts.of(**scopes)
+                added, is_in_history = await asyncio.gather(adding, _is_in_history(facts, key))
+                if is_in_history or added.action != "add":
+                    raise _StoredBefore
+            else:
+                added = await adding
+            if learn and is_users:
+                task = await together.space(*space, LEARNING, about=about).tasks.add(
+                    {"turn": added.id, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
+                )
+            if basis is not None:
+                # The text stays in the fact alone, so that deleting the conversation removes it.
+                place.stream(ANSWERS).publish(
+                    {"turn": added.id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
+                )
     return StoredTurn(added.id, task)
 
 
-async def was_stored(facts: Facts, key: str) -> bool:
-    """Return whether a conversation has the turn with a key, or its history shows that it had."""
-    if await facts.get(key=key) is not None:
-        return True
+async def _is_in_history(facts: Facts, key: str) -> bool:
+    """Return whether the history shows that a conversation has had the turn with a key."""
     try:
         await facts.history(CheckedStatement({}, facts.scopes).identities(key)[0], limit=1)
     except UnknownName:
