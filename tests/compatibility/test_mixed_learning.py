@@ -1,0 +1,86 @@
+"""An agent learns beside a member of 0.4.0, which reads and erases its turns and facts."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+
+import pytest
+
+from crdtmem import AgentMemory, ModelExtractor, connect_sync
+from tests.compatibility.released_node import ReleasedNode, folder, unpacked
+from tests.support.capabilities import needs
+from tests.support.cluster import clients_of, converge
+from tests.support.processes import NodeProcess
+from tests.support.scripted_model import homes_and_pets
+
+EXTRACTOR = ModelExtractor.using(lambda _, question: homes_and_pets(question), "scripted")
+
+_READER = """
+import json, sys, crdtmem
+with crdtmem.connect_sync(sys.argv[1]) as memory:
+    facts = memory.space("memories").facts.of(user="alice")
+    held = sorted((fact.text, bool(fact.replaced_by)) for fact in facts.get_all())
+    prompt = facts.assemble("Where does the user live?", budget_tokens=500).text
+    print(json.dumps([crdtmem.__version__, held, prompt]))
+"""
+
+
+async def agree(*nodes):
+    async with clients_of(nodes) as clients:
+        await converge(clients)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+def test_released_member_serves_reads_and_erases_what_an_agent_learns(tmp_path):
+    needs("releases")
+    with (
+        ReleasedNode(folder(tmp_path, "old"), "--region=old", version="0.4.0") as old,
+        NodeProcess(folder(tmp_path, "new"), f"--join={old.ready['listen']}") as new,
+        connect_sync(old.url, timeout_ms=60_000) as there,
+        connect_sync(new.url, timeout_ms=60_000) as here,
+    ):
+        # The agent of this version works through either member.
+        for node, talk, text in (
+            (old, "may", "I live in Rome."),
+            (new, "june", "I moved to Oslo."),
+        ):
+            with AgentMemory(node.url, EXTRACTOR, timeout_ms=60_000) as agent:
+                chat = agent.of("alice", talk)
+                for _ in range(2):
+                    memories = chat.before([{"role": "user", "content": text, "id": "1"}])
+                chat.after(f"Noted in {talk}.", memories)
+                assert agent.wait_for_learning()
+            asyncio.run(agree(old, new))
+        assert "The user lives in Rome. (extractor, " in memories.text
+        assert there.space("memories", "learning").tasks.counts().done == 2
+
+        version, held, prompt = json.loads(
+            subprocess.check_output(
+                [sys.executable, "-c", _READER, old.url],
+                env=unpacked("0.4.0", old.folder / "program"),
+                cwd=old.folder,
+            )
+        )
+        assert (version, "The user lives in Oslo." in prompt) == ("0.4.0", True)
+        assert dict(held) == {
+            "I live in Rome.": False,
+            "Noted in may.": False,
+            "The user lives in Rome.": True,
+            "I moved to Oslo.": False,
+            "Noted in june.": False,
+            "The user lives in Oslo.": False,
+        }
+        for memory in (here, there):
+            (hit, *_) = memory.space("memories").facts.of(user="alice").recall("Oslo").hits
+            assert (str(hit.fact), *map(str, hit.turns)) == (
+                "The user lives in Oslo.", "I moved to Oslo.",
+            )  # fmt: skip
+
+        there.erase("alice", reason="asked")
+        asyncio.run(agree(old, new))
+        for memory in (here, there):
+            assert memory.mentions("Oslo") == memory.mentions("alice") == []
