@@ -90,6 +90,8 @@ class LogIndexer:
         self._index: LogIndex | None = None
         self._owner = 0
         self._reading = asyncio.Lock()
+        # The number of passes over the log that have begun, and that of the last complete one.
+        self._passes = self._complete_pass = 0
         self._unread = 0
         # The latest group commits, so that their records need not be read from the store.
         self._recent: deque[_Commit] = deque()
@@ -190,8 +192,12 @@ class LogIndexer:
         raise damage
 
     async def _catch_up(self) -> None:
-        runtime = self._runtime
+        runtime, earlier_passes = self._runtime, self._passes
         async with self._reading:
+            if self._complete_pass > earlier_passes and self._index is not None:
+                # Callers that have waited for the lock share the pass that began after their calls.
+                return
+            self._passes += 1
             index = await self._open_index()
             self._unread = 0
             end = await runtime.in_store(runtime.store.last_ordinal)
@@ -207,6 +213,7 @@ class LogIndexer:
                 await self.with_index(LogIndex.add, records)
             if index.hot:
                 await self._anchor(index)
+            self._complete_pass = self._passes
 
     def _next_recent(self, position: int) -> list[_Commit]:
         """Return a slice of the group commits that follow an ordinal, if they are in memory."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.instructions import Instructions
@@ -19,6 +20,8 @@ from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
+
+_BASES_AT_ONCE: Final = 16
 
 
 class _PastFacts(FactsRead):
@@ -61,14 +64,11 @@ async def audit(
                 keys += [event.dot for event in page.events]
                 found += [(stream, event) for event in page.events]
     told: dict[str, dict[str, Any]] = {}
-    for stream, event in sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]:
+    latest = sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]
+    facts = await _facts_of_bases(backend, space, [event for _, event in latest])
+    for (stream, event), known in zip(latest, facts, strict=True):
         said = _said(await _with_text_of_turn(backend, space, event))
-        # Any client may have written the header.
-        basis: Any = event.headers.get("basis")
-        past = _PastFacts(backend, space)
-        known = [
-            await _fact(past, fact, str(basis.get("context"))) for fact in _listed(basis, "facts")
-        ]
+        basis = event.headers.get("basis")
         dots = _listed(basis, "events")
         texts = {dot: told[dot]["said"] for dot in dots if dot in told}
         for name in streams:
@@ -81,6 +81,29 @@ async def audit(
         for dot in by.keys() & told.keys():
             told[dot][by[dot]].append(said)
     return list(told.values())
+
+
+async def _facts_of_bases(
+    backend: InternalBackend, space: SpaceName, events: list[Event]
+) -> list[list[str]]:
+    """Return for each event the facts of its basis, as they were then.
+
+    A read of the past waits several times for the store and for a thread, which takes long at a
+    busy node. So the bases of several events are read at once.
+    """
+    facts: list[list[str]] = [[] for _ in events]
+    waiting = iter(zip(events, facts, strict=True))
+
+    async def read() -> None:
+        for event, known in waiting:
+            # Any client may have written the header.
+            basis: Any = event.headers.get("basis")
+            past = _PastFacts(backend, space)
+            for fact in _listed(basis, "facts"):
+                known.append(await _fact(past, fact, str(basis.get("context"))))
+
+    await asyncio.gather(*[read() for _ in events[:_BASES_AT_ONCE]])
+    return facts
 
 
 async def _with_text_of_turn(backend: InternalBackend, space: SpaceName, event: Event) -> Event:

@@ -138,3 +138,29 @@ def test_audit_reads_each_fact_of_a_basis_at_most_twice(monkeypatch: pytest.Monk
         assert len(ids) <= len(reads) <= 2 * len(ids)
 
     with_memory(fresh_url(), scene)
+
+
+def test_audit_reads_the_bases_of_several_events_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """At a busy node each read of the past mostly waits."""
+    running, most, read = set(), [0], Memory.read
+
+    async def counted(memory: Memory, *arguments: Any, **options: Any) -> Any:
+        running.add(options["as_of"])
+        most.append(len(running))
+        try:
+            return await read(memory, *arguments, **options)
+        finally:
+            running.discard(options["as_of"])
+
+    async def scene(memory: Memory) -> None:
+        space = memory.space("desk")
+        facts = space.facts.of(user="ada")
+        for number in range(20):
+            await facts.add(f"The budget is {number} euros.", key="budget")
+            await space.stream("calls").publish(1, key="run", basis=await facts.recall("Budget?"))
+        monkeypatch.setattr(Memory, "read", counted)
+        known = [event["known"][0] for event in await space.audit("run")]
+        assert [int(line.split()[3]) for line in known] == [*range(20)]
+        assert max(most) == 16
+
+    with_memory(fresh_url(), scene)
