@@ -26,6 +26,7 @@ from crdtmem.api.versions import (
     rows_of_state,
     with_labels_removed_by_deleter,
 )
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
@@ -69,6 +70,8 @@ LONGEST_PAGE: Final = 10_000
 
 _CUT_BY_POLICY: Final = "the policy of this space lets its history begin after this moment"
 
+_TIMES_KEPT: Final = 64
+
 _MANY: Final = 128
 """A read of more records than this stores an anchor."""
 
@@ -84,6 +87,7 @@ class HistoryReader:
         self.installed = self._log.installed
         self._moments = Moments(runtime, self._log)
         self._recent = RecentExcerpts(self._log)
+        self._times = BoundedDict[frozenset[tuple[int, int]], tuple[object, int]](_TIMES_KEPT)
         self._first = FirstPages(lambda asked: self._log.attempt(partial(self._pages, asked)))
 
     @property
@@ -157,7 +161,7 @@ class HistoryReader:
         # Most keys have no expiry, and then the time of the moment is not needed.
         now_us = 0
         if past.expires:
-            now_us = await self._log.attempt(partial(self._time_of, vector))
+            now_us = await self._cached_time_of(vector)
         work = past.read_in_slices(space, datatype, key, now_us)
         if work is None:
             return past.read(space, datatype, key, now_us)
@@ -217,6 +221,15 @@ class HistoryReader:
         if point.ordinal and point.vector != known and point.vector.dominates(known):
             past = await log.on_thread(partial(timeline.as_of, point.vector))
             await log.add_anchors(point.ordinal, past.state, (place,))
+
+    async def _cached_time_of(self, vector: VersionVector) -> int:
+        """Do as ``_time_of``, once for all keys of a moment: it reads a record per replica."""
+        name, cuts = frozenset(vector.items()), self._cuts
+        known = self._times.get(name)
+        if known is None or known[0] != cuts:
+            known = cuts, await self._log.attempt(partial(self._time_of, vector))
+            self._times.put(name, known)
+        return known[1]
 
     async def _time_of(self, vector: VersionVector) -> int:
         """Return the time of a moment: see the module."""

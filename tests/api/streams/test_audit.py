@@ -9,6 +9,7 @@ import pytest
 from crdtmem import Memory
 from crdtmem.crdt.streams.event import EventsRead
 from crdtmem.errors import NotCaughtUp
+from crdtmem.history.time_travel import HistoryReader
 from tests.support.memories import fresh_url, with_memory
 
 
@@ -162,5 +163,26 @@ def test_audit_reads_the_bases_of_several_events_at_once(monkeypatch: pytest.Mon
         known = [event["known"][0] for event in await space.audit("run")]
         assert [int(line.split()[3]) for line in known] == [*range(20)]
         assert max(most) == 16
+
+    with_memory(fresh_url(), scene)
+
+
+def test_audit_finds_the_time_of_a_basis_once_for_all_its_expiring_facts(monkeypatch):
+    asked, time_of = [], HistoryReader._time_of
+
+    def counted(reader, vector):
+        asked.append(vector)
+        return time_of(reader, vector)
+
+    async def scene(memory: Memory) -> None:
+        space = memory.space("desk")
+        facts = space.facts.of(user="ada")
+        for number in range(5):
+            await facts.add(f"Budget {number} is spent.", ttl_ms=3_600_000)
+        await space.stream("calls").publish(1, key="run", basis=await facts.recall("Budget?"))
+        monkeypatch.setattr(HistoryReader, "_time_of", counted)
+        (event,) = await space.audit("run")
+        assert [line[:6] for line in event["known"]] == ["Budget"] * 5
+        assert len(asked) == 1
 
     with_memory(fresh_url(), scene)
