@@ -10,8 +10,10 @@ from click.core import ParameterSource
 from rich.table import Table
 
 from crdtmem.api.facts import Assembled, Facts, Recalled
+from crdtmem.api.facts.cross_encoder import EXAMPLE
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.prompt import FILTER, HITS_FOR_PROMPTS, REASONS, assembled, places_in
+from crdtmem.api.facts.reranking import RERANK_EXPLAINED
 from crdtmem.api.facts.search_query import HITS_AT_MOST, PARTS_EXPLAINED, WEIGHTS
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
@@ -81,6 +83,12 @@ def _weights(pairs: tuple[str, ...]) -> dict[str, int]:
     "nor by meaning. Default: show the nearest facts, however weak.",
 )
 @click.option("--no-drifted", is_flag=True, help="Leave out facts whose instruction has changed.")
+@click.option(
+    "--rerank",
+    metavar="MODEL",
+    help="Order the best hits again by a cross-encoder, which runs in this command: its folder, or "
+    f"its name such as {EXAMPLE}. Needs the extra semantic.",
+)
 @limit_option("The most facts to show.", HITS_AT_MOST, default=10)
 @everybody_option
 @scopes
@@ -95,6 +103,7 @@ def recall_command(
     pairs: tuple[str, ...],
     min_score: float | None,
     no_drifted: bool,
+    rerank: str | None,
     limit: int,
     everybody: bool,
     as_json: bool,
@@ -118,6 +127,7 @@ def recall_command(
         "include_drifted": not no_drifted,
         "count": HITS_FOR_PROMPTS if budget and is_usual else limit,
         "everybody": everybody,
+        "rerank": rerank,
     }
 
     async def recall(facts: Facts, as_of: Context | None = None) -> Recalled:
@@ -152,7 +162,8 @@ def _show(found: Recalled, places: dict[str, str] | None) -> None:
     """Print the hits, best first; with their ``places`` in a prompt, explain each."""
     explain = places is not None
     present = {name for hit in found.hits for name in hit.parts}
-    parts = [name for name in PARTS_EXPLAINED if name in present] if explain else []
+    explained = {**PARTS_EXPLAINED, **RERANK_EXPLAINED}
+    parts = [name for name in explained if name in present] if explain else []
     table = Table(box=None, pad_edge=False)
     for column in ("score", *parts):
         table.add_column(column, justify="right", no_wrap=True)
@@ -182,7 +193,7 @@ def _show(found: Recalled, places: dict[str, str] | None) -> None:
     for name in found.filtered if places else ():
         click.echo(f"{one_line(name)} is left out: {REASONS[FILTER]}")
     for name in parts:
-        click.echo(f"{name}: {PARTS_EXPLAINED[name]}")
+        click.echo(f"{name}: {explained[name]}")
     if explain:
         moment = found.context or "no single moment"
         click.echo(f"compared by {one_line(found.model)}; as of {moment}")

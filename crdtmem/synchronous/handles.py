@@ -25,6 +25,7 @@ from crdtmem.api.facts.instructions import Instruction, Instructions
 from crdtmem.api.facts.judging import Judged, PairJudge, Screen
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled
 from crdtmem.api.facts.reader import FactsRead, Found
+from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.files.files import FileHistory, Files
@@ -736,6 +737,7 @@ class SyncFactsRead(Shell):
         include_drifted: bool = True,
         everybody: bool = False,
         fold_turns: bool = True,
+        rerank: Reranker | None = None,
     ) -> Recalled:
         """Return the facts that answer a question best, by words and by meaning.
 
@@ -752,8 +754,12 @@ class SyncFactsRead(Shell):
         - ``everybody=True`` is required without a scope.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
           it, which may spare a second search.
+        - ``rerank`` orders the best 30 hits again, or ``count`` if that is more, in this process.
+          It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
+          returns a score for each text: a coroutine function, or any other, which runs in a thread.
 
-        Raises ``InvalidValue`` for an empty question, or one of over 16 KiB.
+        Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
+        and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
 
     def assemble(
@@ -773,7 +779,7 @@ class SyncFactsRead(Shell):
         - ``count`` is the most answers to consider.
         - ``events`` of a stream follow the facts: as many of the latest as fit into half of the
           budget.
-        - ``more`` are further arguments of ``recall``.
+        - ``more`` are further arguments of ``recall``, such as ``rerank``.
 
         The text never exceeds the budget. Only the budget or a stored verdict keeps a hit out of
         it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.

@@ -50,6 +50,21 @@ def test_recall_prints_hits_and_explains_their_scores(
     assert "recency" not in explained
 
 
+def test_recall_with_a_reranker_explains_its_part(
+    run: Run, ask: Run, node: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def logits(model: str, question: str, texts: list[str]) -> list[int]:
+        assert (model, question) == ("some/model", _ASKED[0])
+        return [-9, 9, 0]
+
+    monkeypatch.setattr("crdtmem.api.facts.reranking.cross_encoder_logits", logits)
+    _remember(run, node.url, "reranked")
+    asked = ("recall", "reranked", *_ASKED, "--weight=update=0", "--json")
+    plain, found = ask(*asked).json["hits"], ask(*asked, "--rerank=some/model").json["hits"]
+    assert found[0]["fact"]["id"] == plain[1]["fact"]["id"]
+    assert "rerank: the reranker" in ask(*asked[:-1], "--rerank=some/model", "--explain").out
+
+
 def test_recall_with_a_budget_prints_the_prompt_and_explains_what_it_lacks(
     run: Run, ask: Run, node: NodeProcess
 ) -> None:

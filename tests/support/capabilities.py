@@ -137,6 +137,9 @@ CAPABILITIES: dict[str, Capability] = {
     "curl": Capability(_command("curl"), True, "apt-get install curl"),
     "openssl": Capability(_command("openssl"), True, "apt-get install openssl"),
     "sentences": Capability(_module("onnxruntime"), True, "pip install '.[sentences]'"),
+    "cross_encoder": Capability(
+        _module("sentence_transformers"), False, "pip install '.[semantic]', which brings PyTorch"
+    ),
     "gguf": Capability(_module("gguf"), True, "pip install '.[test]'"),
     "chat_model": Capability(
         lambda: hub_model(CHAT_MODEL) is not None,

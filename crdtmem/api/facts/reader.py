@@ -22,6 +22,7 @@ from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
+from crdtmem.api.facts.reranking import CANDIDATES, Reranker, check_reranker, reranked
 from crdtmem.api.facts.search_query import ANY_SCORE, HITS_AT_MOST, RecallQuery
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.trusted_answers import kept_hits
@@ -290,6 +291,7 @@ class FactsRead:
         include_drifted: bool = True,
         everybody: bool = False,
         fold_turns: bool = True,
+        rerank: Reranker | None = None,
     ) -> Recalled:
         """Return the facts that answer a question best, by words and by meaning.
 
@@ -306,8 +308,12 @@ class FactsRead:
         - ``everybody=True`` is required without a scope.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
           it, which may spare a second search.
+        - ``rerank`` orders the best 30 hits again, or ``count`` if that is more, in this process.
+          It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
+          returns a score for each text: a coroutine function, or any other, which runs in a thread.
 
-        Raises ``InvalidValue`` for an empty question, or one of over 16 KiB.
+        Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
+        and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
         wanted = _filter(where)
         if not include_drifted:
@@ -322,9 +328,16 @@ class FactsRead:
             None if at_least is None else Context.of(at_least),
             None if as_of is None else Context.of(as_of),
         )
-        found = await self._recalled(query)
-        if not fold_turns:
-            return found
+        search = self._folded if fold_turns else self._recalled
+        if rerank is None:
+            return await search(query)
+        check_reranker(rerank)
+        candidates = await search(replace(query, count=max(query.count, CANDIDATES)))
+        return await reranked(candidates, query.question, rerank, query.count)
+
+    async def _folded(self, query: RecallQuery) -> Recalled:
+        """Return the hits with each turn within its fact; search again if too few remain."""
+        found, count = await self._recalled(query), query.count
         hits = folded(found.hits)
         if len(hits) < len(found.hits) == count < HITS_AT_MOST:
             found = await self._recalled(replace(query, count=min(2 * count, HITS_AT_MOST)))
@@ -374,7 +387,7 @@ class FactsRead:
         - ``count`` is the most answers to consider.
         - ``events`` of a stream follow the facts: as many of the latest as fit into half of the
           budget.
-        - ``more`` are further arguments of ``recall``.
+        - ``more`` are further arguments of ``recall``, such as ``rerank``.
 
         The text never exceeds the budget. Only the budget or a stored verdict keeps a hit out of
         it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.

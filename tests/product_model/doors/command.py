@@ -194,6 +194,8 @@ def _set_policy(door, parts, policy):
 
 @COMMANDS.of("facts.add", "facts.delete", "facts.update", "facts.history", "facts.recall")
 def _about_a_fact(door, parts, *words, **options):
+    if callable(options.get("rerank")):
+        raise NotOffered
     return in_json(door.facts(parts, parts.method, *words, **options))
 
 

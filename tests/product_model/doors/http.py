@@ -173,7 +173,7 @@ def _history(door, parts, fact_id):
 
 @ROUTES.of("facts.recall", "facts.assemble")
 def _recall(door, parts, question, **asked):
-    if "events" in asked:
+    if "events" in asked or "rerank" in asked:
         raise NotOffered
     body = {"question": question, **_said(asked), **parts.scopes}
     return in_json(door.send(parts, "POST", f"facts/{parts.method}", body))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zlib
+from dataclasses import replace
 from typing import Any
 
 from crdtmem import LastEvents
@@ -216,6 +218,26 @@ def _ask(step: Step, question: str) -> None:
     check_prompt(step, facts.assemble(question, budget_tokens=budget, **with_events), budget)
     check_whole_prompt(step, question, step.user)
     _check_account(step, question, budget)
+    check_reranking(step, facts, question)
+
+
+def _by_letters(_: str, texts: list[str]) -> list[int]:
+    """Score texts in a way that has nothing to do with the question."""
+    return [zlib.crc32(text.encode()) for text in texts]
+
+
+def check_reranking(step: Step, facts: Any, question: str) -> None:
+    """A reranker only orders the plain candidates, and lifts no fact above its replacement."""
+    candidates = {hit.fact.id: hit for hit in step.read(facts.recall(question, count=30)).hits}
+    hits = step.read(facts.recall(question, count=5, rerank=_by_letters)).hits
+    step.expect(len(hits), min(5, len(candidates)))
+    step.expect([hit.weak for hit in hits], sorted([hit.weak for hit in hits]))
+    searched, ids = [*candidates], [hit.fact.id for hit in hits]
+    for at, hit in enumerate(hits):
+        step.expect(hit.fact, replace(candidates[hit.fact.id].fact, context=hit.fact.context))
+        assert abs(hit.score - sum(hit.parts.values())) < 1e-6, hit.parts
+        ahead = searched[: searched.index(hit.fact.id)]
+        assert {*hit.fact.replaced_by} & {*ahead} <= {*ids[:at]}, (hits, searched)
 
 
 def check_whole_prompt(step: Step, question: str, user: str) -> None:

@@ -14,6 +14,7 @@ from tests.product_model.rules.facts import (
     add_fact,
     check_facts,
     check_prompt,
+    check_reranking,
     check_whole_prompt,
     facts_of,
     note_fact,
@@ -53,6 +54,7 @@ def relate_facts(step: Step) -> None:
     check_prompt(step, assemble, 4_000)
     assert not {old, new} <= {fact.id for fact in step.read(assemble).facts}
     check_whole_prompt(step, "Where does the boat lie?", step.user)
+    check_reranking(step, facts, "Where does the boat lie?")
 
 
 @rule
