@@ -24,11 +24,14 @@ from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.errors import (
     ConfigError,
     Forbidden,
+    MalformedFrame,
+    NotCaughtUp,
     ProtocolMismatch,
     RemoteError,
     UnknownName,
     Unreachable,
 )
+from crdtmem.node.notes import language_notes, ranking_notes
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -115,12 +118,14 @@ def _examine(
     async def read(client: Client) -> tuple[dict[str, Any], list[dict[str, Any]] | None]:
         health: dict[str, Any] = await client.call("health", ())
         notes[:] = await _old_erasure_warnings(client)
+        notes.extend(await _language_notes(client, has_node="host" not in health))
         if "host" in health:
             return health, []  # A store without a node has no members.
         try:
             members = await client.call("members", ())
         except Forbidden:
             return health, None
+        notes.extend(ranking_notes(members))
         if "receiving" in health:
             notes.append(f"the node is catching up: {receiving_text(health['receiving'])}")
         try:
@@ -128,7 +133,7 @@ def _examine(
         except UnknownName:
             notes.append("the links were not tried: the node runs an older version")
         if client.nodes.shard is not None:
-            health |= {"shards": await _problems_of_shards(client, where)}
+            health |= {"shards": await _problems_of_shards(client, where, notes)}
         return health, members
 
     try:
@@ -176,8 +181,18 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
     return [f"{said}: {one['unmarked']}" for one in earlier[:1]]
 
 
-async def _problems_of_shards(client: Client, where: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return what is wrong with the nodes of all shards, in the form of alarms."""
+async def _language_notes(client: Client, *, has_node: bool) -> list[str]:
+    """Return a note if the model does not know the language of some spaces of the node."""
+    try:
+        return language_notes(await client.call("index", (None, "languages")), has_node=has_node)
+    except (MalformedFrame, NotCaughtUp):
+        return []  # A node before 0.5.0 lacks the action; one that joins has no facts yet.
+
+
+async def _problems_of_shards(
+    client: Client, where: dict[str, Any], notes: list[str]
+) -> list[dict[str, Any]]:
+    """Return what is wrong with the nodes of all shards, in the form of alarms; add their notes."""
     from crdtmem.api.shards.answers import LACKING
     from crdtmem.cli.shards.survey import problems_of, survey
     from crdtmem.crdt.shard_map import ShardMap
@@ -189,10 +204,12 @@ async def _problems_of_shards(client: Client, where: dict[str, Any]) -> list[dic
         words = f"the erasure {erasure['id']} has not reached shard"
         problems += [(f"{words} {at}", "erase the person again") for at in erasure.get(LACKING, ())]
     found = [{"name": "shard", "message": words, "remedy": how} for words, how in problems]
+    others = [state for state in states if state.shard != client.nodes.shard]
+    said = [f"shard {one.shard}: {note}" for one in others for note in one.status.get("notes", ())]
+    notes.extend(dict.fromkeys(said))
     return found + [
         {**alarm, "name": "shard", "message": f"shard {state.shard}: {alarm['message']}"}
-        for state in states
-        if state.shard != client.nodes.shard
+        for state in others
         for alarm in state.status.get("alarms", ())
     ]
 

@@ -133,6 +133,8 @@ def _show(status: dict[str, Any]) -> None:
     if status["broken"] and all(alarm["name"] != "store" for alarm in status["alarms"]):
         _warn("store", _store_problem_text(status["broken"]))
     _show_alarms(status["alarms"])
+    for note in status.get("notes", ()):
+        click.echo(f"note: {one_line(note)}")
 
 
 def _rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:

@@ -91,6 +91,7 @@ class Inspection:
             "peers": [],
             "mesh": {"running": False},
             **await self.health(request),
+            "notes": [],
             "clients": self._clients(),
             "admission": self._admission.status(),
         }

@@ -130,6 +130,8 @@ class Node:
         memory.recall_indexer.use(_embedder(settings.recall))
         memory.recall_indexer.require_room = self.admission.require_room
         memory.search_service.resize_cache(settings.recall.cache_bytes)
+        # Without its path, which differs between machines.
+        self.meshing.model = memory.recall_indexer.chosen_model.rpartition("/")[2][:64]
         self._log_sealing()
         memory.services.before_restart.append(self.peers.pause)
         memory.services.after_restart.append(self.peers.resume)

@@ -108,6 +108,8 @@ class RecallIndexer:
         self._folders = Folders(runtime.store.url)
         self._embedder: str | Embedder | None = DEFAULT_EMBEDDER
         self.health = ModelHealth()
+        self.chosen_model = DEFAULT_EMBEDDER
+        """The name by which the model was chosen, known without loading it; empty for none."""
         self._thread: ThreadPoolExecutor | None = None
         # The work that the thread has not finished, also that of cancelled callers.
         self._unfinished: set[asyncio.Future[Any]] = set()
@@ -144,6 +146,7 @@ class RecallIndexer:
         """
         assert not self._indexes, "indexes are open, and of another model"
         self._embedder = embedder
+        self.chosen_model = str(getattr(self._embedder, "name", embedder or ""))
 
     def note_memory(self, used_bytes: int, limit_bytes: int) -> None:
         """Adapt the memory for indexes to that of the process; a limit of 0 means none."""

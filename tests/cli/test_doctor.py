@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import tests.store.processes  # noqa: F401 - it says what "mounts" are
+from crdtmem import SyncMemory
 from crdtmem.cli.doctor import CHECKS, checks_of
 from crdtmem.node.health.findings import FINDINGS
 from crdtmem.node.peers.keyring import create_ring
@@ -191,6 +192,26 @@ def test_older_node_is_named_from_both_sides(run: Run, tmp_path: Path) -> None:
         assert (link["udp"], link["tcp"], link["large_packets"]) == (None, True, True)
         assert [cause["name"] for cause in link["causes"]] == ["udp_untried"]
         assert "of another version" in problems(run, f"--node={old.url}")["versions"][0]
+        for command in ("doctor", "status"):
+            assert "rankings of recall may differ" in run(command, f"--node={new.url}").out
+
+
+@pytest.mark.slow
+def test_node_of_the_last_release_is_checked_without_its_languages(
+    run: Run, tmp_path: Path
+) -> None:
+    needs("releases")
+    with ReleasedNode(tmp_path, version="0.4.0") as old:
+        wait_until(lambda: not problems(run, f"--node={old.url}"), "a healthy node")
+
+
+@pytest.mark.slow
+def test_store_without_a_node_gets_a_note_on_its_language(run: Run) -> None:
+    with SyncMemory.open("sqlite:///agents.db") as memory:
+        for text in ("Isst kein Brot", "Fährt mit dem Zug", "Hat eine Katze"):
+            memory.space("team").facts.of(user="ada").add(text)
+    (note,) = run("doctor", "--json", "--node=agents.db").json["notes"]
+    assert 'model="multilingual"' in note
 
 
 # ------------------------------------------------------------------ no node answers

@@ -50,7 +50,7 @@ class Access(Enum):
     PREFIX = auto()
     """The role read, and any space below the prefix with which the body begins."""
     INDEX = auto()
-    """As ``LISTING``; but only admins may do more than ask for the status."""
+    """As ``LISTING``; but only admins may do more than ask for the status or the languages."""
     COMMIT = auto()
     """The role write, and each place that the transaction changes."""
     ADMIN = auto()
@@ -498,7 +498,8 @@ _DECLARED: Final = (
          "`degraded`, `filtered` and `trusted`]", asked_by="facts_recall"),
     Verb("index", Access.INDEX, Routing.SPACE_OR_NODE, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
-         "`rebuild`", asked_by="indexes"),
+         "`rebuild`; with `languages`, a `space` and a `model` for each sampled space whose "
+         "language the model does not know", asked_by="indexes"),
     Verb("status", Access.ADMIN, Routing.NODE,
          Arg("brief", FLAG, False, "Leave out the digests of spaces, and all but 100 quotas."),
          lengths=(0, 1), answer="a map",

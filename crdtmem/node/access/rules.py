@@ -130,9 +130,9 @@ def _names_prefix(grant: Grant, body: Any) -> Any:
 
 
 def _index_request(grant: Grant, body: Any) -> Any:
-    """Check a request about an index: its status needs only the role read."""
+    """Check a request about an index: its status and languages need only the role read."""
     _space_or_all(grant, body)
-    if body[1:] != ("status",) and grant.role is not Role.ADMIN:
+    if body[1:] not in (("status",), ("languages",)) and grant.role is not Role.ADMIN:
         raise Forbidden(
             "only keys with the role admin may verify or rebuild an index",
             hint="ask the operator of the node",

@@ -363,7 +363,8 @@ def members_of(node: NodeParts) -> list[dict[str, Any]]:
     that it has not acknowledged, as far as this node knows, and ``lag_us`` is how long it has
     lacked the oldest of them. ``equal`` compares its live entries with those of this node at the
     same version vector. ``coordinate`` is the network coordinate of another region's gateway, in
-    seconds. Times are microseconds; what is not known is nil.
+    seconds. ``model`` is that of recall; members before 0.5.0 name none. Times are microseconds;
+    what is not known is nil.
     """
     engine, mesh = node.memory.engine, node.meshing.mesh
     own, epoch = engine.replica_id, engine.epoch
@@ -439,6 +440,7 @@ def _own_row(node: NodeParts, mesh: Mesh | None) -> dict[str, Any]:
         "here": True,
         "address": node.meshing.address,
         "version": __version__,
+        "model": meshing.model,
         "keys": [] if meshing.ring is None else [f"{one:08x}" for one in meshing.ring.ids],
         "member": engine.epoch.is_member,
         "lag": 0,
@@ -464,6 +466,7 @@ def _row_of(replica: int, view: MemberView | None, mesh: Mesh | None) -> dict[st
         "gateway": None,
         "address": "",
         "version": "",
+        "model": "",
         "round_trip_us": None,
         "clock_offset_us": None,
         "since_us": None,
@@ -487,6 +490,7 @@ def _row_of(replica: int, view: MemberView | None, mesh: Mesh | None) -> dict[st
             "gateway": _gateway(mesh, profile.region, replica),
             "address": profile.stream_address,
             "version": profile.software,
+            "model": profile.extra.partition(b"\0")[0].decode(errors="replace"),
             "round_trip_us": view.round_trip_us,
             "clock_offset_us": view.clock_offset_us,
             "heard_us": None if heard_us is None else max(0, now_us - heard_us),

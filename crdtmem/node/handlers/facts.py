@@ -25,6 +25,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of, kept_alive
+from crdtmem.recall.language_check import ENGLISH_MODELS, LanguageCheck
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.paging import in_parts
 from crdtmem.wall_clock import now_us
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-INDEX_ACTIONS: Final = ("status", "verify", "repair", "rebuild")
+INDEX_ACTIONS: Final = ("status", "languages", "verify", "repair", "rebuild")
 """The actions of the verb ``index``."""
 
 _FACTS_PER_EVENT: Final = 100
@@ -58,6 +59,7 @@ class _FactVerbs:
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
+        self._languages = LanguageCheck()
 
     def facts(self, request: VerbRequest, body: Any) -> None:
         from crdtmem.api.wire.queries import decode_fact_query
@@ -146,9 +148,21 @@ class _FactVerbs:
 
     def index(self, request: VerbRequest, space: SpaceName | None, action: str) -> Work:
         require(action in INDEX_ACTIONS, "the action of index")
-        require(space is not None or action == "status", "the space of an index")
+        require(space is not None or action in ("status", "languages"), "the space of an index")
         name = None if space is None else self._memory.engine.replica.names.space(space)
+        if action == "languages":
+            return self._foreign_spaces(name, request.grant)
         return self._index(request, name, action, request.grant)
+
+    async def _foreign_spaces(self, space: SpaceName | None, grant: Grant | None) -> list[Any]:
+        """Return the sampled spaces whose language the model does not know."""
+        indexer = self._memory.recall_indexer
+        if (model := indexer.chosen_model) not in ENGLISH_MODELS:
+            return []
+        found = await indexer.in_turns(
+            self._languages.foreign_spaces(self._memory.engine.replica, space)
+        )
+        return [{"space": name, "model": model} for name in found if may_see(grant, name)]
 
     async def _index(
         self, request: VerbRequest, space: SpaceName | None, action: str, grant: Grant | None

@@ -12,10 +12,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.node.access.grant import Grant, Role
-from crdtmem.node.handlers.cluster import mesh_status, mesh_verbs
+from crdtmem.node.handlers.cluster import members_of, mesh_status, mesh_verbs
 from crdtmem.node.handlers.links import links_of
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
+from crdtmem.node.notes import ranking_notes
 from crdtmem.version import __version__
 from crdtmem.wall_clock import elapsed_us
 
@@ -90,6 +91,7 @@ async def node_status(
         "peers": node.peers.status(),
         "mesh": mesh_status(node),
         **node.health.as_value(),
+        "notes": ranking_notes(members_of(node)),
         "clients": len(node.service.connections),
         "admission": node.admission.status(),
         **({} if shard is None else {"shard": node.shards.status(shard)}),

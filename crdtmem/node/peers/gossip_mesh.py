@@ -60,7 +60,7 @@ from gossip.pool.saved_peers import saved_addresses
 from gossip.transport.sockets import Sockets
 from gossip.wire.keyring import Keyring
 from gossip.wire.node_keys import NodeKey
-from gossip.wire.packet_codec import KEYS_MAXIMUM, check_profile
+from gossip.wire.packet_codec import KEYS_MAXIMUM, check_profile, encode_profile
 from gossip.wire.sealed_datagrams import SESSION_BYTES, Seal
 from gossip.wire.sealed_streams import KEYS, SALT_BYTES, StreamSeal, purpose_of
 
@@ -77,6 +77,7 @@ _REFUSAL_ALARM_PAUSE_US: Final = 60_000_000
 _NO_ANSWER_US: Final = 5_000_000
 _ANNOTATION_BYTES: Final = 8
 _TRIES: Final = 16
+_FULL_RING: Final = tuple(2**32 - 1 - number for number in range(KEYS_MAXIMUM))
 _FOUNDING: Final = "if no member is left, start this node once with crdtmem node --found"
 _REFUSED_CONNECTIONS: Final = "streams dropped: AuthenticationFailed"
 _log = logging.getLogger("crdtmem.mesh")
@@ -105,6 +106,8 @@ class MeshMember:
         self.mesh: Mesh | None = None
         self.driver: Driver | None = None
         self.ring_file_error = ""
+        self.model = ""
+        """The model of recall, as this node announces it."""
         self._unsaved_keys: frozenset[int] = frozenset()
         self._sockets: Sockets | None = None
         self._links = ConnectionPlanner(runtime.engine.replica_id)
@@ -292,7 +295,7 @@ class MeshMember:
     def _profile(self) -> Profile:
         """Return what this node announces about itself to all members."""
         settings, address = self._settings, self.address
-        return Profile(
+        profile = Profile(
             name=f"{settings.region}/{settings.node_name}",
             region=settings.region,
             gossip_address=address,
@@ -301,6 +304,11 @@ class MeshMember:
             software=__version__,
             keys=() if self.ring is None else self._saved_keys(self.ring),
         )
+        # The model is left out where a long name and address need the room.
+        with_model = replace(profile, extra=self.model.encode(errors="replace"))
+        fullest = encode_profile(replace(with_model, keys=_FULL_RING))
+        room_bytes = settings.mesh.pools(settings.listen)[0].profile_bytes
+        return with_model if len(fullest) <= room_bytes else profile
 
     def _saved_keys(self, ring: Keyring) -> tuple[int, ...]:
         # The primary key is in use even if it is not saved.
@@ -308,9 +316,8 @@ class MeshMember:
 
     def _check_profile(self, config: Config) -> None:
         """Raise ``ConfigError`` if the profile would not fit into a packet with a full key ring."""
-        most = tuple(2**32 - 1 - number for number in range(KEYS_MAXIMUM))
         try:
-            check_profile(replace(self._profile(), keys=most), config)
+            check_profile(replace(self._profile(), keys=_FULL_RING), config)
         except GossipError as error:
             raise ConfigError(
                 f"the name and address of this node cannot be told to others: {error.args[0]}",

@@ -53,6 +53,8 @@ def read_console(step: Step) -> None:
     for texts in held.values():
         assert any(text[:40] in facts for text in texts) or " lives_in " in texts[0], (texts, facts)
     summary = open_page(step, path_to("spaces", space)).text
+    # The facts of the model are in English, with names and tags; all nodes are alike.
+    assert "Note:" not in summary + open_page(step, "/").text
     counted = step.read(step.space.facts.count(everybody=True))
     step.expect(step.read(MEMORY.call("contents", (space,)))["fact"], counted)
     assert re.search(rf"\b{counted} facts .* {len(step.model.tasks[space])} tasks", summary), (

@@ -25,6 +25,7 @@ from crdtmem.node.http.pages.cluster_map import (
 from crdtmem.node.http.pages.conflicts import listed_conflicts
 from crdtmem.node.http.pages.spaces import SpacesPageQuery, listed_spaces, spaces_page
 from crdtmem.node.http.pages.visit import Visit, page
+from crdtmem.node.notes import ranking_notes
 from crdtmem.wall_clock import now_us
 
 _CONFLICTS: Final = 10
@@ -41,6 +42,7 @@ async def _overview(visit: Visit) -> web.StreamResponse:
     return await visit.reply(
         "overview", script="live", section="overview", spaces=spaces,
         shards=await visit.if_allowed("shards", 0),
+        language_notes=await visit.language_notes(None),
         charts=None if load is None else charts_of(load, now_us()),
         **cluster_state(members or (), health),
     )  # fmt: skip
@@ -74,6 +76,7 @@ def cluster_state(
     return {
         "verdict": _verdict(members, regions, health),
         "alarms": health["alarms"],
+        "notes": ranking_notes(members),
         "map": cluster_map(regions) if regions else None,
         "members": [
             {

@@ -104,6 +104,7 @@ async def _recall(visit: Visit) -> web.StreamResponse:
     hits = [] if found is None else found.hits[:_HITS]
     return await visit.reply(
         "recall", tab="recall", query=query, found=found, hits=hits, prompt=prompt,
+        notes=await visit.language_notes(visit.space),
         parts=PARTS_EXPLAINED, reasons=REASONS, places=prompt and places_in(prompt),
         longest=max([sum(max(one, 0) for one in hit.parts.values()) for hit in hits], default=0),
         used={name for hit in hits for name in hit.parts},

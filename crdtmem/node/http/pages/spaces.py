@@ -119,6 +119,7 @@ async def _space(visit: Visit) -> web.StreamResponse:
         files=len(files), has_all_files=not rest, queue=queue, tasks=tasks,
         unfinished=counted if isinstance(counted, Unfinished) else None,
         policy=policy.as_shown(), has_own_policy=own.exists,
+        notes=await visit.language_notes(space),
         spaces=await listed_spaces(visit, SpacesPageQuery(below=space_in_url(space)), _LISTED // 5),
     )  # fmt: skip
 

@@ -22,7 +22,14 @@ from crdtmem.api.space import Space
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import ConditionFailed, ConfigError, CrdtmemError, Forbidden
+from crdtmem.errors import (
+    ConditionFailed,
+    ConfigError,
+    CrdtmemError,
+    Forbidden,
+    MalformedFrame,
+    NotCaughtUp,
+)
 from crdtmem.node.access.grant import Role
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
@@ -30,6 +37,7 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.routing import Route, space_of
+from crdtmem.node.notes import language_notes
 from crdtmem.replica.transaction import WriteOptions
 
 if TYPE_CHECKING:
@@ -151,6 +159,14 @@ class Visit:
             return await self.call(verb, *body)
         except (Forbidden, ConfigError):
             return None
+
+    async def language_notes(self, space: SpaceName | None) -> list[str]:
+        """Return a note if the model does not know the language of a space, or of some of all."""
+        try:
+            reports = await self.if_allowed("index", space, "languages")
+        except (MalformedFrame, NotCaughtUp):
+            return []  # A program before 0.5.0 hosts the store, or the node has no facts yet.
+        return language_notes(reports or (), has_node=self._has_node)
 
     async def moment(self, text: str) -> Context | None:
         """Return the context of a moment that a visitor has typed, ``None`` for an empty text."""
