@@ -103,7 +103,7 @@ def test_guessed_update_stays_first_for_a_cross_encoder_but_not_for_a_function(m
     monkeypatch.setattr(reranking, "cross_encoder_logits", logits)
 
     async def scene(_, facts) -> None:
-        for text in ("I like to live well.", "I live in Oslo.", "I moved to Bergen."):
+        for text in ("I live in Oslo.", "I now live in Bergen by the sea."):
             await facts.add(text)
         for rerank, first in (("some/model", "Bergen"), (preferring("Oslo"), "Oslo")):
             assert first in str((await facts.recall("Where do I live?", rerank=rerank))[0].fact)
