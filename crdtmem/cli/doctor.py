@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from crdtmem.api.recall_notes import language_notes, ranking_notes
 from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
@@ -31,7 +32,6 @@ from crdtmem.errors import (
     UnknownName,
     Unreachable,
 )
-from crdtmem.node.notes import language_notes, ranking_notes
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client

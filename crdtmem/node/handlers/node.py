@@ -11,12 +11,12 @@ import asyncio
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.cluster import members_of, mesh_status, mesh_verbs
 from crdtmem.node.handlers.links import links_of
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
-from crdtmem.node.notes import ranking_notes
 from crdtmem.version import __version__
 from crdtmem.wall_clock import elapsed_us
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
@@ -25,7 +26,6 @@ from crdtmem.node.http.pages.cluster_map import (
 from crdtmem.node.http.pages.conflicts import listed_conflicts
 from crdtmem.node.http.pages.spaces import SpacesPageQuery, listed_spaces, spaces_page
 from crdtmem.node.http.pages.visit import Visit, page
-from crdtmem.node.notes import ranking_notes
 from crdtmem.wall_clock import now_us
 
 _CONFLICTS: Final = 10

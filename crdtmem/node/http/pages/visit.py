@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from pydantic import BaseModel, Field
 
+from crdtmem.api.recall_notes import language_notes
 from crdtmem.api.session import Session
 from crdtmem.api.space import Space
 from crdtmem.crdt.batch import SpaceName
@@ -37,7 +38,6 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.routing import Route, space_of
-from crdtmem.node.notes import language_notes
 from crdtmem.replica.transaction import WriteOptions
 
 if TYPE_CHECKING:

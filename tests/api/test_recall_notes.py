@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.node.handlers.cluster import members_of
-from crdtmem.node.notes import ranking_notes
 from tests.node.http.pages.page_reader import look
 from tests.product_model.doors.command import run_command
 from tests.support import inside
