@@ -7,14 +7,16 @@ from dataclasses import dataclass
 
 import pytest
 from langchain.agents import create_agent
+from langchain.agents.middleware import ModelRetryMiddleware
 from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, AIMessageChunk, SystemMessage
 from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
 from langchain_openai import ChatOpenAI
 from langgraph.checkpoint.memory import InMemorySaver
 
-from crdtmem import InvalidValue, Shared
+from crdtmem import Forbidden, InvalidValue, Shared, connect_sync
 from crdtmem.integrations.langchain import CrdtMemory
+from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel, homes_and_pets
 
 
@@ -146,3 +148,53 @@ def test_chat_model_of_openai_serves_as_the_extractor(shared):
             )
             assert memory.memory.wait_for_learning()
     assert "The user has a cat." in stored(shared)
+
+
+def test_retry_of_the_model_adds_no_second_task(shared):
+    class Flaky(Scripted):
+        def _generate(self, messages, *_, **__):
+            if not self.seen:
+                self.seen.append(messages)
+                raise ConnectionError
+            return super()._generate(messages)
+
+    middleware = [ModelRetryMiddleware(initial_delay=0), CrdtMemory(shared, learn=True)]
+    create_agent(Flaky(), middleware=middleware).invoke({"messages": "Hi"}, config("may"))
+    assert stored(shared) == ["All right.", "Hi"]
+    assert len(shared.run(lambda memory: memory.space("memories", "learning").tasks.list())) == 1
+
+
+def test_agent_works_with_a_key_for_the_space_of_one_user_and_reaches_no_other(tmp_path):
+    with NodeProcess(tmp_path, "--http=127.0.0.1:0") as node, connect_sync(node.url) as owner:
+        wanted = {
+            "name": "bot",
+            "author": "bot",
+            "role": "write",
+            "spaces": (("memories", "alice"),),
+        }
+        key = owner.call("create_api_key", (wanted,))["key"]
+        facts = owner.space("memories", "alice").facts.of(user="alice")
+        model = Scripted(replies=[calling("remember", text="Likes tea.")])
+        with Shared(node.ready["http"], key=key) as shared:
+            memory = CrdtMemory(shared, model, space="memories/alice")
+            agent = create_agent(model, middleware=[memory])
+            with memory.memory:
+                for thread, text in (("may", "I live in Rome."), ("june", "I moved to Oslo.")):
+                    agent.invoke({"messages": text}, config(thread))
+                    assert memory.memory.wait_for_learning()
+                tea = facts.recall("tea").hits[0].fact
+                model.replies.append(calling("forget", memory_id=tea.id))
+                agent.invoke({"messages": "Where do I live?"}, config("july"))
+            assert "The user lives in Oslo. (bot, " in model.seen[-1][0].text
+            assert (tea.text, model.seen[-1][-1].text) == ("Likes tea.", "Forgotten.")
+            assert [one.text for one in facts.every() if one.replaced_by] == [
+                "The user lives in Rome."
+            ]
+            (event,) = owner.space("memories", "alice").audit("july")
+            assert "learned from: I moved to Oslo." in str(event["known"])
+
+            calls = len(model.seen)
+            agent = create_agent(model, middleware=[CrdtMemory(shared, space="memories/bob")])
+            with pytest.raises(Forbidden):
+                agent.invoke({"messages": "Where do I live?"}, config("may", "bob"))
+            assert len(model.seen) == calls

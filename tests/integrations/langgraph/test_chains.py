@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import subprocess
 import sys
 import time
@@ -19,36 +18,11 @@ from crdtmem import ConditionFailed, InvalidValue, Shared
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.integrations.langgraph.threads import Threads
 from tests.compatibility.released_node import unpacked
-from tests.integrations.langgraph.chats import Chat, Plain, chat_graph
+from tests.integrations.langgraph.chats import Chat, Plain, chat_graph, ids, say, stored_bytes, text
 from tests.integrations.langgraph.scenes import config_of, keys_below
 from tests.support.processes import NodeProcess
 
 HOUR_MS = 3_600_000
-
-
-def text(number: int, size: int = 1_000) -> str:
-    return f"word{number}x " + random.Random(number).randbytes(size // 2).hex()
-
-
-def say(graph: Any, number: int, size: int = 1_000, user: str = "", **more: Any) -> Any:
-    said = {"messages": [HumanMessage(text(number, size), id=f"{number}")], **more}
-    return graph.invoke(said, {"configurable": {"thread_id": "a", "user_id": user}})
-
-
-def ids(graph: Any, thread: str = "a") -> list[int]:
-    return [int(one.id) for one in graph.get_state(config_of(thread)).values.get("messages", ())]
-
-
-def stored_bytes(memory: Shared) -> int:
-    async def size(held: Any) -> int:
-        space = held.space("checkpoints", "channels", "a", "-")
-        keys = await space.keys()
-        return sum([
-            len(value) if type(value) is bytes else value.get("$blob", {}).get("size", 0)
-            for value in await space.get_many(keys)
-        ])  # fmt: skip
-
-    return memory.run(size)
 
 
 @pytest.fixture
