@@ -16,13 +16,15 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.node.http.problems import REFUSALS, STATUSES
 from tests.integrations.environments import ENVIRONMENT_FOLDERS
 from tests.support.capabilities import ROOT, needs
-from tests.support.readme import SET_UP_LINES, ReadmeFailure, blocks, commands, run_page
+from tests.support.readme import SET_UP_LINES, ReadmeFailure, blocks, commands, extra_of, run_page
 
 README = ROOT / "README.md"
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.glob("*.md"))
 # The page of an integration runs in the environment of its tests: see tests/integrations.
-RUN_ELSEWHERE = {*ENVIRONMENT_FOLDERS, "kafka-bridge", "claude-memory-tool", "claude-agent-sdk"}
+RUN_ELSEWHERE = {
+    *ENVIRONMENT_FOLDERS, "kafka-bridge", "claude-memory-tool", "claude-agent-sdk", "tutorial",
+}  # fmt: skip
 PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
 
@@ -45,6 +47,16 @@ def test_readme_examples_run(tmp_path: Path) -> None:
 def test_page_examples_run(page: Path, tmp_path: Path) -> None:
     needs("crdtmem", "curl", "openssl")
     run_page(page.read_text(encoding="utf-8"), tmp_path)
+
+
+def test_only_program_left_to_an_integration_is_the_one_that_its_test_runs() -> None:
+    left = [
+        (page.name, extra_of(block))
+        for page in (README, *PAGES, *DEPLOYMENT)
+        for block in blocks(page.read_text(encoding="utf-8"))
+        if extra_of(block)
+    ]
+    assert left == [("README.md", "langchain")]
 
 
 @pytest.mark.slow

@@ -14,6 +14,8 @@ after the fence say what a block is:
                              upon which they must leave with status 0
 ```` ```python ````          one program, run on its own
 ```` ```python notebook ```` the same, with ``await`` at the top level
+```` ```python extra=X ````  the same, but needs the extra X: it is left to the
+                             tests of that integration
 ```` ```text output ````     what the program before this block prints; compared
                              like the output of a command
 ```` ```toml file=NAME ````  a file, written as shown (any of toml, json, text, python)
@@ -58,6 +60,7 @@ _COMMANDS = frozenset({"bash", "console"})
 _KINDS = _SHOWN_ONLY | _COMMANDS | {"python"}
 _MARKS = {
     "background": _COMMANDS,
+    "extra=": frozenset({"python"}),
     "file=": _SHOWN_ONLY | {"python"},
     "notebook": frozenset({"python"}),
     "output": frozenset({"text", "json"}),
@@ -140,6 +143,11 @@ def blocks(text: str) -> Iterator[Block]:
         raise ReadmeFailure(f"line {opening[0]}: this fence is never closed")
 
 
+def extra_of(block: Block) -> str:
+    """Return the extra that a program needs, or an empty text."""
+    return next((mark[6:] for mark in block.marks if mark.startswith("extra=")), "")
+
+
 def commands(block: Block) -> list[Command]:
     """Return the commands of a ``bash`` or ``console`` block, without comments."""
     found: list[Command] = []
@@ -210,7 +218,7 @@ class _Run:
         if "output" in block.marks:
             assert program is not None
             _compare(program._replace(shown=block.text), self._printed)
-        if files or block.language in _SHOWN_ONLY:
+        if files or block.language in _SHOWN_ONLY or extra_of(block):
             return 0
         if block.language == "python":
             script = self._folder / f"snippet_{block.line}.py"

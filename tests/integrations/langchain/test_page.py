@@ -1,4 +1,4 @@
-"""The page about LangChain runs as it stands."""
+"""The page about LangChain, the tutorial and the README's agent run as they stand."""
 
 from __future__ import annotations
 
@@ -6,10 +6,37 @@ from pathlib import Path
 
 import pytest
 
+from crdtmem import AgentMemory, ModelExtractor
 from tests.support.capabilities import ROOT
-from tests.support.readme import run_page
+from tests.support.readme import blocks, extra_of, run_page
+from tests.support.scripted_model import ScriptedModel, whole_completion
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.smoke
 
 
-@pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "langchain.md").read_text(encoding="utf-8"), tmp_path) == 1
+
+
+@pytest.mark.timeout(240)
+def test_tutorial_runs(short_folder: Path) -> None:
+    assert run_page((ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"), short_folder) > 10
+
+
+@pytest.mark.timeout(120)
+def test_agent_of_the_readme_stores_its_turn_for_learning(
+    short_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    readme = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
+    (program,) = [block.text for block in readme if extra_of(block) == "langchain"]
+    with ScriptedModel(whole_completion) as model:
+        for name in ("OPENAI_BASE_URL", "OPENAI_API_BASE"):
+            monkeypatch.setenv(name, model.url)
+        monkeypatch.setenv("OPENAI_API_KEY", "none")
+        assert run_page(f"```python\n{program}```\n", short_folder) == 1
+        # The program may have ended before its learner, and left the task to the next.
+        extractor = ModelExtractor(model.url, "scripted")
+        with AgentMemory(f"sqlite:///{short_folder}/agents.db", extractor) as memory:
+            chat = memory.of("alice")
+            wait_until(lambda: "lives in Oslo" in chat.before("Where?", store=False).text, "a fact")
