@@ -66,9 +66,11 @@ from crdtmem.local.writes import RESERVED_IDS as RESERVED_IDS
 from crdtmem.local.writes import LocalWrites, answered
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.membership.rescue import LostWrite
+from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.shared_vectors import SharedVectors
+from crdtmem.recall.store_model import use_model
 from crdtmem.replica.facts.index import FactPage, FactQuery
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.held_names import forms_of_place
@@ -180,6 +182,7 @@ class Memory(MemoryBase, FormerNames):
         tune_gc: bool = True,
         archive: str = "",
         unpacked_bytes: int | None = None,
+        model: str | PathLike[str] | None = None,
     ) -> Opening[Memory]:
         """Open a store, creating it if needed, and recover its replica.
 
@@ -197,10 +200,14 @@ class Memory(MemoryBase, FormerNames):
           ``s3://bucket/prefix`` or ``file:///folder``.
         - ``unpacked_bytes``: the memory for tables in use; the others are packed into a temporary
           file. By default a quarter of the machine's memory, at most 256 MiB.
+        - ``model``: the embedding model of recall, such as ``"multilingual"``, a name on the
+          Hugging Face hub, or a folder. It is loaded now, and the store keeps the choice. By
+          default the model that was chosen last, or else ``"static"``.
 
         Raises ``StoreLocked`` if the store is open elsewhere, other ``StoreError``s if it is
         damaged, newer than this version or cannot be written, ``UnknownName`` or ``ConfigError``
-        for a wrong URL, and ``InvalidValue`` for an invalid name of a region.
+        for a wrong URL, ``UnknownName`` for a model that cannot be loaded, and ``InvalidValue`` for
+        an invalid name of a region.
         """
         opening = cls._open(
             store_url,
@@ -211,6 +218,7 @@ class Memory(MemoryBase, FormerNames):
             tune_gc=tune_gc,
             archive=open_archive(archive),
             unpacked_bytes=unpacked_bytes,
+            model=None if model is None else ModelChoice.of(model),
         )
         return Opening(opening)
 
@@ -226,6 +234,7 @@ class Memory(MemoryBase, FormerNames):
         tune_gc: bool,
         archive: Archive,
         unpacked_bytes: int | None,
+        model: ModelChoice | None,
     ) -> Memory:
         store = open_store(store_url)
         try:
@@ -236,6 +245,7 @@ class Memory(MemoryBase, FormerNames):
             store.close()
             raise
         memory = cls(Runtime(engine, store, tune_gc=tune_gc))
+        use_model(memory.recall_indexer, model)
         if tracer() is not None:
             trace_calls(memory)
         memory.runtime.archive = archive
@@ -243,6 +253,12 @@ class Memory(MemoryBase, FormerNames):
         memory.runtime.apply(engine.start(memory.runtime.now_us(), found=found))
         memory.runtime.checkpointer.note_written()
         memory._finish_earlier_erasures()
+        if model is not None:
+            try:
+                await memory.recall_indexer.model()
+            except BaseException:
+                await memory.close()
+                raise
         return memory
 
     async def close(self) -> None:

@@ -58,8 +58,8 @@ _PASSWORD: Final = re.compile(r"://[^/?#]*:[^@]+@|[?&]\w*password=.")
     "--vectors",
     default="",
     metavar="MODEL",
-    help="PostgreSQL only: store an embedding with each fact, made by the model static, "
-    "hashed or sentences. Needs pgvector. Default: no embeddings.",
+    help="PostgreSQL only: store an embedding with each fact, made by a model such as static "
+    "or multilingual, named as in recall.model. Needs pgvector. Default: no embeddings.",
 )
 @click.option(
     "--take",

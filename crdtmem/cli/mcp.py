@@ -28,6 +28,7 @@ from crdtmem.cli.base import (
 )
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.errors import ConfigError
+from crdtmem.recall.embedders.choice import ModelChoice
 
 if TYPE_CHECKING:
     from crdtmem.api.session import MemoryProtocol
@@ -41,7 +42,7 @@ _HOST_NAME: Final = re.compile(r"[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
 def memory_options(command: F) -> F:
-    """Add ``--space``, ``--author``, ``--tasks``, and the scopes, such as ``--user``."""
+    """Add ``--space``, ``--author``, ``--tasks``, ``--model`` and scopes like ``--user``."""
     options = [
         click.option("--space", help="The space that holds the memories. Default: memory."),
         click.option(
@@ -63,6 +64,13 @@ def memory_options(command: F) -> F:
             help="With --user: the agent gets only the tasks of that user's agents (own), also "
             "those of the space that are about no other person (common), or shares one queue with "
             "all programs and users (all). Default: common.",
+        ),
+        click.option(
+            "--model",
+            metavar="NAME",
+            help="The embedding model of recall: multilingual, sentences, static, a name on the "
+            "Hugging Face hub, or a folder. A node must have it as recall.model. Default: the "
+            "model that was chosen for the store, or else static, which is English.",
         ),
     ]
     decorated: Any = command
@@ -86,16 +94,20 @@ def _address(node_url: str | None, config_path: str | None) -> str:
 
 
 async def _open(
-    url: str, key: str | None, tls_files: Mapping[str, str | None], timeout_ms: int | None
+    url: str,
+    key: str | None,
+    tls_files: Mapping[str, str | None],
+    timeout_ms: int | None,
+    model: ModelChoice | None,
 ) -> MemoryProtocol:
     """Connect to a node, or open a store together with the other servers that use it."""
     # Imported with the first call of a tool, so that the server answers sooner.
-    if url.startswith(_STORE):
-        from crdtmem.hosting.attach import attach
+    from crdtmem.hosting.attach import attach, require_model
 
+    if url.startswith(_STORE):
         folder = Path(url.removeprefix(f"{_STORE}/")).parent
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return await attach(url, timeout_ms=timeout_ms, key=key)
+        return await attach(url, timeout_ms=timeout_ms, key=key, model=model and model.name)
     from crdtmem.client.client import Client
     from crdtmem.client.tls import client_tls
 
@@ -106,6 +118,7 @@ async def _open(
     except BaseException:
         await client.close()
         raise
+    await require_model(client, model)
     return client
 
 
@@ -166,6 +179,7 @@ def mcp_command(
     space: str | None,
     author: str | None,
     tasks: str | None,
+    model: str | None,
     listen: str | None,
     hosts: tuple[str, ...],
     node_url: str | None,
@@ -190,6 +204,7 @@ def mcp_command(
         )
     where = None if listen is None else _host_and_port(listen)
     _check_names(hosts)
+    chosen = None if model is None else ModelChoice.of(model)
     url, key, tls_files = _address(node_url, config_path), given_key(), _given_tls_files()
     from crdtmem.integrations.mcp.server import ServedSpace, serve_http, serve_stdio
 
@@ -204,7 +219,7 @@ def mcp_command(
     bound_ms = given_bound(timeout_ms)
 
     def open_memory() -> Awaitable[MemoryProtocol]:
-        return _open(url, key, tls_files, bound_ms)
+        return _open(url, key, tls_files, bound_ms, chosen)
 
     if where is None:
         asyncio.run(serve_stdio(open_memory, served))

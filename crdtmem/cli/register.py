@@ -29,7 +29,8 @@ from crdtmem.cli.jsonc import parse, with_member, without_member
 from crdtmem.cli.mcp import memory_options
 from crdtmem.client.address import parse_address
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.errors import ConfigError, InvalidValue
+from crdtmem.errors import ConfigError, InvalidValue, UnknownName
+from crdtmem.recall.embedders.choice import DETERMINISTIC, ModelChoice
 
 _NAME: Final = "crdtmem"
 _STORE: Final = "sqlite:///"
@@ -298,14 +299,28 @@ def _changes(program: str, file: str | None, options: list[str] | None) -> list[
 def _server_options(given: Mapping[str, Any]) -> list[str]:
     """Return the options of ``crdtmem mcp``, with paths that hold in every folder."""
     options: list[str] = []
-    for name in ("node", "key_file", "space", "author", *SCOPES, "tasks"):
+    changes: dict[str, Callable[[str], str]] = {
+        "key_file": _key_file, "node": _node_for_all_folders, "space": _space, "model": _model
+    }  # fmt: skip
+    for name in ("node", "key_file", "space", "author", *SCOPES, "tasks", "model"):
         value = given.get(name)
         if value is not None:
-            change = {"key_file": _key_file, "node": _node_for_all_folders, "space": _space}.get(
-                name, str
-            )
-            options += [f"--{name.replace('_', '-')}", change(value)]
+            options += [f"--{name.replace('_', '-')}", changes.get(name, str)(value)]
     return options
+
+
+def _model(name: str) -> str:
+    """Return the name or absolute path of a model, and warn if its packages are missing."""
+    model = ModelChoice.of(name)
+    if model.name not in DETERMINISTIC:
+        from crdtmem.recall.embedders.sentences import require_packages
+
+        try:
+            require_packages(model)
+        except UnknownName as error:
+            # No error: a node of another installation may run the model.
+            click.echo(f"{error.message}; {error.hint}", err=True)
+    return model.name
 
 
 def _space(text: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConfigError, CrdtmemError, StoreReadOnly, Unreachable
 from crdtmem.hosting.candidate import CANDIDATES, Candidate
 from crdtmem.hosting.reading_copy import ReadingCopy
+from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.store import file_of
 
 
@@ -30,6 +31,7 @@ def attach(
     retry: bool = True,
     seen: AnyContext | None = None,
     key: str | None = None,
+    model: str | os.PathLike[str] | None = None,
 ) -> Opening[Client]:
     """Open a store together with other processes: ``sqlite:///agents.db``, or its ``Path``.
 
@@ -40,6 +42,9 @@ def attach(
     A store that can only be read, such as one on a read-only file system, is read as it is at this
     moment; writes raise ``StoreReadOnly``.
 
+    ``model`` is the embedding model of recall, as in ``Memory.open``. Only the first process can
+    change it: if the host or node has another model, ``ConfigError`` is raised.
+
     With the URLs of nodes it is the same as ``connect``, which also explains the other arguments.
 
     Raises ``StoreLocked`` if a process has the store open that does not share it, other
@@ -47,11 +52,51 @@ def attach(
 
     Await it, or enter it with ``async with``.
     """
-    return Opening(_attached(urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key))
+    chosen = None if model is None else ModelChoice.of(model)
+
+    async def opened() -> Client:
+        memory = await _attached(
+            urls, chosen, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key
+        )
+        await require_model(memory, chosen)
+        return memory
+
+    return Opening(opened())
+
+
+async def require_model(memory: Client, model: ModelChoice | None) -> None:
+    """Close a client and raise ``ConfigError`` if its host or node has another embedding model."""
+    if model is None:
+        return
+    try:
+        deadline_s = asyncio.get_running_loop().time() + memory.nodes.timeout_ms / 1_000
+        greeting = (await memory.nodes.live(deadline_s)).greeting
+        if greeting.get("model") != model.label:
+            raise _other_model(greeting, model)
+    except BaseException:
+        await memory.close()
+        raise
+
+
+def _other_model(greeting: Mapping[str, Any], model: ModelChoice) -> ConfigError:
+    if "store" in greeting:
+        server = f"the process {greeting['pid']}, which hosts the store,"
+        change = "close all programs that use the store, and start this one first"
+    else:
+        server, change = "the node", "restart the node with that model as its setting recall.model"
+    if "model" not in greeting:
+        has, change = "is of an earlier version, and does not name its model", "upgrade it"
+    else:
+        has = f"uses the model {greeting['model']}" if greeting["model"] else "has no recall"
+    return ConfigError(
+        f"the model {model.label} was asked for, but {server} {has}",
+        hint=f"name no model to use the present one, or {change}",
+    )
 
 
 async def _attached(
     urls: Sequence[str | os.PathLike[str]],
+    model: ModelChoice | None,
     *,
     timeout_ms: int | None,
     retry: bool,
@@ -70,7 +115,8 @@ async def _attached(
     options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen}
     wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
     try:
-        return await _opened(CANDIDATES.join(file, timeout_ms=wait_ms), wait_ms, **options)
+        candidate = CANDIDATES.join(file, timeout_ms=wait_ms, model=model)
+        return await _opened(candidate, wait_ms, **options)
     except StoreReadOnly as error:
         if not file.is_file():
             raise
@@ -78,7 +124,7 @@ async def _attached(
         refusal = StoreReadOnly(words, hint=error.hint)
     copy = await asyncio.to_thread(ReadingCopy, file)
     try:
-        candidate = CANDIDATES.join(copy.store, timeout_ms=wait_ms, refusal=refusal)
+        candidate = CANDIDATES.join(copy.store, timeout_ms=wait_ms, refusal=refusal, model=model)
         return await _opened(candidate, wait_ms, copy=copy, **options)
     except BaseException:
         copy.delete()

@@ -32,6 +32,7 @@ from crdtmem.client.serving_process import FoundSocket
 from crdtmem.client.transport import open_connection
 from crdtmem.errors import Closed, ConfigError, CrdtmemError, StoreLocked, Unreachable
 from crdtmem.ownership import Owner, in_children
+from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.store import open_store
 from crdtmem.store.error_translation import translated
 
@@ -57,11 +58,20 @@ class Candidate:
     """Connects to the host of a store, or becomes it, until ``close``."""
 
     def __init__(
-        self, store: Path, *, timeout_ms: int, refusal: CrdtmemError | None = None
+        self,
+        store: Path,
+        *,
+        timeout_ms: int,
+        refusal: CrdtmemError | None = None,
+        model: ModelChoice | None = None,
     ) -> None:
-        """``refusal`` is the error of all writes, for a ``ReadingCopy``."""
+        """``refusal`` is the error of all writes, for a ``ReadingCopy``.
+
+        ``model`` is the embedding model with which this process would host the store.
+        """
         self.store = store
         self._refusal = refusal
+        self._model = model
         self.members = 0
         """The number of memories that use this candidate."""
         self.settled: Future[None] = Future()
@@ -179,12 +189,23 @@ class Candidate:
             return False
         try:
             self._check_store(stream.greeting)
+            self._adopt_model(stream.greeting.get("model"))
             self._may_host = _STORE in stream.greeting
             self._settle()
             await stream.wait_lost(float("inf"))
         finally:
             await stream.close(Closed("this memory was closed", hint="attach again"))
         return True
+
+    def _adopt_model(self, label: str | None) -> None:
+        """Give up the chosen model if the host has another, so that failovers do not alternate."""
+        if self._model is None or self._model.label == label:
+            return
+        # Before that, ``attach`` raises an error.
+        if self.settled.done():
+            words = "the new host of %s does not use the model %s, but %s"
+            _log.warning(words, self.store, self._model.label, label or "static")
+        self._model = None
 
     async def _connect_to_host(self) -> NodeConnection | None:
         """Connect to the host and await its greeting; return ``None`` if no process listens."""
@@ -231,8 +252,11 @@ class Candidate:
             store.close()
             raise
         greeting = {_STORE: str(self.store)}
-        host = await Host.open(store, self.socket_path, greeting, self._refusal)
+        host = await Host.open(store, self.socket_path, greeting, self._refusal, self._model)
         try:
+            if self._model is not None and not self.settled.done():
+                # ``attach`` raises the errors of the model; other processes are served meanwhile.
+                await host.memory.recall_indexer.model()
             self._settle()
             _log.info("this process hosts %s", self.store)
             await host.serve()
@@ -271,14 +295,15 @@ class _Candidates:
         # first to be made.
         getattr(threading, "_register_atexit", atexit.register)(self.close_all)
 
-    def join(
-        self, store: Path, *, timeout_ms: int, refusal: CrdtmemError | None = None
-    ) -> Candidate:
-        """Return the candidate for a store, started if there is none, and count one more memory."""
+    def join(self, store: Path, **options: Any) -> Candidate:
+        """Return the candidate for a store, and count one more memory.
+
+        If there is none, it is started with the ``options`` of ``Candidate``.
+        """
         with self._gate:
             candidate = self._by_store.get(store)
             if candidate is None or candidate.has_ended:
-                candidate = Candidate(store, timeout_ms=timeout_ms, refusal=refusal)
+                candidate = Candidate(store, **options)
                 self._by_store[store] = candidate
             candidate.members += 1
             return candidate

@@ -32,6 +32,8 @@ from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.rpc.server import ControlServer
 from crdtmem.node.rpc.socket_path import SocketPath
 from crdtmem.ownership import in_children
+from crdtmem.recall.embedders.choice import ModelChoice
+from crdtmem.recall.store_model import use_model
 from crdtmem.runtime.admission import AdmissionControl, Bounds
 from crdtmem.runtime.allowance import packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
@@ -161,21 +163,23 @@ class Host:
         socket_path: str,
         greeting: Mapping[str, str],
         refusal: CrdtmemError | None = None,
+        model: ModelChoice | None = None,
     ) -> Host:
         """Serve an open store; close it on failure.
 
         ``greeting`` has fields that the greeting of a node lacks. ``refusal`` is the error of all
-        writes, for a ``ReadingCopy``. Raises ``StoreError``s and ``ConfigError``.
+        writes, for a ``ReadingCopy``. ``model`` replaces the store's embedding model. Raises
+        ``StoreError``s and ``ConfigError``.
         """
         path = _ClaimedPath(socket_path)
         try:
             await _claim(path)
-            memory = _recovered(store, isolated=refusal is not None)
+            memory, model = _recovered(store, model, isolated=refusal is not None)
         except BaseException:
             path.release()
             store.close()
             raise
-        host = cls(memory, path, greeting, refusal)
+        host = cls(memory, path, {**greeting, "model": model.label}, refusal)
         try:
             await host._server.start()
             host._pressure.start()
@@ -227,8 +231,10 @@ async def _claim(path: SocketPath) -> None:
             return
 
 
-def _recovered(store: Store, *, isolated: bool) -> Memory:
-    """Recover the replica of an open store, and run it on this event loop.
+def _recovered(
+    store: Store, model: ModelChoice | None, *, isolated: bool
+) -> tuple[Memory, ModelChoice]:
+    """Recover the replica of an open store, and run it on this event loop; also return its model.
 
     The archive comes from ``CRDTMEM_ARCHIVE``, since any of the attached processes may be the host.
     """
@@ -246,6 +252,7 @@ def _recovered(store: Store, *, isolated: bool) -> Memory:
     runtime.archive = Archive() if isolated else archive
     runtime.checkpointer = Checkpointer(runtime)
     memory = Memory(runtime)
+    model = use_model(memory.recall_indexer, model)
     runtime.apply(engine.start(runtime.now_us()))
     runtime.checkpointer.note_written()
-    return memory
+    return memory, model

@@ -16,10 +16,10 @@ from pathlib import Path
 from crdtmem.errors import ConfigError, CrdtmemError, UnknownName
 from crdtmem.node.access.tokens import read_key_file
 from crdtmem.node.peers.keyring import find_ring
+from crdtmem.node.recall_model import check_model
 from crdtmem.node.rpc.socket_path import SocketPath, control_path
-from crdtmem.node.settings import RecallSettings, Settings, look_up, parse_address
+from crdtmem.node.settings import Settings, look_up, parse_address
 from crdtmem.node.shards.keeper import map_in_file
-from crdtmem.recall.embedders import EMBEDDERS
 from crdtmem.store import file_of
 from crdtmem.store.error_translation import store_error
 from crdtmem.store.files import require_no_folder
@@ -55,7 +55,7 @@ def start_checks(settings: Settings) -> list[tuple[str, Callable[[], object]]]:
     return [
         ("store", partial(_check_store, settings.store)),
         ("key ring", partial(find_ring, settings)),
-        ("recall", partial(_check_recall, settings.recall)),
+        ("recall", partial(check_model, settings.recall)),
         *([("judge", settings.judge.key)] if settings.judge.url else []),
         *([("learn", settings.learn.key)] if settings.learn.url else []),
         ("http", partial(_check_listener, settings, "http")),
@@ -102,16 +102,6 @@ def _require_writable(path: Path) -> None:
     is_mounted_so = os.statvfs(path).f_flag & os.ST_RDONLY
     number = errno.EROFS if is_mounted_so else errno.EACCES
     raise OSError(number, os.strerror(number), str(path))
-
-
-def _check_recall(recall: RecallSettings) -> None:
-    recall.key()
-    if not recall.url and recall.model and recall.model not in EMBEDDERS:
-        raise ConfigError(
-            f"recall.model is {recall.model!r}, which is no model of this package",
-            hint=f"use {', '.join(EMBEDDERS)}, or set recall.url for the model of a service",
-            settings=("recall.model",),
-        )
 
 
 def _check_listener(settings: Settings, name: str) -> None:

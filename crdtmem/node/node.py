@@ -24,7 +24,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from crdtmem.crdt.version_vector import Context
 from crdtmem.engine import Engine
@@ -53,13 +53,14 @@ from crdtmem.node.parts import Face
 from crdtmem.node.peers.connections import PeerConnections
 from crdtmem.node.peers.gossip_mesh import MeshMember
 from crdtmem.node.peers.keyring import load_or_create_node_key, load_or_create_ring
+from crdtmem.node.recall_model import use_configured_model
 from crdtmem.node.reload import Hangup
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.rpc.server import ControlServer
 from crdtmem.node.rpc.socket_path import SocketPath, control_path
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
-from crdtmem.node.settings import RecallSettings, Settings
+from crdtmem.node.settings import Settings
 from crdtmem.node.shards.copy_source import copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.replica.shard import Shard
@@ -79,9 +80,6 @@ from crdtmem.telemetry import tracer
 from crdtmem.version import __version__
 from crdtmem.wall_clock import elapsed_us
 from gossip.wire.node_keys import NodeKey
-
-if TYPE_CHECKING:
-    from crdtmem.recall.embedders.base import Embedder
 
 _log = logging.getLogger("crdtmem.node")
 _STANDBY_S: Final = 0.5
@@ -127,7 +125,7 @@ class Node:
         self.meshing = MeshMember(settings, memory.runtime, self.peers, ring, key)
         self.admission = AdmissionControl(settings.admission.bounds(_allowed_memory_bytes()))
         memory.admission = self.admission
-        memory.recall_indexer.use(_embedder(settings.recall))
+        self._model = use_configured_model(memory.recall_indexer, settings.recall)
         memory.recall_indexer.require_room = self.admission.require_room
         memory.search_service.resize_cache(settings.recall.cache_bytes)
         # Without its path, which differs between machines.
@@ -336,6 +334,7 @@ class Node:
             "node": self.settings.node_name,
             "cluster": self.settings.cluster,
             "pid": os.getpid(),
+            "model": self._model,
             "limits": {name: getattr(limits, name) for name in type(limits).__slots__},
             # A client that knows other nodes uses one of those until this one has caught up.
             **({"caught_up": False} if self.memory.engine.membership.state_wait.is_waiting else {}),
@@ -502,12 +501,3 @@ def _allowance_bytes(settings: Settings) -> int:
 def _allowed_memory_bytes() -> int | None:
     """Return the memory that the process may use; ``None`` if its use cannot be measured."""
     return None if resident_bytes() is None else allowed_memory_bytes()
-
-
-def _embedder(recall: RecallSettings) -> str | Embedder | None:
-    """Return the embedding model of the settings; it is loaded at the first question."""
-    if recall.url:
-        from crdtmem.recall.embedders.remote import RemoteEmbedder
-
-        return RemoteEmbedder(recall.url, recall.model, recall.dimensions, key=recall.key())
-    return recall.model or None

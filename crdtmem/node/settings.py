@@ -49,6 +49,7 @@ from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node import shadowing as shadowing
+from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
 from crdtmem.runtime.admission import Bounds
 from gossip.config import Config, profile
 from gossip.errors import ConfigError as MeshConfigError
@@ -222,10 +223,19 @@ class RecallSettings(Section):
     """Recall: the model that compares facts with questions, and the cache of answers."""
 
     model: str = "static"
-    """Model that compares meanings: static, sentences or hashed; with recall.url the name of the
-    service's model. static is fast and in the package; sentences finds a little more, is slower and
-    needs the extra sentences; hashed compares spelling only. Empty: no recall. After a change all
-    facts are embedded again."""
+    """Model that compares meanings: static, sentences, multilingual, hashed, a name on the Hugging
+    Face hub or a folder; with recall.url the name of the service's model. static is fast, English
+    and in the package; sentences finds a little more in English and multilingual knows 50
+    languages, but both are slower and need the extra sentences; hashed compares spelling only.
+    Without this setting, a model that was chosen for the store takes the place of static. Empty: no
+    recall. After a change all facts are embedded again."""
+
+    question_prefix: str = OWN_PREFIX
+    """Text that is put before each question for a transformer or a service, such as "query: "; auto
+    is the transformer's own, and none for a service."""
+
+    text_prefix: str = OWN_PREFIX
+    """The same for each fact, such as "passage: ". After a change all facts are embedded again."""
 
     url: Annotated[str, Field(pattern=r"^(https?://.+)?$")] = ""
     """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
@@ -250,7 +260,20 @@ class RecallSettings(Section):
                 hint="set recall.model to its name, and recall.dimensions to its vectors' length",
                 settings=("recall.url", "recall.model", "recall.dimensions"),
             )
+        has_prefix = {self.question_prefix, self.text_prefix} - {OWN_PREFIX, ""}
+        if has_prefix and not self.url and self.model in DETERMINISTIC:
+            raise ConfigError(
+                f"recall.model is {self.model}, which takes no prefixes",
+                hint="leave them out, or set recall.model to the model that needs them",
+                settings=("recall.model", "recall.question_prefix", "recall.text_prefix"),
+            )
         return self
+
+    def choice(self) -> ModelChoice | None:
+        """Return the model that is set, unless it is a service's. Raises ``UnknownName``."""
+        if self.url or not self.model or "model" not in self.model_fields_set:
+            return None
+        return ModelChoice(ModelChoice.of(self.model).name, self.question_prefix, self.text_prefix)
 
     def key(self) -> str:
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""

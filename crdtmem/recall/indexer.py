@@ -54,8 +54,10 @@ from crdtmem.errors import (
     StoreFull,
     StoreLocked,
     StoreReadOnly,
+    UnknownName,
 )
 from crdtmem.recall.embedders import DEFAULT_EMBEDDER, is_quick, make_embedder, travels
+from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.embedding_retries import EmbeddingRetries, ModelProbe
 from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_folders import (
@@ -96,6 +98,7 @@ _MAX_AWAITED_FACTS: Final = 2_000
 _FOLLOW_DELAY_S: Final = 0.2
 _MODEL_BYTES: Final = 100 << 20
 """What loading the default model takes at its peak."""
+_LARGE_MODEL_BYTES: Final = 1 << 30
 
 _OPENED_AT_START: Final = 8
 
@@ -106,7 +109,7 @@ class RecallIndexer:
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self._folders = Folders(runtime.store.url)
-        self._embedder: str | Embedder | None = DEFAULT_EMBEDDER
+        self._embedder: ModelChoice | Embedder | None = ModelChoice(DEFAULT_EMBEDDER)
         self.health = ModelHealth()
         self.chosen_model = DEFAULT_EMBEDDER
         """The name by which the model was chosen, known without loading it; empty for none."""
@@ -135,18 +138,20 @@ class RecallIndexer:
         # Called with a space whose index is up to date again, vectors included. The callbacks
         # delay the indexes, so they must be quick.
         self.on_settled: list[Callable[[SpaceName], Awaitable[None]]] = []
+        # Called once the model is loaded, before it is used.
+        self.on_model_loaded: list[Callable[[], Awaitable[None]]] = []
         runtime.before_close.append(self.close)
         runtime.on_redacted.append(lambda _: runtime.purge(self._purge_erased))
 
-    def use(self, embedder: str | Embedder | None) -> None:
-        """Set the embedding model: a name in ``EMBEDDERS``, or an object.
+    def use(self, embedder: str | ModelChoice | Embedder | None) -> None:
+        """Set the embedding model: one that is loaded by its name when needed, or an object.
 
         Has to be called before the first question. ``None`` switches recall off; questions then
         raise ``ConfigError``.
         """
         assert not self._indexes, "indexes are open, and of another model"
-        self._embedder = embedder
-        self.chosen_model = str(getattr(self._embedder, "name", embedder or ""))
+        self._embedder = ModelChoice.of(embedder) if isinstance(embedder, str) else embedder
+        self.chosen_model = "" if self._embedder is None else self._embedder.name
 
     def note_memory(self, used_bytes: int, limit_bytes: int) -> None:
         """Adapt the memory for indexes to that of the process; a limit of 0 means none."""
@@ -616,11 +621,13 @@ class RecallIndexer:
                 "recall is switched off here", hint="set recall.model, or ask another node"
             )
         async with self._loading:
-            if isinstance(self._embedder, str):
-                self.require_room(_MODEL_BYTES)
+            if isinstance(self._embedder, ModelChoice):
+                self.require_room(_LARGE_MODEL_BYTES if self._embedder.is_large else _MODEL_BYTES)
                 self._embedder = await self.on_thread(make_embedder, self._embedder)
             if not self._has_model:
                 await self.on_thread(import_module, "crdtmem.recall.index_keeper")
+                for note_loaded in self.on_model_loaded:
+                    await note_loaded()
                 self._has_model = True
         return self._embedder
 
@@ -700,12 +707,17 @@ class RecallIndexer:
         """Load the model and the latest indexes, so that the first question finds them ready.
 
         Then tidies the outdated files of the others, and deletes those of spaces that no longer
-        exist. Failures raise an alarm only.
+        exist. Without any index, only a large model is loaded, since a write would not wait for it.
+        Failures raise an alarm only.
         """
-        if self._embedder is None or not self._folders.exist:
+        is_large = isinstance(self._embedder, ModelChoice) and self._embedder.is_large
+        has_indexes = self._folders.exist
+        if self._embedder is None or not (has_indexes or is_large):
             return
         try:
             await self.model()
+            if not has_indexes:
+                return
             latest = await self._survey(finds_latest=True)
             stored = filter(self.is_large, self._spaces.with_closed_files())
             for space in [*dict.fromkeys([*latest, *stored])][:_OPENED_AT_START]:
@@ -817,7 +829,12 @@ class RecallIndexer:
                     if self._names_erased_author(record.speakers):
                         spaces.append(space)
         for space in dict.fromkeys(spaces):
-            await self._tidy(space)
+            try:
+                await self._tidy(space)
+            except UnknownName:
+                # The model cannot be loaded, so no index is open, and none can be.
+                await self.on_thread(remove_folder, self._folders.of(space))
+                self._spaces.note_files(space, IndexState.ABSENT, ())
             await asyncio.sleep(0)
         if self._folders.exist:
             # The hash of a space's name may be that of an erased user's name.

@@ -118,6 +118,7 @@ def attach_sync(
     retry: bool = True,
     seen: Context | None = None,
     key: str | None = None,
+    model: str | PathLike[str] | None = None,
 ) -> SyncClient:
     """Open a store that other processes share, with the arguments and errors of ``attach``.
 
@@ -125,4 +126,4 @@ def attach_sync(
     Raises ``LocalError`` on a thread that runs an event loop.
     """
     options = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen, "key": key}
-    return SyncClient.attach(*urls, **options)
+    return SyncClient.attach(*urls, model=model, **options)

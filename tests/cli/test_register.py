@@ -160,6 +160,20 @@ def test_server_uses_the_same_memory_in_every_project(
     assert entry["args"][-1] == expected.format(here=home)
 
 
+def test_server_gets_folder_of_model_as_absolute_path(
+    run: Run, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(home)
+    monkeypatch.setattr("crdtmem.recall.embedders.sentences.find_spec", lambda _: None)
+    refused = run("register", "cursor", "--yes", "--model", "./mine")
+    assert (refused.code != 0, "multilingual" in refused.err) == (True, True)
+    assert not AGENTS["cursor"].path().exists()
+    (home / "mine").mkdir()
+    assert "'.[semantic]'" in run("register", "cursor", "--yes", "--model", "./mine").err
+    entry = json.loads(AGENTS["cursor"].path().read_text())["mcpServers"]["crdtmem"]
+    assert entry["args"][-2:] == ["--model", str(home / "mine")]
+
+
 def test_missing_key_and_store_without_scheme_are_refused(run: Run, home: Path) -> None:
     for option, way_out in (
         ("--key-file=none.key", "API key"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Sequence
+from pathlib import Path
 from threading import Event
 from typing import Any
 
@@ -14,7 +15,7 @@ from crdtmem.api.facts import Facts, Recalled
 from crdtmem.errors import Unreachable
 from crdtmem.memory import Memory
 from crdtmem.recall import indexer
-from crdtmem.recall.embedders import make_embedder
+from crdtmem.recall.embedders import make_embedder, sentences
 from crdtmem.recall.embedders.base import FunctionEmbedder
 
 MODELS = functools.cache(make_embedder)
@@ -30,6 +31,27 @@ TEXTS = (
 def count_all_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give every index the files of a large one."""
     monkeypatch.setattr(indexer, "SMALL_FACTS", 0)
+
+
+def fake_transformers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Let every transformer count letters, without a library; return the texts that they get."""
+    asked: list[str] = []
+
+    def encode(texts: list[str], prefix: str) -> Any:
+        asked.extend(prefix + text for text in texts)
+        return letters(texts)
+
+    monkeypatch.setattr(sentences, "require_packages", lambda _: None)
+    monkeypatch.setattr(sentences, "_load", lambda _: sentences._Model(encode, encode))
+    return asked
+
+
+def model_folder(folder: Path, weights: str = "weights") -> Path:
+    """Make the folder of a model for ``fake_transformers``."""
+    (folder / "1_Pooling").mkdir(parents=True)
+    (folder / "1_Pooling" / "config.json").write_text("{}")
+    (folder / "model.safetensors").write_text(weights)
+    return folder
 
 
 def told(found: Recalled) -> list[tuple[str, float, dict[str, float]]]:

@@ -103,6 +103,10 @@ def _browser() -> bool:
 
 
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_EMBEDDING_MODELS = (
+    "intfloat/e5-small-v2",
+    "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2",
+)
 _MODEL_FILES = ("config.json", "tokenizer.json", "tokenizer_config.json", "model.safetensors")
 
 
@@ -145,6 +149,11 @@ CAPABILITIES: dict[str, Capability] = {
         lambda: hub_model(CHAT_MODEL) is not None,
         False,
         f"the model hub is unreachable or refuses {CHAT_MODEL}; try again later",
+    ),
+    "embedding_models": Capability(
+        lambda: all(map(hub_model, _EMBEDDING_MODELS)),
+        False,
+        "the model hub is unreachable or refuses an embedding model; try again later",
     ),
     "browser": Capability(_browser, True, "pip install '.[browser]' and apt-get install chromium"),
     "obstore": Capability(_module("obstore"), True, "pip install '.[test]'"),

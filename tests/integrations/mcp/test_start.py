@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integrations.mcp.serving import connected, result_of, run, text_of
 from tests.support.capabilities import ROOT
 
 _LATE = ("aiohttp", "crdtmem.client.client", "crdtmem.memory", "numpy", "pycrdt", "rich.table")
@@ -26,6 +27,20 @@ def test_server_imports_the_memory_with_the_first_call() -> None:
         [sys.executable, "-c", _PROGRAM], capture_output=True, text=True, check=True
     )
     assert done.stdout == "[]\n"
+
+
+def test_server_with_other_model_than_first_one_names_way_out(tmp_path: Path) -> None:
+    store = f"--node=sqlite:///{tmp_path}/agents.db"
+
+    async def scene() -> None:
+        async with connected(store, "--model=hashed") as first:
+            await result_of(first, "remember", text="Alice likes tea.")
+            async with connected(store, "--model=static") as second:
+                refused = await second.call_tool("recall", {"question": "Any drinks?"})
+        assert refused.is_error
+        assert "uses the model hashed" in text_of(refused)
+
+    run(scene)
 
 
 def _line(**message: object) -> bytes:

@@ -49,6 +49,29 @@ def test_remote_embedding_service_gets_its_api_key(tmp_path: Path) -> None:
     assert keys == {"Bearer secret"}
 
 
+def test_remote_embedding_service_gets_prefixes_of_settings(tmp_path: Path) -> None:
+    sent: list[str] = []
+
+    async def answer(request: web.Request) -> web.Response:
+        texts = (await request.json())["input"]
+        sent.extend(texts)
+        return web.json_response({"data": [{"embedding": row} for row in lengths(texts)]})
+
+    with service(answer) as url:
+        chosen = {"url": url, "model": "e5-small", "dimensions": 3, "question_prefix": "query: "}
+        run(tmp_path, _ask_twice, **{f"recall__{name}": value for name, value in chosen.items()})
+    assert [text.startswith("query: ") for text in sent] == [False, True]
+    assert sent[0] == "Bruno barks"
+
+
+def test_node_refuses_to_start_without_package_of_model(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("crdtmem.recall.embedders.sentences.find_spec", lambda _: None)
+    with pytest.raises(ConfigError, match=r"recall\.model: no package.*pip install"):
+        run(tmp_path, _ask_twice, recall__model="multilingual")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("cache_bytes", "hits"), [(1 << 20, 1), (0, 0)])
 def test_answers_are_cached_within_configured_size(
@@ -91,6 +114,7 @@ def test_recall_without_model_is_refused_with_hint(tmp_path: Path) -> None:
         ({"url": "http://127.0.0.1:1/v1"}, "which model"),
         ({"url": "http://127.0.0.1:1/v1", "dimensions": 3, "key_file": "no/such"}, "cannot read"),
         ({"url": "localhost:11434"}, "url"),
+        ({"question_prefix": "query: "}, "static, which takes no prefixes"),
     ],
 )
 def test_node_refuses_to_start_with_incomplete_model_settings(
