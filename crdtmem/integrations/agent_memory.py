@@ -27,7 +27,7 @@ from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompt import assembled, line_of
-from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.api.facts.search_query import HITS_AT_MOST, WITHOUT_FLOOR
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.learning.learner import Learner
@@ -384,7 +384,9 @@ class Conversation:
         return f"Remembered as {(await add).id}."
 
     async def _find(self, session: Session, question: str) -> list[Fact]:
-        found = await self._facts(session).recall(_fitted(question), count=_TOOL_HITS, min_score=0)
+        found = await self._facts(session).recall(
+            _fitted(question), count=_TOOL_HITS, min_score=WITHOUT_FLOOR
+        )
         return [hit.fact for hit in unfolded(found.hits)]
 
     async def _search(self, session: Session, question: str) -> str:

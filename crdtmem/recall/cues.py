@@ -14,14 +14,13 @@ Invariant: all functions are pure.
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Collection
 from functools import cache, cached_property
-from importlib.resources import files
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from crdtmem.crdt.look_alikes import unified
 from crdtmem.recall.documents import SearchDocument
+from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import words
 
 OWN: Final = 1
@@ -34,12 +33,16 @@ PINNED: Final = 8
 """The fact is tagged as pinned, so that it does not fade. The text itself does not show this."""
 PREFERENCE: Final = 16
 """The author says what they like or prefer, in a text of any length that is not a ``WISH``."""
+ASKS: Final = 32
+"""The text is a turn of a conversation, and has a question mark."""
 REPLY: Final = 64
 """The text is a turn of the assistant in a conversation."""
 PROMISE: Final = 128
 """The text is a reply that begins by accepting a wish: "Noted", "I'll keep that in mind"."""
 STATEMENT: Final = 256
 """The text says one thing: it is short, and in a conversation it is a single sentence."""
+TIMED: Final = 512
+"""The text tells when something happened, as by "yesterday" or "last week"."""
 
 STATEMENT_WORDS: Final = 25
 """The most words of a statement."""
@@ -48,6 +51,8 @@ _ASSISTANTS: Final = frozenset({"assistant", "ai", "model", "bot"})
 """The roles under which chat protocols record the assistant's turns."""
 _PROMISE_CHARACTERS: Final = 120
 _NEXT_SENTENCE: Final = re.compile(r"[^\W_]{3}[.!?]+\s+\S|[\u3002\uff01\uff1f].")
+_QUESTION_MARK: Final = re.compile(r"[?\uff1f\u061f](?![\w=&]+=)")
+"""A question mark, but not that of a URL."""
 _NEW_IN_NAME: Final = re.compile(r"New (?=[A-Z])")
 """In "New Mexico" the word reports no change."""
 _FIRST_CHARACTERS: Final = 600
@@ -86,19 +91,11 @@ class _Cues(NamedTuple):
 
 
 @cache
-def _languages() -> list[dict[str, Any]]:
-    text = files(__package__).joinpath("cues.toml").read_text("utf-8")
-    return list(tomllib.loads(text).values())
-
-
-def _listed(cues: str) -> frozenset[str]:
-    return frozenset({cue.strip() for cue in cues.split(",")} - {""})
-
-
-@cache
 def listed(kind: str) -> frozenset[str]:
     """Return the cues of one kind in all languages."""
-    return frozenset({cue for language in _languages() for cue in _listed(language[kind])})
+    return frozenset(
+        {cue for language in table("cues").values() for cue in listed_in(language[kind])}
+    )
 
 
 @cache
@@ -117,8 +114,8 @@ def _cues(kind: str) -> _Cues:
 @cache
 def _matters() -> list[tuple[frozenset[str], list[str]]]:
     """Return the words of each state that may change, with the cues that report its change."""
-    pairs = [pair for language in _languages() for pair in language["matters"]]
-    return [(_listed(state), sorted(_listed(change))) for state, change in pairs]
+    pairs = [pair for language in table("cues").values() for pair in language["matters"]]
+    return [(frozenset(listed_in(state)), sorted(listed_in(change))) for state, change in pairs]
 
 
 def changes_of(state_words: Collection[str]) -> tuple[str, ...]:
@@ -135,7 +132,7 @@ class Wanted(NamedTuple):
     something. ``changes`` are words that would report a change of that state: for a question with
     *live*, they include *moved*. ``people`` asks for what people said, as opposed to the
     assistant's replies. ``latest`` holds unless the question asks for an earlier state or for all
-    of them, so also for work and for a question in the past ``tense``.
+    of them, so also for work and for a question in the past ``tense``. ``when`` asks for a time.
     """
 
     wishes: bool = False
@@ -144,6 +141,7 @@ class Wanted(NamedTuple):
     people: bool = False
     latest: bool = False
     tense: bool = False
+    when: bool = False
 
 
 ANYTHING: Final = Wanted()
@@ -170,6 +168,7 @@ def wanted(question: str) -> Wanted:
         people=not (wants_summary or asks("replies")),
         latest=is_latest,
         tense=is_tense,
+        when=asks("when"),
     )
 
 
@@ -188,7 +187,14 @@ def marks_of(text: str) -> int:
 
     They are ``OWN``, ``WISH``, ``PREFERENCE`` and ``CHANGE``.
     """
-    tokens = _Tokenized(_NEW_IN_NAME.sub("", text[:_FIRST_CHARACTERS]))
+    return _marks_of(_beginning(text))
+
+
+def _beginning(text: str) -> _Tokenized:
+    return _Tokenized(_NEW_IN_NAME.sub("", text[:_FIRST_CHARACTERS]))
+
+
+def _marks_of(tokens: _Tokenized) -> int:
     own = _cues("own").count(tokens)
     is_own = own > 0 and _WORDS_PER_OWN * own >= len(tokens.words)
     marks = OWN if is_own else 0
@@ -206,13 +212,16 @@ def marks_of(text: str) -> int:
 def marks_of_document(document: SearchDocument) -> int:
     """Return the flags of a document's text, and those that depend on its speaker and thread."""
     text = document.text
-    marks = marks_of(text)
+    tokens = _beginning(text)
+    marks = _marks_of(tokens) | (TIMED if _cues("time").count(tokens) else 0)
     is_short = len(text) <= _FIRST_CHARACTERS and len(words(text)) <= STATEMENT_WORDS
     if is_short and not (document.thread and _NEXT_SENTENCE.search(text)):
         marks |= STATEMENT
+    if document.thread and _QUESTION_MARK.search(text):
+        marks |= ASKS
     if document.thread and document.said_by.lower() in _ASSISTANTS:
         # The assistant's advice is not a wish of its user; a statement may be its note of one.
-        marks = (marks if marks & STATEMENT else marks & (OWN | CHANGE)) | REPLY
+        marks = (marks if marks & STATEMENT else marks & (OWN | CHANGE | ASKS | TIMED)) | REPLY
         if _cues("promise").count(_Tokenized(text[:_PROMISE_CHARACTERS])):
             marks |= PROMISE
     return marks

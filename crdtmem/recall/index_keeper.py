@@ -26,7 +26,8 @@ from crdtmem.errors import StoreError
 from crdtmem.recall.cues import PINNED
 from crdtmem.recall.documents import Catalogue, SearchDocument
 from crdtmem.recall.embedders import is_quick
-from crdtmem.recall.embedders.base import Embedder, attempted
+from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
+from crdtmem.recall.embedders.traits import Traits, measured_traits, traits_of
 from crdtmem.recall.index_folders import (
     TEXTS,
     VECTORS,
@@ -69,14 +70,26 @@ def filter_of(scopes: Mapping[str, str] | None, only: Iterable[int] | None) -> F
 
 
 def question_vector(
-    embedder: Embedder, asked: str, health: ModelHealth
-) -> tuple[Rows | None, bool]:
-    """Return the vector of a question, if it has one, and whether the model has failed."""
+    embedder: Embedder, question: str, names: Collection[str], health: ModelHealth
+) -> tuple[Rows | None, Traits, bool]:
+    """Return a question's vector if it has one, the model's traits, and whether the model failed.
+
+    ``names`` are the words that name speakers.
+    """
+    traits = traits_of(embedder)
+    asked = traits.to_embed(question, names)
     if not asked.strip():
-        return None, False
+        return None, traits, False
     attempt = attempted(embedder, [asked], is_question=True)
+    vector = attempt.vectors[0]
+    if vector is not None:
+        measured = measured_traits(embedder)
+        if isinstance(measured, Attempt):
+            vector, attempt = None, measured
+        else:
+            traits = measured
     has_failed = health.note(embedder, attempt)
-    return None if attempt.vectors[0] is None else attempt.vectors[0][0], has_failed
+    return None if vector is None else vector[0], traits, has_failed
 
 
 def degradation(has_failed: bool, lacks_vectors: bool) -> str:
@@ -340,8 +353,8 @@ class IndexKeeper:
 
         ``only`` are the dots of the documents to search, ``None`` for all.
         """
-        asked = self.index.to_embed(question)
-        vector, has_failed = question_vector(self.embedder, asked, self._health)
+        names = self.index.catalogue.names
+        vector, traits, has_failed = question_vector(self.embedder, question, names, self._health)
         self.degraded = degradation(has_failed, self.is_away)
         return self.index.search(
             question,
@@ -351,6 +364,7 @@ class IndexKeeper:
             now_us=now_us,
             least=least,
             weights=weights,
+            traits=traits,
         )
 
     def close(self, *, keep: bool = True) -> CloseMarker | None:

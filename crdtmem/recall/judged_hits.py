@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from crdtmem.api.facts.search_query import RecallHit, RecallQuery
+from crdtmem.api.facts.search_query import WEAK, RecallHit, RecallQuery
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.verdicts import (
@@ -71,9 +71,10 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
     for hit in [hit for hit in hits if has_effects(hit.fact)]:
         is_present = _asks_for_present(sought, hit)
         for key, relation in _brought(hit.id, rulings, is_present=is_present):
-            if key not in ranked and hit.score > 0 and is_admitted(key):
-                fact = rulings.fact(key) or {}
-                ranked[key] = RecallHit(key, parse_dot(fact["dot"]) or 0, 0, {}, fact)
+            if key not in ranked and hit.score > hit.parts.get(WEAK, 0) and is_admitted(key):
+                fact, below = rulings.fact(key) or {}, hit.score - 2 if hit.score < 0 else 0
+                weak = {WEAK: below} if below else {}
+                ranked[key] = RecallHit(key, parse_dot(fact["dot"]) or 0, below, weak, fact)
             if key not in ranked or key == hit.id:
                 continue
             score = hit.score - 1

@@ -3,7 +3,7 @@
 FTS5, with Porter's stemmer, returns the slots that contain a word; integers weigh them here. FTS5's
 own ``bm25()`` takes ten times as long, mostly to look up text lengths, and its logarithms may
 differ between platforms in the last digit. Texts are indexed in the form of
-``look_alikes.searchable``.
+``scripts.as_indexed``.
 
 The weight is BM25 with a term frequency of one, since texts in a memory are short; on real
 conversations this finds as much as counting does. A word counts by its inverse document frequency.
@@ -50,21 +50,25 @@ from crdtmem.recall.cues import PINNED, marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
+from crdtmem.recall.scripts import as_indexed, in_pieces, is_piece
 from crdtmem.recall.terms import TOKENIZER
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import create_private
 from crdtmem.store.sqlite.connection import SqliteConnection
 from crdtmem.store.sqlite.remains import overwrite_gaps
 
-_FORMAT: Final = 5
-_FORMAT_WITH_OTHER_MARKS: Final = 4
-"""A file of this format is marked anew, not built again, so that no text is embedded again."""
+_FORMAT: Final = 6
+_FORMATS_WITH_OTHER_TERMS: Final = (4, 5)
+"""A file of these formats is indexed and marked anew, and keeps its texts in their slots, so that
+none is embedded again."""
 
 _UNICODE: Final = int(unidata_version.replace(".", ""))
 """The version of Unicode, by which another Python may unify texts differently."""
 
 _DOT_BYTES: Final = 16
 _UNITS_PER_BIT: Final = 256  # the unit of a word's weight
+_SPANNING_PAIR: Final = 4
+"""A pair of letters that no text has counts a quarter, because most such pairs span two words."""
 _CACHED_WEIGHTS: Final = 1_024
 _LOG_ERROR: Final = 1e-6  # bound on the error of a logarithm, in units
 _NO_SCORES: Final = np.zeros(0, np.int32)
@@ -72,21 +76,24 @@ _HINT: Final = "remove the file: an index is built again from what the store hol
 _PAGES_AT_ONCE: Final = 200
 _CACHE_BYTES: Final = 2 << 20  # the pages that SQLite caches by default
 _BYTES_PER_WORD: Final = 24
+_TEXTS: Final = f"""
+CREATE VIRTUAL TABLE texts USING fts5(
+    text, content='documents', content_rowid='slot', tokenize={TOKENIZER});
+"""
 _SCHEMA: Final = f"""
 CREATE TABLE documents(
     slot INTEGER PRIMARY KEY, words INTEGER, key TEXT, dot BLOB, text TEXT, speaker TEXT,
     thread TEXT, position INTEGER, recorded_us INTEGER, trust INTEGER, confidence REAL,
     since_us INTEGER, marks INTEGER, owners BLOB) STRICT;
 CREATE TABLE stamp(value BLOB) STRICT;
-CREATE VIRTUAL TABLE texts USING fts5(
-    text, content='documents', content_rowid='slot', tokenize='{TOKENIZER}');
-"""
-_INDEX_AGAIN: Final = """
-UPDATE documents SET words = length_of(text);
-INSERT INTO texts(texts) VALUES('delete-all');
-INSERT INTO texts(rowid, text) SELECT slot, searchable(text) FROM documents;
-"""
-_MARK_AGAIN: Final = "UPDATE documents SET marks = (marks & ?) | marks_of(text, speaker, thread)"
+{_TEXTS}"""
+_INDEX_AGAIN: Final = f"""
+UPDATE documents SET
+    words = length_of(text), marks = (marks & {PINNED}) | marks_of(text, speaker, thread);
+DROP TABLE texts;
+{_TEXTS}
+INSERT INTO texts(rowid, text) SELECT slot, as_indexed(text) FROM documents;
+"""  # noqa: S608 (constants only)
 
 
 @lru_cache(_CACHED_WEIGHTS)
@@ -107,7 +114,11 @@ def word_weight(count: int, holding: int) -> int:
 
 def length_of(text: str) -> int:
     """Return the number of words in a text; one without words counts as one word long."""
-    return len(words(text)) or 1
+    return len(words(in_pieces(text))) or 1
+
+
+def _marks_of(text: str, speaker: str, thread: str) -> int:
+    return marks_of_document(SearchDocument("", 0, text, speaker, thread))
 
 
 def _row(slot: int, document: SearchDocument) -> tuple[Any, ...]:
@@ -200,6 +211,9 @@ class Texts(ABC):
             texts, words = statistics.texts, statistics.words
             counts = [statistics.holding[word] for word in asked]
         weights = [word_weight(texts, count) for count in counts]
+        for at, word in enumerate(asked):
+            if not counts[at] and len(word) > 1 and is_piece(word):
+                weights[at] //= _SPANNING_PAIR
         slots, sums = self._summed(holders, weights, allowed)
         # 4 / (3 + length / average length) in integers, and at least a half.
         weight = np.minimum(3 * words + self._lengths[slots] * texts, 8 * words)
@@ -292,7 +306,7 @@ class LexicalIndex(Texts):
     def add(self, documents: Iterable[tuple[int, SearchDocument]], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         rows = [_row(slot, document) for slot, document in documents]
-        texts = [(row[0], searchable(row[4])) for row in rows]
+        texts = [(row[0], as_indexed(row[4])) for row in rows]
         with self._transaction(digest) as database:
             database.executemany(f"INSERT INTO documents VALUES({'?, ' * 13}?)", rows)
             database.executemany("INSERT INTO texts(rowid, text) VALUES(?, ?)", texts)
@@ -303,7 +317,7 @@ class LexicalIndex(Texts):
         """See ``Texts``."""
         removed = [(slot,) for slot in slots if slot < len(self._lengths) and self._lengths[slot]]
         texts = (
-            [(slot, searchable(self.text(slot))) for (slot,) in removed]
+            [(slot, as_indexed(self.text(slot))) for (slot,) in removed]
             if Postings.takes(len(removed))
             else None
         )
@@ -311,7 +325,7 @@ class LexicalIndex(Texts):
             # An index with external content needs the original text to delete it.
             database.executemany(
                 "INSERT INTO texts(texts, rowid, text) "
-                "SELECT 'delete', slot, searchable(text) FROM documents WHERE slot = ?",
+                "SELECT 'delete', slot, as_indexed(text) FROM documents WHERE slot = ?",
                 removed,
             )
             database.executemany("DELETE FROM documents WHERE slot = ?", removed)
@@ -386,18 +400,16 @@ class LexicalIndex(Texts):
 
     def _prepare(self) -> None:
         database = self._database
-        database.create_function("searchable", 1, searchable, deterministic=True)
+        database.create_function("as_indexed", 1, as_indexed, deterministic=True)
         # Freed pages are overwritten, because a removed text may have to be erased.
         database.execute("PRAGMA secure_delete=ON")
         database.execute("PRAGMA journal_mode=WAL")
         database.execute("PRAGMA synchronous=NORMAL")
         version = database.execute("PRAGMA user_version").fetchone()[0]
-        if version == _FORMAT_WITH_OTHER_MARKS:
-            self._mark_again()
-            version = _FORMAT
         unicode = database.execute("PRAGMA application_id").fetchone()[0]
         current = f"PRAGMA user_version={_FORMAT}; PRAGMA application_id={_UNICODE}; COMMIT;"
-        if version == _FORMAT and unicode != _UNICODE:
+        if version in _FORMATS_WITH_OTHER_TERMS or (version == _FORMAT and unicode != _UNICODE):
+            database.create_function("marks_of", 3, _marks_of, deterministic=True)
             database.create_function("length_of", 1, length_of, deterministic=True)
             database.executescript(f"BEGIN IMMEDIATE; {_INDEX_AGAIN} {current}")
         elif version not in (0, _FORMAT):
@@ -414,17 +426,6 @@ class LexicalIndex(Texts):
         self._add_lengths(database.execute("SELECT slot, words FROM documents").fetchall())
         # An earlier process may have ended before its scrub.
         self._has_removed = bool(version)
-
-    def _mark_again(self) -> None:
-        """Replace the marks of all texts by those of the present cues, in one transaction."""
-
-        def marks(text: str, speaker: str, thread: str) -> int:
-            return marks_of_document(SearchDocument("", 0, text, speaker, thread))
-
-        self._database.create_function("marks_of", 3, marks, deterministic=True)
-        with self._transaction(self._digest) as database:
-            database.execute(_MARK_AGAIN, (PINNED,))
-            database.execute(f"PRAGMA user_version={_FORMAT}")
 
     @contextmanager
     def _transaction(self, digest: bytes) -> Iterator[sqlite3.Connection]:

@@ -5,7 +5,8 @@ names one of the two speakers. Such words would hide the others. Stop words are 
 and names do not reach the embedder; instead, texts of a speaker that the question names score
 higher. A speaker is given with the text, or stands before it as in a transcript ("Ann: the lake was
 cold"). *Words of form* say how to answer, not what about ("list", "in order", "a summary of"), and
-are left out too. They count only in such phrases, so "Which order is late?" keeps its word.
+are left out too. They count only in such phrases, so "Which order is late?" keeps its word. The
+stop words of other languages than English are in ``stop_words.toml``.
 
 Invariants: all functions are pure; a question with at least one word never becomes empty; the
 number of words is bounded.
@@ -18,16 +19,25 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Collection
+from collections.abc import Collection, Set
+from functools import cache
 from typing import Final
 
 from crdtmem.crdt.look_alikes import unified
+from crdtmem.recall.languages import listed_in, table
+from crdtmem.recall.scripts import VOWEL_SIGNS, in_pieces, is_piece
 
 QUESTION_WORDS: Final = 32
 """At most so many words of a question are looked up; further ones are ignored."""
 
+QUESTION_PIECES: Final = 96
+"""The same limit for pieces of writing without spaces, of which a word has several."""
+
+_LAST_LATIN: Final = "\u024f"
 _WORD: Final = re.compile(r"[^\W_]+")
-_WORD_WITH_MARKS: Final = re.compile(r"\w[\w\u0300-\u036f]*")
+_WORD_WITH_MARKS: Final = re.compile(rf"\w[\w\u0300-\u036f{VOWEL_SIGNS}]*")
+_PARTICLE: Final = re.compile("[\u3041-\u3096]")
+"""A single hiragana is a particle or an ending."""
 _ASCII_WORDS: Final = bytes(
     [code if bytes([code]).isalnum() else ord(" ") for code in range(256)]
 ).lower()
@@ -77,16 +87,65 @@ def words(text: str) -> list[str]:
 
 
 def question_words(question: str) -> tuple[str, ...]:
-    """Return the distinct meaningful words of a question, at most ``QUESTION_WORDS``.
+    """Return the distinct meaningful words and pieces of a question, up to their limits.
 
     Words of form are left out unless no meaningful word remains. A question of stop words only
     returns those.
     """
-    for text in (_FORM.sub(" ", question), question):
-        found = dict.fromkeys(words(text))
-        if meaningful := [word for word in found if word not in STOP_WORDS]:
-            break
-    return tuple(meaningful or found)[:QUESTION_WORDS]
+    asked = (
+        meaningful_words(_FORM.sub(" ", question))
+        or meaningful_words(question)
+        or [*dict.fromkeys(words(in_pieces(unified(question))))]
+    )
+    if question.isascii():
+        return tuple(asked[:QUESTION_WORDS])
+    spaced = [word for word in asked if not is_piece(word)]
+    return *spaced[:QUESTION_WORDS], *[*filter(is_piece, asked)][:QUESTION_PIECES]
+
+
+def meaningful_words(question: str) -> list[str]:
+    """Return the distinct words and pieces of a question that are no stop words."""
+    found = dict.fromkeys(words(_without_stop_pieces(question)))
+    stop_words = _stop_words_of(found.keys(), is_ascii=question.isascii())
+    return [word for word in found if word not in stop_words]
+
+
+def is_english(question: str) -> bool:
+    """Return whether neither its letters nor its stop words show another language in a question."""
+    found = {*words(question)}
+    foreign = [word for word in found if max(word) > _LAST_LATIN]
+    is_latin = 2 * len("".join(foreign)) <= len("".join(found))
+    return is_latin and _stop_words_of(found, is_ascii=question.isascii()) is STOP_WORDS
+
+
+def _stop_words_of(found: Set[str], *, is_ascii: bool) -> frozenset[str]:
+    """Return the stop words of the language in which a question seems to be written.
+
+    One foreign word may be an English one too, as in "Ann's son?", so it takes two, or an accent.
+    """
+    most = max(STOP_WORDS, *_foreign_stop_words(), key=lambda each: len(each & found))
+    return most if len(most & found) > is_ascii else STOP_WORDS
+
+
+@cache
+def _foreign_stop_words() -> list[frozenset[str]]:
+    languages = table("stop_words").values()
+    return [frozenset(listed_in(each["words"])) for each in languages if "words" in each]
+
+
+@cache
+def _stop_pieces() -> re.Pattern[str]:
+    languages = table("stop_words").values()
+    listed = [one for each in languages for one in listed_in(each.get("anywhere", ""))]
+    return re.compile("|".join([unified(one) for one in sorted(listed, key=len, reverse=True)]))
+
+
+def _without_stop_pieces(text: str) -> str:
+    """Return a text in pieces, without those that are stop words or reach into one."""
+    if text.isascii():
+        return text
+    pieces = in_pieces(_stop_pieces().sub(" ", unified(text))).split()
+    return " ".join([piece for piece in pieces if not _PARTICLE.fullmatch(piece)])
 
 
 def focused(question: str, names: Collection[str] = ()) -> str:

@@ -1,13 +1,16 @@
-"""Combines words, meaning, neighbours, speaker, recency, trust and confidence into one score.
+"""Combines words, meaning, neighbours, speaker, dates, recency, trust and confidence into a score.
 
 All parts have the same scale. The lexical part is the share of the question's information that a
-text holds, the semantic part the cosine of the vectors. A part of the neighbours' scores is added,
-because in a conversation the answer often stands beside the text with the question's words; it
-shrinks with the distance. If the sum so far is positive and the question names the speaker, it
-counts double. Recency, trust and confidence count only if the caller gives them a weight. *Manner*
-is a bonus for standing wishes if the question asks for work (see ``cues``); it lifts no wish past
-the two best texts. *Update* is a bonus for texts that update an earlier hit (see ``updates``). All
-parts are returned, to explain the score.
+text holds, the semantic part the cosine of the vectors, standardised for the model (see
+``embedders.traits``). A part of the neighbours' scores is added, because in a conversation the
+answer often stands beside the text with the question's words; it shrinks with the distance. If the
+sum so far is positive and the question names the speaker, it counts double. Recency, trust and
+confidence count only if the caller gives them a weight. *Manner* is a bonus for standing wishes if
+the question asks for work (see ``cues``); it lifts no wish past the two best texts. *Update* is a
+bonus for texts that update an earlier hit (see ``updates``). *Date* doubles the texts of a period
+that the question names (see ``dates``), and adds half to those that tell a time if it asks when.
+*Weak* brings the texts that nothing relates to the question below 0. All parts are returned, to
+explain the score.
 
 An assistant's reply is long and repeats its user's topic in other words, so it matches many
 questions that the user's own turn answers. Unless the question asks for replies, *manner* takes
@@ -28,30 +31,40 @@ neighbours as in passage retrieval.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import (
     ANYTHING,
+    ASKS,
     PINNED,
     PREFERENCE,
     PROMISE,
     REPLY,
+    TIMED,
     WISH,
     Wanted,
 )
+from crdtmem.recall.dates import DAY_US, Periods, named_periods
 from crdtmem.recall.documents import NONE, ONE, Catalogue, Slots, ranked
 
 PARTS: Final = (
     "lexical", "semantic", "neighbours", "speaker", "recency", "trust", "confidence", "manner",
-    "update",
+    "update", "date", "weak",
 )  # fmt: skip
 """The parts of a score, in the order of the rows that ``parts`` returns."""
+
+LEXICAL, MANNER, UPDATE, DATE, WEAK = map(
+    PARTS.index, ("lexical", "manner", "update", "date", "weak")
+)
+
+_UNASKED: Final = slice(PARTS.index("recency"), PARTS.index("confidence") + 1)
 
 WISHES: Final = 6
 """The most standing wishes and preferences that get a bonus, so that facts have room too."""
@@ -60,7 +73,16 @@ _LEADING_TEXTS: Final = 2
 """The number of best texts that no wish passes by its bonus."""
 
 _THOUSAND: Final = 1000
-DAY_US: Final = 86_400_000_000
+
+_OF_QUESTION: Final = 300
+"""What a turn gets of the question before it, in thousandths, beside the weight of a neighbour."""
+_BY_NEARNESS: Final = np.array([0, 750, 1000])
+"""How much a named period counts for a text outside it, near it and within it, in thousandths."""
+_OF_PERIOD: Final = ONE // 5
+"""What a text within a named period gains even if nothing else of it matches."""
+_RELATING_SHARE: Final = 2 * ONE // 5
+"""The share of a question's words that relates a text to it, whatever its meaning."""
+_BELOW_ZERO: Final = ONE // 1000
 
 
 @hashable_dataclass(slots=True)
@@ -71,7 +93,7 @@ class Weights:
     sum of the parts before it. Recency is 1 for a new document and half after ``half_life_us``;
     trust is half at trust 1, and approaches 1 above. A document that was not written again for
     ``half_life_days`` loses a quarter of its score, and an older one at most half; 0 switches this
-    fading off.
+    fading off. Without ``has_floor``, only a text that does not match at all is weak.
     """
 
     lexical: int = 1000
@@ -85,17 +107,29 @@ class Weights:
     update: int = 1000
     half_life_us: int = 30 * DAY_US
     half_life_days: int = 0
+    date: int = 1000
+    has_floor: bool = True
 
 
 DEFAULT_WEIGHTS: Final = Weights()
 
 
-def chosen(weights: Mapping[str, int], half_life_days: int = 0) -> Weights:
-    """Return the default weights with the given ones replaced."""
-    if not (weights or half_life_days):
+def chosen(query: RecallQuery, half_life_days: int = 0) -> Weights:
+    """Return the default weights with those of a question in their places."""
+    if query.has_floor and not (query.weights or half_life_days):
         return DEFAULT_WEIGHTS
-    named: dict[str, Any] = dict(weights)
+    named: dict[str, Any] = {**query.weights, "has_floor": query.has_floor}
     return replace(DEFAULT_WEIGHTS, half_life_days=half_life_days, **named)
+
+
+def periods_of(question: str, wanted: Wanted, now_us: int, weights: Weights) -> Periods | None:
+    """Return the periods whose texts a question prefers.
+
+    A request for work, such as "Any ideas for May?", names a time to come, unless it is in the past
+    tense.
+    """
+    is_plan = wanted.wishes and not wanted.tense
+    return named_periods(question, now_us) if weights.date and not is_plan else None
 
 
 def around(catalogue: Catalogue, slots: Slots, steps: int) -> Slots:
@@ -143,12 +177,14 @@ def parts(
     weights: Weights = DEFAULT_WEIGHTS,
     wanted: Wanted = ANYTHING,
     allowed: NDArray[np.bool_] | None = None,
+    nearness: NDArray[np.int64] | None = None,
 ) -> NDArray[np.int64]:
     """Return the weighted parts of the scores of ``slots``, one row for each of ``PARTS``.
 
     ``lexical`` and ``semantic`` are indexed by slot, in millionths, and 0 for excluded documents;
     ``speakers`` are the numbers of the speakers that the question names. ``allowed`` flags all
-    slots that the filter admits.
+    slots that the filter admits, and ``nearness`` has that of all slots to the periods that the
+    question names.
     """
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0] = lexical[slots] * weights.lexical
@@ -159,6 +195,12 @@ def parts(
             at = neighbour[at]
             own = lexical[at] * weights.lexical + semantic[at] * weights.semantic
             rows[2] += own * weight // _THOUSAND
+    if weights.neighbours and catalogue.has_threads:
+        # An answer does not repeat the words of its question. The assistant's replies do.
+        at = catalogue.before[slots]
+        answers = (catalogue.marks[at] & ASKS != 0) & (catalogue.marks[slots] & REPLY == 0)
+        asked = lexical[at] * weights.lexical + semantic[at] * weights.semantic
+        rows[2] += answers * asked * _OF_QUESTION // _THOUSAND
     said = np.maximum(rows[0] + rows[1] + rows[2], 0)
     if speakers:
         named = (catalogue.speaker[slots] == np.array([*speakers])[:, None]).any(axis=0)
@@ -172,6 +214,13 @@ def parts(
     if speakers:
         manner = manner + handed * named * weights.speaker // _THOUSAND
     rows[7] = manner * weights.manner // _THOUSAND
+    if nearness is not None or wanted.when:
+        so_far = np.maximum(rows.sum(axis=0), 0)
+        gained = so_far // 2 * (wanted.when & (catalogue.marks[slots] & TIMED != 0))
+        if nearness is not None:
+            whole = so_far + gained + _OF_PERIOD * _THOUSAND
+            gained += whole * _BY_NEARNESS[nearness[slots]] // _THOUSAND
+        rows[DATE] = gained * weights.date // _THOUSAND
     if wanted.wishes and weights.manner:
         is_wish = standing(catalogue, slots, catalogue.live if allowed is None else allowed)
         rows[7] += _of_wishes(catalogue, slots, rows.sum(axis=0), is_wish, weights.manner)
@@ -191,6 +240,50 @@ def parts(
     if weights.confidence:
         rows[6] = catalogue.confidence[slots].astype(np.int64) * weights.confidence
     return rows // _THOUSAND
+
+
+def related(
+    catalogue: Catalogue,
+    slots: Slots,
+    lexical: NDArray[np.int64],
+    semantic: NDArray[np.int64],
+    floor: int,
+    steps: int,
+) -> NDArray[np.bool_]:
+    """Return which of ``slots`` match the question, or have a neighbour that does.
+
+    A text matches by two fifths of the question's words, by a semantic part of ``floor``, or by a
+    mix of the two; without a floor, by any word or any positive part. No weight and no bonus
+    counts, so the answer is the same for every caller.
+    """
+
+    def matches(at: NDArray[Any]) -> NDArray[np.bool_]:
+        by_both = lexical[at] * max(floor, 1) + np.maximum(semantic[at], 0) * _RELATING_SHARE
+        is_match: NDArray[np.bool_] = by_both >= max(floor * _RELATING_SHARE, 1)
+        return is_match
+
+    found = matches(slots)
+    for neighbour in _links(catalogue):
+        at: NDArray[Any] = slots
+        for _ in range(steps):
+            at = neighbour[at]
+            found |= matches(at)
+    return found
+
+
+def weakness(rows: NDArray[np.int64], is_related: NDArray[np.bool_]) -> NDArray[np.int64]:
+    """Return the part ``weak`` for the other parts: it brings weak texts below 0, in their order.
+
+    A text is weak if it is not related, and answers worse than all that are. So the floor, which is
+    a guess, changes no order that the question gives. Recency, trust and confidence say nothing of
+    the question, and save no text.
+    """
+    scores = rows.sum(axis=0)
+    answering = scores - rows[_UNASKED].sum(axis=0)
+    lowest = answering[is_related & (answering > 0)].min(initial=np.iinfo(np.int64).max)
+    is_weak = answering < lowest
+    highest = scores[is_weak].max(initial=-_BELOW_ZERO)
+    return np.where(is_weak, -(highest + _BELOW_ZERO), 0)
 
 
 def _from_replies(

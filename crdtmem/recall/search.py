@@ -301,14 +301,19 @@ class SearchService:
         return None if indexer.has_facts(own) else main_space
 
     def _weights(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> Weights:
-        """Return the weights of a question; if facts fade, the answer holds until midnight."""
+        """Return the weights of a question.
+
+        If facts fade, or the question may count from today, its answer holds until midnight.
+        """
         # Imported late: the indexer has loaded most of it on its own thread.
-        from crdtmem.recall.scoring import DAY_US, chosen
+        from crdtmem.recall.dates import DAY_US, named_periods
+        from crdtmem.recall.scoring import chosen
 
         half_life_days = self._runtime.engine.replica.policy(space).half_life_days or 0
-        if half_life_days:
-            validity.until_us = (self._now_us() // DAY_US + 1) * DAY_US
-        return chosen(query.weights, half_life_days)
+        time_us = self._now_us()
+        if half_life_days or named_periods(query.question, time_us):
+            validity.until_us = (time_us // DAY_US + 1) * DAY_US
+        return chosen(query, half_life_days)
 
     async def _find_in(
         self, space: SpaceName, searched: SpaceName, query: RecallQuery, validity: _Validity
@@ -348,13 +353,11 @@ class SearchService:
         weights = self._weights(main_space, query, validity)
         matching = partial(self._matching, query=query, validity=validity)
         for requested in _requested_counts(query.count):
-            spaces = PresentSpaces(indexer, query, matching)
+            spaces = PresentSpaces(indexer, query, matching, self._now_us())
             best, degraded = await shortlisted(
                 indexer, main_space, spaces, query, requested, weights
             )
-            found = await indexer.on_thread(
-                partial(best.hits, least=query.least, now_us=self._now_us())
-            )
+            found = await indexer.on_thread(partial(best.hits, least=query.least))
             if self._own_space(main_space, query) is None:
                 await indexer.in_turns(
                     self._runtime.engine.replica.facts.users.catch_up(main_space)

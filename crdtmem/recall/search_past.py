@@ -96,7 +96,7 @@ def _search_once(keeper: IndexKeeper, new: list[SearchDocument], query: RecallQu
         keeper.apply((), new)
         return keeper.search(
             query.question, scopes=None, only=None, count=min(2 * query.count, MOST_HITS),
-            least=query.least, weights=chosen(query.weights), now_us=latest,
+            least=query.least, weights=chosen(query), now_us=latest,
         )  # fmt: skip
     finally:
         keeper.close()
@@ -114,7 +114,7 @@ async def _recall_past_of_users(
     from crdtmem.recall.scoring import chosen
     from crdtmem.recall.space_index import MOST_HITS
 
-    count, weights = min(2 * query.count, MOST_HITS), chosen(query.weights)
+    count, weights = min(2 * query.count, MOST_HITS), chosen(query)
     while True:
         past = _PastSpaces(memory, recalling, main_space, query, moment)
         listener, subscriptions = CallbackSubscription(past.note), recalling.runtime.subscriptions
@@ -127,7 +127,7 @@ async def _recall_past_of_users(
                 subscriptions.remove(listener)
         if past.missed_no_change:
             break
-    found = await recalling.on_thread(partial(best.hits, least=query.least, now_us=past.latest_us))
+    found = await recalling.on_thread(partial(best.hits, least=query.least))
     hits, filtered = await past.facts.hits_at(found, query)
     return RecallPage(hits, moment, 0, model, degraded, filtered)
 
@@ -178,7 +178,7 @@ class _PastSpaces:
         self._late: dict[SpaceName, dict[str, None]] = {}
         self._late_count = 0
         self._has_joined_state = False
-        self.latest_us = 0
+        self.now_us = 0
         """When the latest of the counted documents was recorded."""
 
     @property
@@ -214,7 +214,7 @@ class _PastSpaces:
     async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
         """See ``Spaces``."""
         if found := await self._documents(space):
-            self.latest_us = max(self.latest_us, *[each.recorded_us for each in found])
+            self.now_us = max(self.now_us, *[each.recorded_us for each in found])
             await self._recalling.on_thread(shortlist.count_documents, found)
 
     async def offer(self, space: SpaceName, shortlist: Shortlist) -> None:

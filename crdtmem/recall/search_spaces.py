@@ -19,7 +19,6 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_state import FollowedIndex
 from crdtmem.recall.indexer import RecallIndexer
-from crdtmem.recall.query_terms import focused
 
 # Imported with the first question.
 if TYPE_CHECKING:
@@ -30,6 +29,9 @@ if TYPE_CHECKING:
 
 class Spaces(Protocol):
     """The documents of a main space and of its users' spaces."""
+
+    now_us: int
+    """The time of the question, which is known once all spaces are counted."""
 
     async def count(self, space: SpaceName, shortlist: Shortlist) -> None:
         """Add the documents of a space to the statistics."""
@@ -56,9 +58,9 @@ async def shortlisted(
         await spaces.count(space, shortlist)
     if not shortlist.statistics.texts:
         return shortlist, ""
-    asked = focused(query.question, shortlist.names)
-    shortlist.vector, has_failed = await indexer.on_thread(
-        question_vector, embedder, asked, indexer.health
+    shortlist.now_us = spaces.now_us
+    shortlist.vector, shortlist.traits, has_failed = await indexer.on_thread(
+        question_vector, embedder, query.question, shortlist.names, indexer.health
     )
     for space in _in_order(indexer, main_space, query.scopes):
         await spaces.offer(space, shortlist)
@@ -83,7 +85,9 @@ class PresentSpaces:
         indexer: RecallIndexer,
         query: RecallQuery,
         matching: Callable[[SpaceName], Awaitable[list[str]]],
+        now_us: int,
     ) -> None:
+        self.now_us = now_us
         self._indexer = indexer
         self._query = query
         self._matching = matching

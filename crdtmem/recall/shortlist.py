@@ -7,7 +7,7 @@ the end ranks them in an index of its own.
 
 Invariants: hits and scores equal those of one index with all documents, provided that no thread
 spans two indexes and that this index would compare all vectors exactly. They do not depend on the
-order of the indexes. The shortlist holds at most ``2 * max(100, 2 * count) + 36`` seeds, each with
+order of the indexes. The shortlist holds at most ``3 * max(100, 2 * count) + 36`` seeds, each with
 twelve neighbours.
 
 Every method blocks, and only one thread at a time may call any.
@@ -25,9 +25,10 @@ from numpy.typing import NDArray
 
 from crdtmem.recall.cues import wanted
 from crdtmem.recall.documents import NONE, SearchDocument
+from crdtmem.recall.embedders.traits import PLAIN
 from crdtmem.recall.lexical import Statistics
 from crdtmem.recall.query_terms import name_words, question_words
-from crdtmem.recall.scoring import Weights, around
+from crdtmem.recall.scoring import Weights, around, periods_of
 from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, Seeds, SpaceIndex
 from crdtmem.recall.vectors import Rows
@@ -52,8 +53,8 @@ _Rank = tuple[int, int]
 class Shortlist:
     """The documents of several indexes that may answer one question.
 
-    First ``count_index`` or ``count_documents`` is called for all, then ``vector`` is set, then
-    ``offer`` is called for all.
+    First ``count_index`` or ``count_documents`` is called for all, then ``vector``, ``traits`` and
+    ``now_us`` are set, then ``offer`` is called for all.
     """
 
     def __init__(self, question: str, count: int, weights: Weights, dimensions: int) -> None:
@@ -69,6 +70,10 @@ class Shortlist:
         """The words of the question that name a speaker."""
         self.vector: Rows | None = None
         """The vector of the question."""
+        self.traits = PLAIN
+        """The traits of the model that made the vector."""
+        self.now_us = 0
+        """The time of the question."""
         self.lacks_vectors = False
         """Whether texts of an offered index were waiting for a model that is away."""
 
@@ -91,7 +96,9 @@ class Shortlist:
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         scored = index.texts.scores(self._asked, live, self.statistics)
         copied: dict[int, _Kept] = {}
-        for seeds in index.seeds(self._sought, self.vector, self._count, live, scored):
+        periods = periods_of(self._question, self._sought, self.now_us, self._weights)
+        nearness = periods and periods.nearness(catalogue.since_us)
+        for seeds in index.seeds(self._sought, self.vector, self._count, live, scored, nearness):
             self._merge(index, seeds, live, copied)
 
     def _merge(
@@ -120,7 +127,7 @@ class Shortlist:
             best[rank] = [copied[slot] for slot in slots]
         self._seeds[seeds.kind] = best
 
-    def hits(self, *, least: int, now_us: int) -> list[Hit]:
+    def hits(self, *, least: int) -> list[Hit]:
         """Return the best documents, as ``SpaceIndex.search`` does."""
         kept = {
             each.document.dot: each
@@ -137,8 +144,8 @@ class Shortlist:
                 index.add_vectors([*rows], np.stack([*rows.values()]))
             return index.search(
                 self._question, self.vector, count=self._count,
-                where=lambda catalogue: catalogue.only(allowed), now_us=now_us, least=least,
-                weights=self._weights, statistics=self.statistics,
+                where=lambda catalogue: catalogue.only(allowed), now_us=self.now_us, least=least,
+                weights=self._weights, statistics=self.statistics, traits=self.traits,
             )  # fmt: skip
         finally:
             index.close()

@@ -21,6 +21,7 @@ from crdtmem.crdt.look_alikes import searchable
 from crdtmem.recall.documents import SearchDocument, Slots
 from crdtmem.recall.index_folders import SMALL_FACTS
 from crdtmem.recall.lexical import Texts, length_of
+from crdtmem.recall.scripts import as_indexed
 from crdtmem.recall.terms import spaced_terms, terms_of_word
 
 _MOST_CHARACTERS: Final = 1_000_000
@@ -71,7 +72,7 @@ class SmallTexts(Texts):
     def add(self, documents: Iterable[tuple[int, SearchDocument]], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         new = dict(documents)
-        terms = spaced_terms([searchable(document.text) for document in new.values()])
+        terms = spaced_terms([as_indexed(document.text) for document in new.values()])
         self._set_terms(dict(zip(new, terms, strict=True)))
         self._documents.update(new)
         self._characters += sum([len(document.text) for document in new.values()])

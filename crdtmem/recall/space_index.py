@@ -25,10 +25,27 @@ from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
+from crdtmem.recall.dates import OUTSIDE
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
+from crdtmem.recall.embedders.traits import PLAIN, Traits
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
-from crdtmem.recall.query_terms import focused, question_words
-from crdtmem.recall.scoring import DEFAULT_WEIGHTS, PARTS, WISHES, Weights, around, parts, standing
+from crdtmem.recall.query_terms import question_words
+from crdtmem.recall.scoring import (
+    DEFAULT_WEIGHTS,
+    LEXICAL,
+    MANNER,
+    PARTS,
+    UPDATE,
+    WEAK,
+    WISHES,
+    Weights,
+    around,
+    parts,
+    periods_of,
+    related,
+    standing,
+    weakness,
+)
 from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.statements import meaningful_terms
 from crdtmem.recall.updates import Candidates, replaced, update_bonuses
@@ -192,13 +209,14 @@ class SpaceIndex:
         least: int = 1,
         weights: Weights = DEFAULT_WEIGHTS,
         statistics: Statistics | None = None,
+        traits: Traits = PLAIN,
     ) -> list[Hit]:
         """Return the ``count`` best documents for a question, the best first.
 
         ``vector`` is the row that the embedder made of ``to_embed(question)``; without it only
         words count. ``where`` returns the slots that may be searched; ``least`` is the lowest score
-        of a hit; ``statistics`` replace those of this index. Raises ``InvalidValue`` for a
-        ``count`` outside 1 to ``MOST_HITS``.
+        of a hit; ``statistics`` replace those of this index; ``traits`` are those of the embedder.
+        Raises ``InvalidValue`` for a ``count`` outside 1 to ``MOST_HITS``.
         """
         if not 0 < count <= MOST_HITS:
             raise InvalidValue(
@@ -207,6 +225,8 @@ class SpaceIndex:
         catalogue = self.catalogue
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         asked, sought = question_words(question), wanted_by(question)
+        periods = periods_of(question, sought, now_us, weights)
+        nearness = periods and periods.nearness(catalogue.since_us)
         # The buffer is all 0 between two calls. After a failure the next call makes a new one.
         buffer, self._score_buffer = self._score_buffer, _NO_SCORES
         if buffer.shape[1] != len(live):
@@ -214,7 +234,7 @@ class SpaceIndex:
         lexical, semantic = buffer[0], buffer[1]
         holding, shares = self.texts.scores(asked, live, statistics)
         lexical[holding] = shares
-        seeds = self.seeds(sought, vector, count, live, (holding, shares))
+        seeds = self.seeds(sought, vector, count, live, (holding, shares), nearness)
         steps = len(weights.neighbours)
         candidates = around(catalogue, np.concatenate([each.slots for each in seeds]), steps)
         compared = candidates = candidates[live[candidates]]
@@ -222,21 +242,48 @@ class SpaceIndex:
             if catalogue.has_threads:
                 compared = around(catalogue, candidates, steps)
                 compared = compared[live[compared]]
-            semantic[compared] = self.vectors.cosines(compared, vector)
+            semantic[compared] = traits.standardised(self.vectors.cosines(compared, vector))
         speakers = set().union(*catalogue.named(asked).values())
         rows = parts(
-            catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, live
-        )
+            catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, live,
+            nearness,
+        )  # fmt: skip
+        floor = traits.floor_for(question) if weights.has_floor and vector is not None else 0
+        is_related = related(catalogue, candidates, lexical, semantic, floor, steps)
         lexical[holding] = 0
         if vector is not None:
             semantic[compared] = 0
         self._score_buffer = buffer
-        scores = rows.sum(axis=0)
-        if sought.latest and weights.update:
-            found = Candidates(candidates, scores, rows[0], self._changed(candidates, sought))
-            shares = update_bonuses(catalogue, self.texts, asked, sought, found)
-            rows[-1] = shares * weights.update // 1000
-            scores += rows[-1]
+        if sought.wishes:
+            is_related |= (rows[MANNER] > 0) & standing(catalogue, candidates, live)
+        is_earlier = False
+        if periods and nearness is not None:
+            is_dated = nearness[candidates] != OUTSIDE
+            is_earlier = not periods.has(now_us) and bool(is_dated.any())
+            is_related |= is_dated & periods.is_the_topic(catalogue.names)
+        # "Where did I live in 2023?" asks for no update.
+        if sought.latest and weights.update and not is_earlier:
+            changed = self._changed(candidates, sought)
+            found = Candidates(candidates, rows.sum(axis=0), rows[LEXICAL], changed)
+            bonuses, updated = update_bonuses(catalogue, self.texts, asked, sought, found)
+            rows[UPDATE] = bonuses * weights.update // 1000
+            is_related |= changed
+            is_related[[later for at, later in updated.items() if is_related[at]]] = True
+        if weights.lexical or weights.semantic:
+            rows[WEAK] = weakness(rows, is_related)
+        return self._best(candidates, rows, count, least, asked, seeds)
+
+    def _best(
+        self,
+        candidates: Slots,
+        rows: NDArray[np.int64],
+        count: int,
+        least: int,
+        asked: Sequence[str],
+        seeds: list[Seeds],
+    ) -> list[Hit]:
+        """Return the best candidates, among which the answers of the highest trust keep a place."""
+        catalogue, scores = self.catalogue, rows.sum(axis=0)
         trusts, answers = catalogue.trust[candidates], list[int]()
         if not len(trusts) or trusts.min() == trusts.max():
             best = ranked(candidates, scores, catalogue.dots, count)
@@ -279,10 +326,11 @@ class SpaceIndex:
         count: int,
         live: NDArray[np.bool_],
         scored: tuple[Slots, NDArray[np.int64]],
+        nearness: NDArray[np.int64] | None = None,
     ) -> list[Seeds]:
         """Return the candidates for ``count`` hits, without their neighbours.
 
-        ``scored`` is the result of ``Texts.scores``.
+        ``scored`` is the result of ``Texts.scores``, and ``nearness`` that of ``Periods.nearness``.
         """
         catalogue, most = self.catalogue, max(CANDIDATES, 2 * count)
         holding, shares = scored
@@ -294,6 +342,8 @@ class SpaceIndex:
             if sought.wishes:
                 is_wish = live & standing(catalogue, slice(None), live)
                 seeds.append(self._nearest("wishes", vector, WISHES, is_wish))
+        if nearness is not None:
+            seeds += self._dated(vector, most // 2, live & (nearness > 0), scored)
         changed = holding[:0]
         if sought.changes:
             found, _ = self.texts.scores(sought.changes, live)
@@ -301,6 +351,25 @@ class SpaceIndex:
             changed = found[ranked(found, since_us, catalogue.dots, _CHANGE_CANDIDATES)]
         newest = Seeds("changes", _CHANGE_CANDIDATES, changed, lambda: catalogue.since_us[changed])
         return [*seeds, newest]
+
+    def _dated(
+        self,
+        vector: Rows | None,
+        most: int,
+        is_dated: NDArray[np.bool_],
+        scored: tuple[Slots, NDArray[np.int64]],
+    ) -> Iterator[Seeds]:
+        """Yield the best texts of the named periods: by words, and by meaning or else by time."""
+        dots, since_us = self.catalogue.dots, self.catalogue.since_us
+        holding, shares = (each[is_dated[scored[0]]] for each in scored)
+        best = ranked(holding, shares, dots, most)
+        yield Seeds("dated words", most, holding[best], lambda: shares[best])
+        if vector is not None:
+            yield self._nearest("dated meaning", vector, most, is_dated)
+        else:
+            (slots,) = is_dated.nonzero()
+            latest = slots[ranked(slots, since_us[slots], dots, most)]
+            yield Seeds("dated", most, latest, lambda: since_us[latest])
 
     def _trusted(self, holding: Slots, shares: NDArray[np.int64]) -> Seeds:
         """Return the best matches of the highest trust, however many texts match better."""
@@ -322,9 +391,9 @@ class SpaceIndex:
             for at, ((key, dot), values) in enumerate(zip(names, rows.T.tolist(), strict=True))
         ]
 
-    def to_embed(self, question: str) -> str:
-        """Return the text of a question to embed: meaningful words, no speakers' names."""
-        return focused(question, self.catalogue.names)
+    def to_embed(self, question: str, traits: Traits = PLAIN) -> str:
+        """Return the text of a question that a model with these traits embeds."""
+        return traits.to_embed(question, self.catalogue.names)
 
     def close(self) -> None:
         """Close the file of texts, if there is one."""

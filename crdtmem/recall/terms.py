@@ -19,12 +19,13 @@ from crdtmem.ownership import in_children
 from crdtmem.store.error_translation import translated
 from crdtmem.store.sqlite.connection import SqliteConnection
 
-TOKENIZER: Final = "porter unicode61"
+TOKENIZER: Final = "\"porter unicode61 categories 'L* N* Co Mn Mc'\""
+"""The option ``tokenize`` of FTS5. Marks belong to a word, since they are the vowels of Hindi."""
 
 _CACHED_WORDS: Final = 8_192
 _CACHED_LETTERS: Final = 32
 _SCHEMA: Final = f"""
-CREATE VIRTUAL TABLE texts USING fts5(text, content='', columnsize=0, tokenize='{TOKENIZER}');
+CREATE VIRTUAL TABLE texts USING fts5(text, content='', columnsize=0, tokenize={TOKENIZER});
 CREATE VIRTUAL TABLE terms USING fts5vocab(texts, 'instance');
 """
 

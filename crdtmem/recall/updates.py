@@ -84,9 +84,10 @@ class Candidates(NamedTuple):
 
 def update_bonuses(
     catalogue: Catalogue, texts: Texts, asked: Sequence[str], wanted: Wanted, candidates: Candidates
-) -> NDArray[np.int64]:
+) -> tuple[NDArray[np.int64], dict[int, int]]:
     """Return for each candidate the bonus with which it outranks the text that it updates.
 
+    Also returns the indexes of the updated candidates, each with that of its update.
     ``asked`` are the words of the question. Unless it asks for the present, only a statement that
     answers in the same words gets a bonus.
     """
@@ -95,7 +96,8 @@ def update_bonuses(
     best = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
     best = best[scores[best] > 0]
     if len(slots) < 2 or not len(best):
-        return bonus
+        return bonus, {}
+    updated: dict[int, int] = {}
     ages, first = _ages(catalogue, slots), int(best[0])
     updates = _Updates(catalogue.marks[slots], texts, asked, wanted, candidates, ages)
     following = _may_update_matrix(catalogue, slots, best, ages)
@@ -105,7 +107,8 @@ def update_bonuses(
             score = scores[earlier] + _LEAD
             score = score if earlier == first else min(score, scores[first] - 1)
             bonus[newest] = max(bonus[newest], score - scores[newest])
-    return bonus
+            updated[earlier] = newest
+    return bonus, updated
 
 
 class _Updates:
@@ -152,14 +155,15 @@ class _Updates:
     def _updates(self, at: int, earlier: int, is_close: bool) -> bool:
         """Return whether a statement restates an earlier one, or reports its change."""
         text, other = self._statement(at), self._statement(earlier)
-        if text.is_about_other(other):
-            return False
-        if is_close and text.restates(other):
-            return True
-        is_change = self._candidates.changed[at] or (
-            self._reports_change[at] and text.shares_topic(other)
+        is_update = (is_close and text.restates(other)) or (
+            bool(
+                self._candidates.changed[at]
+                or (self._reports_change[at] and text.shares_topic(other))
+            )
+            and text.has_subject_of(other)
         )
-        return bool(is_change) and text.has_subject_of(other)
+        # Last, because finding the subject of a text takes longest.
+        return bool(is_update) and not text.is_about_other(other)
 
     def _statement(self, at: int) -> Statement:
         if at not in self._statements:

@@ -23,7 +23,8 @@ Each check holds if:
 - ``claims``: no claim went to two handlers, and no home handed out a task that it had finished.
 - ``due``: no handler began before its task was due, or before the pause of a retry was over.
 - ``cancelled``: no home handed out a task after it had acknowledged its cancellation.
-- ``recall``: each recall had hits, all of its own customer.
+- ``recall``: each recall had hits, all of its own customer, also for a question by date; a question
+  that no fact answers had none.
 - ``prompts``: each prompt said the fact that its ticket had just added, or listed it as left out.
 - ``audit``: the auditors saw each event, with its PIN masked, and never two copies in one page.
 - ``kafka_audit``: Kafka's auditor saw each event, with its PIN masked, in the order of each key and

@@ -42,6 +42,9 @@ TOPICS: Final = {
 }
 """For each topic of a ticket, the customer's question and the new fact that the ticket states."""
 
+_BY_DATE: Final = "What did I say in the last 2 days?"
+_UNKNOWN: Final = "How does a volcano erupt?"
+
 LEASE_MS: Final = 20_000
 RETRY_MS: Final = 2_000
 """The first pause after a task has failed."""
@@ -160,6 +163,9 @@ class Desk:
         text = news.format(task.value["number"])
         await track("fact", facts.add(text, ttl_ms=REMEMBERED_S * 1_000), user=user, text=text)
         recalled = await track("recall", facts.recall(question), user=user)
+        if task.value["number"] % 10 == 0:
+            await track("recall", facts.recall(_BY_DATE, min_score=0), user=user)
+            await track("unknown", facts.recall(_UNKNOWN, min_score=0), user=user)
         prompt = await self.prompt(user, question, text)
         try:
             await track("spend", self.budget.consume(COST, timeout_ms=1_000), units=COST)

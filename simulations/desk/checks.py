@@ -46,12 +46,14 @@ def errors(ledger: Ledger) -> Findings:
 
 
 def recall(ledger: Ledger) -> Findings:
-    """Recall finds facts of the customer that it is asked about, and of no other."""
+    """Recall finds facts of the customer that it is asked about, and no others."""
     steps = ledger.acknowledged("recall")
     mixed = [one for one in steps if any(user != one.details["user"] for user, _ in one.result)]
     yield from finding_for([step.details["user"] for step in mixed], "recalls with facts of others")
     empty = [step.details["user"] for step in steps if not step.result]
     yield from finding_for(empty, "recalls without a hit, directly after a fact was added")
+    answered = [step.result[0] for step in ledger.acknowledged("unknown") if step.result]
+    yield from finding_for(answered, "facts that were recalled for an unrelated question")
 
 
 def prompts(ledger: Ledger) -> Findings:

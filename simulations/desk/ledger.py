@@ -20,6 +20,7 @@ T = TypeVar("T")
 
 _KEPT: Final[Mapping[str, Callable[[Any], Any]]] = {
     "recall": lambda found: [(hit.fact.user, hit.instead_of) for hit in found.hits],
+    "unknown": lambda found: [str(hit.fact) for hit in found.hits],
     "prompt": lambda prompt: (
         {fact.author for fact in prompt.facts},
         prompt.context,

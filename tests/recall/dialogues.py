@@ -17,6 +17,7 @@ from typing import Any
 
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders.base import Embedder
+from crdtmem.recall.embedders.traits import PLAIN, traits_of
 from crdtmem.recall.scoring import DEFAULT_WEIGHTS, Weights
 from crdtmem.recall.space_index import SpaceIndex
 
@@ -118,12 +119,17 @@ def answered(
     """Yield each question with the dots of its first ``HITS``."""
     index = SpaceIndex(embedder.dimensions if embedder else 1)
     index.add(each.texts)
+    traits = traits_of(embedder) if embedder else PLAIN
     if embedder:
         rows = embedder.embed([document.text for document in each.texts]).rows
         index.add_vectors([document.dot for document in each.texts], rows)
     now_us = max(document.recorded_us for document in each.texts) + 1
     for question in each.questions:
-        vector = embedder.embed([index.to_embed(question.text)]).rows[0] if embedder else None
-        hits = index.search(question.text, vector, count=HITS, now_us=now_us, weights=weights)
+        vector = (
+            embedder.embed([index.to_embed(question.text, traits)]).rows[0] if embedder else None
+        )
+        hits = index.search(
+            question.text, vector, count=HITS, now_us=now_us, weights=weights, traits=traits
+        )
         yield question, [hit.dot for hit in hits]
     index.close()

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.needs_data, pytest.mark.slow]
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("embedder", "least"), [(None, 0.72), ("static", 0.75)])
+@pytest.mark.parametrize(("embedder", "least"), [(None, 0.72), ("static", 0.8)])
 def test_first_ten_hits_hold_most_answers_of_real_conversations(
     shared_data: Path, embedder: str | None, least: float
 ) -> None:

@@ -106,8 +106,11 @@ def test_small_memory_returns_unrelated_facts_as_weak_hits() -> None:
         assert (await facts.recall("What can I cook?", min_score=0)).hits == []
 
         await facts.add("My kitchen has no oven to cook in.")
+        await facts.add("The train leaves at six.")
         found = await facts.recall("What can I cook?")
-        assert [(str(hit.fact)[:4], hit.weak) for hit in found] == [("My k", False), ("I am", True)]
+        # A standing wish applies to all work.
+        marked = [(str(hit.fact)[:4], hit.weak) for hit in found]
+        assert marked == [("My k", False), ("I am", False), ("The ", True)]
         past = await facts.recall("What can I cook?", as_of=found.context)
         assert told(past) == told(found)
 

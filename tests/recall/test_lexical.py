@@ -239,7 +239,7 @@ def test_file_of_the_previous_format_gets_new_marks_and_keeps_pins_and_digest(pa
     assert index.digest == b"s"
     index.close()
     with sqlite3.connect(path) as database:
-        assert database.execute("PRAGMA user_version").fetchone() == (5,)
+        assert database.execute("PRAGMA user_version").fetchone() == (6,)
     database.close()
 
 

@@ -303,4 +303,4 @@ def test_shortlist_of_dialogues_gives_the_hits_of_one_index(
             for index in (one, other):
                 shortlist.offer(index, None)
             hits = whole.search(question.text, shortlist.vector, count=3, weights=weights)
-            assert shortlist.hits(least=1, now_us=0) == hits
+            assert shortlist.hits(least=1) == hits

@@ -196,9 +196,9 @@ def test_neighbours_and_named_speakers_raise_score() -> None:
         ]
     )
     hits = index.search("What did Ben see at the lake?")
-    assert [hit.key for hit in hits[:3]] == ["question", "answer", "later"]
-    assert hits[1].parts["neighbours"] > hits[2].parts["neighbours"] > 0
-    assert hits[1].parts["speaker"] == hits[1].score // 2 > hits[0].parts["speaker"] == 0
+    assert [hit.key for hit in hits[:3]] == ["answer", "question", "later"]
+    assert hits[0].parts["neighbours"] > hits[2].parts["neighbours"] > 0
+    assert hits[0].parts["speaker"] == hits[0].score // 2 > hits[1].parts["speaker"] == 0
     # The same words in another place have only the name in common with the question.
     assert hits[3].key == "elsewhere"
     assert hits[3].parts["neighbours"] == 0

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, overload
+from typing import Any, overload
 
 from crdtmem.api.facts.fact import Fact, listing
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
-
-_RELEVANCE: Final = ("lexical", "semantic", "neighbours", "verdict")
-"""The parts of a score that relate a text to the question."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -36,9 +33,8 @@ class Recollection:
 
     @property
     def weak(self) -> bool:
-        """Whether neither words, meaning, neighbours nor a verdict relate it to the question."""
-        # Rounded, because the sum of decimal fractions may miss 0.
-        return round(sum(self.parts.get(name, 0) for name in _RELEVANCE), 6) <= 0
+        """Whether too little relates it to the question: its score is then not above 0."""
+        return self.score <= 0
 
     def __repr__(self) -> str:
         return f"<Recollection {self.describe()}>"

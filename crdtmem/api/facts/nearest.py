@@ -45,7 +45,7 @@ def nearest_among(hits: Sequence[Recollection], fact: Fact, count: int) -> list[
     partners = {hit.fact.author for hit in hits if hit.fact.session in sessions} - {fact.author}
 
     def likeness(hit: Recollection) -> float:
-        own = hit.score - hit.parts.get("neighbours", 0)
+        own = hit.score - hit.parts.get("neighbours", 0) - hit.parts.get("date", 0)
         return own * _OF_PARTNER if hit.fact.author in partners else own
 
     alike = [

@@ -23,7 +23,7 @@ from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
 from crdtmem.api.facts.reranking import CANDIDATES, Reranker, check_reranker, reranked
-from crdtmem.api.facts.search_query import ANY_SCORE, HITS_AT_MOST, RecallQuery
+from crdtmem.api.facts.search_query import ANY_SCORE, HITS_AT_MOST, WITHOUT_FLOOR, RecallQuery
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.api.facts.verdicts import StoredFacts
@@ -190,7 +190,7 @@ class FactsRead:
             question_for(fact),
             count=hits_for(count),
             at_least=fact.context,
-            min_score=0,
+            min_score=WITHOUT_FLOOR,
             weights=BY_LIKENESS,
             everybody=True,
         )
@@ -300,10 +300,10 @@ class FactsRead:
         - ``at_least`` is a context: the search waits until the index covers it. ``as_of`` searches
           the facts of a past moment.
         - ``min_score`` is the lowest score of a hit. 0 leaves out the ``weak`` hits, which neither
-          words nor meaning relate to the question; with the default weights these come last.
+          words nor meaning relate to the question; these come last.
         - ``weights`` say in thousandths how much parts of the score count: ``lexical``,
-          ``semantic``, ``speaker``, ``recency``, ``trust``, ``confidence``, ``manner`` and
-          ``update``.
+          ``semantic``, ``speaker``, ``recency``, ``trust``, ``confidence``, ``manner``,
+          ``update`` and ``date``.
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` is required without a scope.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
@@ -638,11 +638,11 @@ def _weights(given: Any) -> dict[str, int]:
 
 
 def _least_score(given: Any) -> int:
-    """Return the lowest score in millionths; 0 stands for the lowest positive one."""
+    """Return the lowest score in millionths; 0 stands for the lowest above ``WITHOUT_FLOOR``."""
     given = plain(given)
     if not isinstance(given, (int, float)) or not abs(given) <= _HIGHEST_SCORE:
         raise InvalidValue(
             f"a min_score of {given!r:.40} is no number in the range of scores",
             hint="pass a number; 0 leaves out weak hits",
         )
-    return round(given * _MILLION) or 1
+    return round(given * _MILLION) or 2

@@ -17,7 +17,14 @@ from crdtmem.replica.facts.index import check_scopes
 HITS_AT_MOST: Final = 500
 ANY_SCORE: Final = -(1 << 53)
 """Below every score: as the lowest score of a hit, it leaves out none."""
+WITHOUT_FLOOR: Final = 0.000001
+"""The ``min_score`` that keeps every hit with a positive score, however far below the floor.
+
+Clients of 0.1.0 send it by default, and those up to 0.4.0 for a ``min_score`` of 0. It also serves
+searches whose caller has not asked to drop weak hits, since a weak hit may still be the answer.
+"""
 _HEAVIEST: Final = 1_000_000
+WEAK: Final = "weak"
 PARTS_EXPLAINED: Final[Mapping[str, str]] = MappingProxyType(
     {
         "lexical": "how many of the question's words it has; rare ones count more",
@@ -29,12 +36,16 @@ PARTS_EXPLAINED: Final[Mapping[str, str]] = MappingProxyType(
         "confidence": "how sure its author is",
         "manner": "it states a standing wish; or it is the assistant's reply, or next to one",
         "update": "it came later than a text that answers, on the same matter",
+        "date": "it is of the time that the question names, or tells a time if that is asked",
+        WEAK: "neither words nor meaning relate it to the question, so it stays below 0",
         "verdict": "by a verdict it replaces or contradicts a fact that answers",
     }
 )
 """The parts of a score with their descriptions for users, in the order of the sum."""
 
-WEIGHTS: Final = tuple([name for name in PARTS_EXPLAINED if name not in ("neighbours", "verdict")])
+WEIGHTS: Final = tuple(
+    [name for name in PARTS_EXPLAINED if name not in ("neighbours", WEAK, "verdict")]
+)
 """The parts of a score whose weight callers may set."""
 
 QUESTION_BYTES: Final = 16 * 1024
@@ -62,6 +73,11 @@ class RecallQuery:
     weights: Mapping[str, int] = field(default_factory=dict)
     at_least: Context | None = None
     as_of: Context | None = None
+
+    @property
+    def has_floor(self) -> bool:
+        """Whether hits below the model's floor are weak: see ``WITHOUT_FLOOR``."""
+        return self.least != 1
 
     def __post_init__(self) -> None:
         make_fields_plain(self, "question", "where", "count", "least", "weights")

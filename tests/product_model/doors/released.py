@@ -103,7 +103,7 @@ class Released(Door):
             return Answer(answer["context"], lambda prompt: str(prompt.context))
         if method == "recall" and self.name == "0.1.0":
             # Its default leaves out hits without a positive score.
-            return Answer(answer, lambda found: _known(answer, _positive(found)))
+            return Answer(answer, partial(_without_floor, answer))
         if self.name < "0.4":
             return Answer(answer, lambda found: _without_replaced(_known(answer, found)))
         if method == "recall":
@@ -120,6 +120,17 @@ def _not_cancelled(found: Any) -> Any:
     if type(found) is list:
         return list(filter(_not_cancelled, found))
     return None if found is None or found.state == "cancelled" else found
+
+
+def _without_floor(answer: Any, found: Any) -> Any:
+    """Return hits as a client of 0.1.0 gets them: the floor for weak hits takes none from it."""
+    if not any("weak" in hit.parts for hit in found.hits):
+        return _known(answer, _positive(found))
+    given = {hit["fact"]["id"] for hit in answer["hits"]}
+    matching = {hit.fact.id for hit in found.hits if hit.score > hit.parts.get("weak", 0)}
+    # Weights of trust order weak hits among the others, so a full answer may have other ones.
+    assert matching <= given or len(given) == len(found.hits), (answer, found)
+    return answer
 
 
 def _positive(found: Any) -> Any:

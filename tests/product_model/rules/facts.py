@@ -88,6 +88,30 @@ def tell_an_addition(step: Step) -> None:
 
 
 @rule
+def ask_in_another_script(step: Step) -> None:
+    """A fact without spaces is found by a word that it shares with the question."""
+    statement, question = step.one_of(
+        ("膝盖不好", "我的膝盖怎么了？"),
+        ("家賃は900ユーロ", "家賃はいくら？"),
+        ("แพ้ถั่วลิสง", "ฉันแพ้ถั่วไหม"),
+    )
+    name = add_fact(step, statement)
+    hits = step.read(facts_of(step).recall(question, count=500)).hits
+    assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
+    _ask(step, question)
+
+
+@rule
+def ask_by_date(step: Step) -> None:
+    """A question for a month finds what held from then on, although they share no word."""
+    name = add_fact(step, "Painted the fence.", valid_at="2019-05-12T12:00:00Z")
+    question = step.one_of("What happened in May 2019?", "Was war im Mai 2019?", "2019年5月")
+    hits = step.read(facts_of(step).recall(question, count=500)).hits
+    assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
+    _ask(step, question)
+
+
+@rule
 def add_fact_with_details(step: Step) -> None:
     details = {
         "confidence": 0.75,
@@ -208,6 +232,9 @@ def _ask(step: Step, question: str) -> None:
     assert bool(hits) == bool(held), (hits, held)
     for hit in hits:
         assert str(hit.fact) in held.get(hit.fact.id, ()), f"the model lacks {hit}"
+    related = step.product.embedded(facts.recall(question, **asked, min_score=0), step.region).hits
+    if not any(hit.fact.verdicts or hit.fact.trust for hit in hits):
+        step.expect([hit.fact.id for hit in related], [hit.fact.id for hit in hits if not hit.weak])
     for region in step.cluster.nodes:
         there = step.product.embedded(facts.recall(question, **asked), region).hits
         wrong = list(differences(_ranking(hits), _ranking(there)))

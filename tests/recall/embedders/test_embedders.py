@@ -157,7 +157,7 @@ def test_index_sends_texts_and_questions_with_their_own_prefixes() -> None:
         model = RemoteEmbedder(url, "e5", 3, question_prefix="query: ", text_prefix="passage: ")
         keeper = IndexKeeper(model)
         keeper.apply([], [SearchDocument("a", 1, "Bruno barks")])
-        assert question_vector(model, "dog", ModelHealth())[0] is not None
+        assert question_vector(model, "dog", (), ModelHealth())[0] is not None
         keeper.close()
     assert limited.embedded == ["passage: Bruno barks", "query: dog"]
 

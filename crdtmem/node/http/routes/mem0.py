@@ -22,6 +22,7 @@ from aiohttp import web
 from crdtmem.api.facts import Facts, missing
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.learning.turns import LEARNING, NO_TURNS, parts_of, store_turn
 from crdtmem.api.session import Session
 from crdtmem.crdt.space_names import space_text
@@ -210,7 +211,7 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
         body.query,
         at_least=now,
         count=body.limit or body.top_k,
-        min_score=body.threshold,
+        min_score=body.threshold or WITHOUT_FLOOR,
         **wanted,
     )
     rows = [{**_memory_of(hit.fact), "score": hit.score} for hit in recalled.hits]
