@@ -123,6 +123,7 @@ def _stop_words_of(found: Set[str], *, is_ascii: bool) -> frozenset[str]:
 
     One foreign word may be an English one too, as in "Ann's son?", so it takes two, or an accent.
     """
+    found = {word for word in found if len(word) > 1}
     most = max(STOP_WORDS, *_foreign_stop_words(), key=lambda each: len(each & found))
     return most if len(most & found) > is_ascii else STOP_WORDS
 

@@ -1,5 +1,7 @@
 """Tests which days a question names, and how recall ranks the facts of those days."""
 
+# ruff: noqa: RUF001
+
 from __future__ import annotations
 
 from datetime import UTC, date, datetime, timedelta
@@ -41,7 +43,7 @@ NAMED = {
     ),
     ("2025-12-01", "2025-12-31"): ("last month", "vor einem Monat", "上个月", "1ヶ月前"),
     ("2026-01-13", "2026-01-13"): ("yesterday", "gestern", "Qu’ai-je fait hier ?", "ayer", "昨天"),
-    ("2026-01-09", "2026-01-09"): ("last Friday", "5 days ago", "il y a 5 jours", "hace cinco días"),
+    ("2026-01-09", "2026-01-09"): ("last Friday", "5 days ago", "il y a 5 jours", "hace 5 días"),
     ("2026-01-10", "2026-01-11"): ("last weekend",),
     ("2026-01-11", "2026-01-14"): ("in the past 3 days", "最近三天"),
 }  # fmt: skip

@@ -1,5 +1,7 @@
 """Tests that words are found in scripts without spaces, and in those whose vowels are marks."""
 
+# ruff: noqa: RUF001
+
 from __future__ import annotations
 
 import sqlite3

@@ -91,8 +91,8 @@ def tell_an_addition(step: Step) -> None:
 def ask_in_another_script(step: Step) -> None:
     """A fact without spaces is found by a word that it shares with the question."""
     statement, question = step.one_of(
-        ("膝盖不好", "我的膝盖怎么了？"),
-        ("家賃は900ユーロ", "家賃はいくら？"),
+        ("膝盖不好", "我的膝盖怎么了?"),
+        ("家賃は900ユーロ", "家賃はいくら?"),
         ("แพ้ถั่วลิสง", "ฉันแพ้ถั่วไหม"),
     )
     name = add_fact(step, statement)

@@ -1,4 +1,4 @@
-"""Tests that cosines of any model are read alike, and that weak hits are those that relate little."""
+"""Tests that cosines of any model are read alike, and which hits are weak."""
 
 from __future__ import annotations
 
