@@ -746,10 +746,10 @@ class SyncFactsRead(Shell):
         - ``at_least`` is a context: the search waits until the index covers it. ``as_of`` searches
           the facts of a past moment.
         - ``min_score`` is the lowest score of a hit. 0 leaves out the ``weak`` hits, which neither
-          words nor meaning relate to the question; with the default weights these come last.
+          words nor meaning relate to the question; these come last.
         - ``weights`` say in thousandths how much parts of the score count: ``lexical``,
-          ``semantic``, ``speaker``, ``recency``, ``trust``, ``confidence``, ``manner`` and
-          ``update``.
+          ``semantic``, ``speaker``, ``recency``, ``trust``, ``confidence``, ``manner``,
+          ``update`` and ``date``.
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` is required without a scope.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from

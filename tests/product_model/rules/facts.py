@@ -96,7 +96,7 @@ def ask_in_another_script(step: Step) -> None:
         ("แพ้ถั่วลิสง", "ฉันแพ้ถั่วไหม"),
     )
     name = add_fact(step, statement)
-    hits = step.read(facts_of(step).recall(question, count=500)).hits
+    hits = step.read(facts_of(step).recall(question, count=100)).hits
     assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
     _ask(step, question)
 
@@ -106,7 +106,7 @@ def ask_by_date(step: Step) -> None:
     """A question for a month finds what held from then on, although they share no word."""
     name = add_fact(step, "Painted the fence.", valid_at="2019-05-12T12:00:00Z")
     question = step.one_of("What happened in May 2019?", "Was war im Mai 2019?", "2019年5月")
-    hits = step.read(facts_of(step).recall(question, count=500)).hits
+    hits = step.read(facts_of(step).recall(question, count=100)).hits
     assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
     _ask(step, question)
 

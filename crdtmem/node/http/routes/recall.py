@@ -20,7 +20,7 @@ from crdtmem.node.http.routing import Route
 _USUAL_HITS: Final = 10
 
 ScorePart: TypeAlias = Literal[
-    "lexical", "semantic", "speaker", "recency", "trust", "confidence", "manner", "update"
+    "lexical", "semantic", "speaker", "recency", "trust", "confidence", "manner", "update", "date"
 ]
 Count: TypeAlias = Annotated[
     int, Field(ge=1, le=HITS_AT_MOST, description="The most facts to return.")
