@@ -43,8 +43,10 @@ class TranscriptFile(FileSync):
         equal = await self._exchange(known)
         if equal is None or not self._path.exists():
             return equal
-        if not self.is_open and not self._rules.dry_run and self._ends_without_newline():
-            self.left = self.left or "its last line has no end, and stays here"
+        if not self.is_open and not self._rules.dry_run:
+            # A line that got its end during the exchange is sent by the next one.
+            if self._ends_without_newline() or equal.size < self._path.stat().st_size:
+                self.left = self.left or "its last line has no end, and stays here"
         return equal._replace(stamp=stamp_of(self._path) * is_checked)
 
     async def _exchange(self, known: SyncPoint | None) -> SyncPoint | None:

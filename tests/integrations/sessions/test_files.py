@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtmem.integrations.sessions.transcript import TranscriptFile
 from crdtmem.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine, play
 
@@ -128,6 +129,28 @@ def test_what_cannot_go_along_is_named(tmp_path: Path) -> None:
                 str(hidden): unknown,
                 str(older): unknown,
             }
+
+    play(tmp_path, body)
+
+
+def test_line_that_is_completed_during_a_sync_is_not_reported_as_equal(tmp_path, monkeypatch):
+    async def body(memory: Memory, ann: Machine, bob: Machine) -> None:
+        ann.say("hello", second=1)
+        size = ann.transcript.stat().st_size
+        ann.say("again", second=2)
+        whole, exchange = ann.transcript.read_bytes(), TranscriptFile._exchange
+        ann.transcript.write_bytes(whole[: size + 10])
+
+        async def completed(syncer, known):
+            equal = await exchange(syncer, known)
+            ann.transcript.write_bytes(whole)
+            return equal
+
+        with monkeypatch.context() as patched:
+            patched.setattr(TranscriptFile, "_exchange", completed)
+            assert await ann.sync(memory)
+        assert await ann.sync(memory) == await bob.sync(memory) == {}
+        assert bob.said() == ["hello", "again"]
 
     play(tmp_path, body)
 
