@@ -29,6 +29,7 @@ from crdtmem.errors import UnknownName
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.embedders.base import Embedder
+from crdtmem.recall.embedders.traits import traits_of
 from crdtmem.recall.scoring import DEFAULT_WEIGHTS, Weights
 from crdtmem.recall.space_index import SpaceIndex
 from tests.bench.decisions import decisions
@@ -38,6 +39,7 @@ from tests.bench.verdicts import verdicts
 from tests.bench.yardstick import slower_here
 from tests.recall.conversations import DEPTHS, conversations, found_turns
 from tests.recall.dialogues import TUNED, measured, talks
+from tests.recall.languages import LANGUAGES, shares
 from tests.recall.prose import first_in_prose
 from tests.recall.short_facts import first_places, short_facts
 from tests.support.capabilities import SHARED_DATA
@@ -117,13 +119,12 @@ def retrieval() -> list[Row]:
     if not folder.is_dir():
         return []
     told = list(conversations(folder))
-    words_only = Weights(neighbours=(), speaker=0)
+    words_only = Weights(neighbours=(), speaker=0, date=0)
     meaning_only = replace(words_only, lexical=0, semantic=1000)
     rows = []
 
     def measure(name: str, embedder: Embedder | None, weights: Weights, judged: bool) -> None:
-        shares = np.concatenate([found_turns(each, embedder, weights) for each in told])
-        found = shares.mean(axis=0)
+        found = np.concatenate([found_turns(each, embedder, weights) for each in told]).mean(axis=0)
         extra = {
             f"recall@{depth}": round(float(at), 4) for depth, at in zip(DEPTHS, found, strict=True)
         }
@@ -171,6 +172,21 @@ def dialogues() -> list[Row]:
         for kind, what in _ASKED.items():
             now, before = (1 - sum(found[kind]) / len(found[kind]) for found in (ours, theirs))
             rows.append(Row(f"missed, {which}: {what}", now, "of questions", "without", before))
+    return rows
+
+
+def languages() -> list[Row]:
+    """Return how often short facts are missed in each language, by each model that is installed."""
+    rows = []
+    for name in ("static", "sentences", "multilingual"):
+        try:
+            embedder = make_embedder(name)
+        except UnknownName as missing:
+            rows.append(Row(f"missed: {name} ({missing.message})", 1, "of questions"))
+            continue
+        for language in LANGUAGES:
+            for kind, share in shares(language, embedder).items():
+                rows.append(Row(f"missed, {name}, {language}: {kind}", 1 - share, "of questions"))
     return rows
 
 
@@ -223,9 +239,9 @@ def _searching_s(texts: list[SearchDocument], questions: list[str], embedder: Em
     index.add(texts)
     rows = embedder.embed([document.text for document in texts]).rows
     index.add_vectors([document.dot for document in texts], rows)
-    start = process_time()
+    start, traits = process_time(), traits_of(embedder)
     for question in questions:
-        index.search(question, embedder.embed([index.to_embed(question)]).rows[0])
+        index.search(question, embedder.embed([index.to_embed(question)]).rows[0], traits=traits)
     spent_s = process_time() - start
     index.close()
     return spent_s
@@ -365,6 +381,8 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
         rows = retrieval()
         show_progress("what is found in dialogues with changes")
         rows += dialogues()
+        show_progress("what is found in other languages")
+        rows += languages()
         show_progress("the same with verdicts")
         rows += verdicts()
         rows += [*facts_of_one_form(), plain_sentences()]
