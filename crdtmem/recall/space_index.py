@@ -33,7 +33,6 @@ from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import (
     DEFAULT_WEIGHTS,
     LEXICAL,
-    MANNER,
     PARTS,
     UPDATE,
     WEAK,
@@ -254,8 +253,10 @@ class SpaceIndex:
         if vector is not None:
             semantic[compared] = 0
         self._score_buffer = buffer
-        if sought.wishes:
-            is_related |= (rows[MANNER] > 0) & standing(catalogue, candidates, live)
+        if sought.wishes and weights.manner:
+            (wishes,) = standing(catalogue, candidates, live).nonzero()
+            scores = rows.sum(axis=0)[wishes]
+            is_related[wishes[ranked(candidates[wishes], scores, catalogue.dots, WISHES)]] = True
         is_earlier = False
         if periods and nearness is not None:
             is_dated = nearness[candidates] != OUTSIDE

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+from crdtmem.api.facts.search_query import ANY_SCORE
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders.base import Embedder, for_questions
 from crdtmem.recall.embedders.traits import PLAIN, measured_traits
@@ -80,7 +81,13 @@ def found_turns(
     shares, now_us = [], conversation.turns[-1].since_us
     for (question, evidence), vector in zip(conversation.questions, vectors, strict=True):
         hits = index.search(
-            question, vector, count=max(DEPTHS), weights=weights, now_us=now_us, traits=traits
+            question,
+            vector,
+            count=max(DEPTHS),
+            least=ANY_SCORE,
+            weights=weights,
+            now_us=now_us,
+            traits=traits,
         )
         found = [hit.dot for hit in hits]
         shares.append([len(evidence.intersection(found[:n])) / len(evidence) for n in DEPTHS])

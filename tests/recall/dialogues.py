@@ -15,6 +15,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from crdtmem.api.facts.search_query import ANY_SCORE
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders.base import Embedder
 from crdtmem.recall.embedders.traits import PLAIN, traits_of
@@ -129,7 +130,13 @@ def answered(
             embedder.embed([index.to_embed(question.text, traits)]).rows[0] if embedder else None
         )
         hits = index.search(
-            question.text, vector, count=HITS, now_us=now_us, weights=weights, traits=traits
+            question.text,
+            vector,
+            count=HITS,
+            least=ANY_SCORE,
+            now_us=now_us,
+            weights=weights,
+            traits=traits,
         )
         yield question, [hit.dot for hit in hits]
     index.close()

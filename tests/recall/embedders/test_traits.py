@@ -108,3 +108,12 @@ def test_floor_takes_no_hit_from_a_caller_that_has_not_asked_for_it():
         assert (await facts.recall("Allergies?", min_score=WITHOUT_FLOOR))[0].score > 0
 
     with_memory(fresh_url(), body)
+
+
+def test_standing_wish_is_not_weak_for_a_request_that_nothing_else_matches():
+    async def body(memory: Memory) -> None:
+        facts = facts_of(memory)
+        await facts.add("Bitte immer metrische Einheiten verwenden.")
+        assert len(await facts.recall("Schreib mir ein Gedicht für die Feier", min_score=0)) == 1
+
+    with_memory(fresh_url(), body)
