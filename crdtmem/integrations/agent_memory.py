@@ -13,6 +13,7 @@ import asyncio
 import atexit
 import contextvars
 import logging
+import os
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -23,10 +24,12 @@ from itertools import takewhile
 from typing import Any, Final, Literal, Self, TypeVar
 
 from crdtmem.api.facts import Assembled, Fact, Facts, Recalled
+from crdtmem.api.facts.cross_encoder import load_cross_encoder
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompt import assembled, line_of
+from crdtmem.api.facts.reranking import Reranker, check_reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST, WITHOUT_FLOOR
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
@@ -94,6 +97,8 @@ class AgentMemory:
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt.
+    - ``rerank`` is that of ``Facts.recall``, for prompts and for the tool ``recall``. Its time
+      counts for ``timeout_ms``, but not the loading of a cross-encoder, by the first call.
     - ``if_unreachable`` says what a call does if the memory fails or takes over ``timeout_ms``:
       ``"raise"``, or ``"continue"`` with a warning, without memories and without storing the turn.
     """
@@ -110,6 +115,7 @@ class AgentMemory:
         budget_tokens: int = 1_000,
         if_unreachable: Literal["raise", "continue"] = "raise",
         timeout_ms: int = 10_000,
+        rerank: Reranker | None = None,
     ) -> None:
         if extractor is not None and not callable(getattr(extractor, "extract", None)):
             raise InvalidValue(
@@ -122,6 +128,10 @@ class AgentMemory:
                 hint="leave it out to raise",
             )
         CallBudget(calls_per_hour)
+        if rerank is not None:
+            check_reranker(rerank)
+        self._rerank = rerank
+        self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
         self._space = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
         self._memory = AdapterMemory(memory)
         self._extractor = extractor
@@ -190,6 +200,11 @@ class AgentMemory:
             self._start_learner(memory)
             return await call(self._memory.writer(memory))
 
+        if model := self._unloaded:
+            # Before the time-out begins: PyTorch alone takes seconds to import.
+            loading = load_cross_encoder(model)
+            loading.result() if can_block() else await asyncio.wrap_future(loading)
+            self._unloaded = ""
         try:
             return await self._memory.ask(started, timeout_s=self._timeout_s)
         except TimeoutError:
@@ -298,8 +313,9 @@ class Conversation:
         found = Recalled([], None, 0, "")
         if asked:
             count = min(max(self._memory._budget_tokens // _LINE_TOKENS, _TOOL_HITS), HITS_AT_MOST)
-            facts = self._facts(session)
-            found = await facts.recall(_fitted(asked[-1]), count=count, fold_turns=False)
+            found = await self._facts(session).recall(
+                _fitted(asked[-1]), count=count, fold_turns=False, rerank=self._memory._rerank
+            )
         present = {part.text for one in said for _, part in parts_of(one, 0)}
         hits = [
             hit
@@ -385,7 +401,10 @@ class Conversation:
 
     async def _find(self, session: Session, question: str) -> list[Fact]:
         found = await self._facts(session).recall(
-            _fitted(question), count=_TOOL_HITS, min_score=WITHOUT_FLOOR
+            _fitted(question),
+            count=_TOOL_HITS,
+            min_score=WITHOUT_FLOOR,
+            rerank=self._memory._rerank,
         )
         return [hit.fact for hit in unfolded(found.hits)]
 

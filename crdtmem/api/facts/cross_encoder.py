@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, lru_cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,13 +31,18 @@ _BATCH: Final = 4
 
 
 async def cross_encoder_logits(model: str, question: str, texts: list[str]) -> list[Any]:
-    """Return a logit for each text; without texts, only load the model.
+    """Return a logit for each text.
 
     ``model`` is a name of the Hugging Face hub, or a folder. Raises ``UnknownName`` if it cannot be
     loaded, or is no cross-encoder.
     """
     loop = asyncio.get_running_loop()
     return await loop.run_in_executor(_thread(os.getpid()), _logits, model, question, texts)
+
+
+def load_cross_encoder(model: str) -> Future[Any]:
+    """Begin to load a model; the result raises as ``cross_encoder_logits`` does."""
+    return _thread(os.getpid()).submit(_loaded, model)
 
 
 @cache
@@ -48,8 +53,6 @@ def _thread(_pid: int) -> ThreadPoolExecutor:
 
 def _logits(model: str, question: str, texts: list[str]) -> list[Any]:
     encoder = _loaded(model)
-    if not texts:
-        return []
     distinct = sorted(set(texts), key=lambda text: (len(text), text))
     pairs = [(question[:_LETTERS], text[:_LETTERS]) for text in distinct]
     logits = encoder.predict(

@@ -9,7 +9,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from crdtmem import InvalidValue, Memory, SyncMemory, UnknownName, connect
+from crdtmem import AgentMemory, InvalidValue, Memory, SyncMemory, UnknownName, connect
 from crdtmem.api.facts import cross_encoder, reranking
 from tests.support import inside
 from tests.support.capabilities import needs
@@ -255,6 +255,26 @@ def test_cross_encoder_overrules_the_search_only_by_a_wider_margin(monkeypatch) 
         assert [text.split()[-1] for text in texts_of(found)] == ["Kiel", "oar", "sank"]
 
     play(scene)
+
+
+def test_agent_memory_reranks_its_prompt_and_its_tool() -> None:
+    with AgentMemory(fresh_url(), rerank=preferring("b2x")) as memory:
+        chat = memory.of("ada")
+        for text in ("The red boat b2x is old.", "A boat."):
+            chat.remember(text)
+        assert "b2x" in str(chat.find("boat")[0])
+        assert "b2x" in str(chat.before("Any boat?").prompt.facts[0])
+    with pytest.raises(InvalidValue, match="rerank must be"):
+        AgentMemory(fresh_url(), rerank=3)
+
+
+def test_agent_memory_loads_a_cross_encoder_before_its_time_out_begins(monkeypatch) -> None:
+    monkeypatch.setattr(cross_encoder, "find_spec", lambda _: None)
+    with AgentMemory(fresh_url(), rerank="some/model", timeout_ms=1) as memory:
+        with pytest.raises(UnknownName, match="semantic"):
+            memory.of("ada").before("Any boat?")
+        with pytest.raises(UnknownName, match="semantic"):
+            asyncio.run(memory.of("ada").afind("boat"))
 
 
 @pytest.mark.slow
