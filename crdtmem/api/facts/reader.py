@@ -38,6 +38,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.spelling import is_within
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
@@ -333,7 +334,18 @@ class FactsRead:
             return await search(query)
         check_reranker(rerank)
         candidates = await search(replace(query, count=max(query.count, CANDIDATES)))
-        return await reranked(candidates, query.question, rerank, query.count)
+        before = partial(self._turn_before, where=wanted)
+        return await reranked(candidates, query.question, rerank, query.count, before)
+
+    async def _turn_before(self, fact: Fact, where: Mapping[str, Any]) -> Fact | None:
+        """Return what was said before a fact in its session or run; learned facts are not said."""
+        is_turn = fact.source in SPEAKERS
+        if not (fact.session or fact.run) or (fact.evidence and not is_turn):
+            return None
+        if is_turn:
+            where = {"AND": [where, {"source": {"in": [*SPEAKERS]}}]}
+        own = FactsRead(self._backend, self._space, self.instructions, fact.scopes)
+        return next(iter(await own.get_all(where=where, after=fact.order, limit=1)), None)
 
     async def _folded(self, query: RecallQuery) -> Recalled:
         """Return the hits with each turn within its fact; search again if too few remain."""

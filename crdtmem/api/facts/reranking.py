@@ -22,6 +22,7 @@ import asyncio
 import inspect
 import math
 import os
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
@@ -32,6 +33,7 @@ from crdtmem.api.facts.cross_encoder import EXAMPLE, cross_encoder_logits
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.hits import Recalled, Recollection, unfolded
 from crdtmem.api.facts.trusted_answers import kept_hits
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACES, SAME
 from crdtmem.errors import InvalidValue
 
@@ -42,6 +44,9 @@ Reranker: TypeAlias = (
 )
 """A function from a question and texts to a score for each, or a cross-encoder's name or folder."""
 
+Preceding: TypeAlias = Callable[[Fact], Awaitable[Fact | None]]
+"""Reads the turn before a fact in its conversation."""
+
 CANDIDATES: Final = 30
 """The fewest hits of a search that a reranker is given."""
 
@@ -49,6 +54,11 @@ RERANK: Final = "rerank"
 RERANK_EXPLAINED: Final = {RERANK: "the reranker has moved it to a place with another score"}
 """The part that reranking adds to those of ``PARTS_EXPLAINED``."""
 
+_READS_AT_ONCE: Final = 16
+_ASKED_LETTERS: Final = 300
+"""The end of the turn before, in which its questions are looked for."""
+
+_QUESTION: Final = re.compile(r"[^.!?\n。！？]*[?？]")  # noqa: RUF001
 _HINT: Final = "return a list with one finite number for each text, higher for a better answer"
 
 
@@ -62,7 +72,9 @@ def check_reranker(rerank: object) -> None:
         )
 
 
-async def reranked(found: Recalled, question: str, rerank: Reranker, count: int) -> Recalled:
+async def reranked(
+    found: Recalled, question: str, rerank: Reranker, count: int, before: Preceding
+) -> Recalled:
     """Return the ``count`` best hits by a reranker; one with turns counts as its best text.
 
     Raises ``InvalidValue`` if the reranker fails or returns no scores, and ``UnknownName`` if a
@@ -70,8 +82,13 @@ async def reranked(found: Recalled, question: str, rerank: Reranker, count: int)
     """
     if not found.hits:
         return found
-    texts = [_text_of(hit) for hit in unfolded(found.hits)]
-    scores = iter(await _scores(rerank, question, texts))
+    single = unfolded(found.hits)
+    if callable(rerank):
+        answer = await _called(rerank, question, [*map(_text_of, single)])
+    else:
+        passages = await _passages(single, before)
+        answer = await cross_encoder_logits(os.fspath(rerank), question, passages)
+    scores = iter(_checked(answer, len(single)))
     merits = [max(islice(scores, 1 + len(hit.turns))) for hit in found.hits]
     links = _links(found)
     if not callable(rerank):
@@ -90,26 +107,37 @@ def _text_of(hit: Recollection) -> str:
     return f"{claim.author}: {claim}" if is_named else str(claim)
 
 
-async def _scores(rerank: Reranker, question: str, texts: list[str]) -> list[float]:
-    if not callable(rerank):
-        return _checked(await cross_encoder_logits(os.fspath(rerank), question, texts), len(texts))
+async def _passages(hits: Sequence[Recollection], before: Preceding) -> list[str]:
+    """Return each text after the questions of the turn before: "Oslo" answers "Where from?"."""
+    passages = []
+    for some in sliced(hits, _READS_AT_ONCE):
+        turns = await asyncio.gather(*[before(hit.fact) for hit in some])
+        for hit, turn in zip(some, turns, strict=True):
+            asked = _QUESTION.findall(str(turn or "")[-_ASKED_LETTERS:])
+            passages.append(" ".join([*map(str.strip, asked), _text_of(hit)]))
+    return passages
+
+
+async def _called(rerank: Callable[..., Any], question: str, texts: list[str]) -> Any:
+    """Return the answer of a function, which blocks no event loop; raises ``InvalidValue``."""
+    count = len(texts)
     try:
         # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
         answer: Any = (
-            rerank(question, [*texts])
+            rerank(question, texts)
             if inspect.iscoroutinefunction(rerank)
-            else await asyncio.to_thread(rerank, question, [*texts])
+            else await asyncio.to_thread(rerank, question, texts)
         )
         answer = await answer if inspect.isawaitable(answer) else answer
         if inspect.isgenerator(answer) or isinstance(answer, map):
             # It does its work only now.
-            answer = await asyncio.to_thread(list, islice(answer, len(texts) + 1))
+            answer = await asyncio.to_thread(list, islice(answer, count + 1))
     except Exception as error:
         raise InvalidValue(
             f"the reranker has failed: {error!r:.300}",
             hint="it is called as rerank(question, texts); leave it out for the search's order",
         ) from error
-    return _checked(answer, len(texts))
+    return answer
 
 
 def _checked(answer: Any, count: int) -> list[float]:

@@ -257,6 +257,29 @@ def test_cross_encoder_overrules_the_search_only_by_a_wider_margin(monkeypatch) 
     play(scene)
 
 
+def test_cross_encoder_reads_a_turn_after_the_question_that_it_answers(monkeypatch) -> None:
+    read = []
+
+    async def logits(_, question, texts):
+        read.extend(texts)
+        return [0] * len(texts)
+
+    monkeypatch.setattr(reranking, "cross_encoder_logits", logits)
+
+    async def scene(memory, facts) -> None:
+        talk = facts.of(session="may")
+        asked = await talk.add("Nice. Where is your boat?", source="turn:assistant")
+        await talk.add("Has a boat.", evidence=[f"fact:{asked.id}"])
+        await facts.of(session="june").add("Who are you?")
+        await talk.add("In Visby.", source="turn:user")
+        await facts.recall("boat", rerank="some/model")
+        assert {"Where is your boat? In Visby.", "Has a boat.", "Who are you?"} < {*read}
+        await facts.recall("Visby", where={"source": "turn:user"}, rerank="some/model")
+        assert read[-1] == "In Visby."
+
+    play(scene)
+
+
 def test_agent_memory_reranks_its_prompt_and_its_tool() -> None:
     with AgentMemory(fresh_url(), rerank=preferring("b2x")) as memory:
         chat = memory.of("ada")
