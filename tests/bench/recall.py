@@ -35,6 +35,7 @@ from crdtmem.recall.space_index import SpaceIndex
 from tests.bench.decisions import decisions
 from tests.bench.recall_engines import PEERS, Engine, Floats, Ours
 from tests.bench.report import Row, show_progress
+from tests.bench.reranking import reranking
 from tests.bench.verdicts import verdicts
 from tests.bench.yardstick import slower_here
 from tests.recall.conversations import DEPTHS, conversations, found_turns
@@ -60,11 +61,12 @@ class Plan:
 
     sentences: int = 100_000
     synthetic: int = 1_000_000
+    reranks: bool = True
 
     @classmethod
     def quick(cls) -> Plan:
         """Return a small plan that ends in seconds, to try the benchmark itself."""
-        return cls(5_000, 20_000)
+        return cls(5_000, 20_000, reranks=False)
 
 
 # ------------------------------------------------------------------ what is searched
@@ -379,6 +381,9 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     with threadpool_limits(1):
         show_progress("what is found in conversations")
         rows = retrieval()
+        if plan.reranks:
+            show_progress("the same with a reranker")
+            rows += reranking()
         show_progress("what is found in dialogues with changes")
         rows += dialogues()
         show_progress("what is found in other languages")

@@ -32,6 +32,7 @@ from typing import Any, Final, TypeAlias
 from crdtmem.api.facts.cross_encoder import EXAMPLE, cross_encoder_logits
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.hits import Recalled, Recollection, unfolded
+from crdtmem.api.facts.search_query import WEAK
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACES, SAME
@@ -54,6 +55,7 @@ RERANK: Final = "rerank"
 RERANK_EXPLAINED: Final = {RERANK: "the reranker has moved it to a place with another score"}
 """The part that reranking adds to those of ``PARTS_EXPLAINED``."""
 
+_LOWEST_SCORE: Final = 0.001
 _READS_AT_ONCE: Final = 16
 _ASKED_LETTERS: Final = 300
 """The end of the turn before, in which its questions are looked for."""
@@ -92,7 +94,9 @@ async def reranked(
     merits = [max(islice(scores, 1 + len(hit.turns))) for hit in found.hits]
     links = _links(found)
     if not callable(rerank):
-        searched = _standardised([hit.score for hit in found.hits])
+        # Logarithms, because the search multiplies a score for its speaker and its date.
+        floored = [max(hit.score - hit.parts.get(WEAK, 0), _LOWEST_SCORE) for hit in found.hits]
+        searched = _standardised([*map(math.log, floored)])
         merits = [one + other for one, other in zip(searched, _standardised(merits), strict=True)]
         # The part ``update`` has lifted a text to just before the one that it seems to update.
         for at, hit in enumerate(found.hits[:-1]):
