@@ -1,7 +1,7 @@
 """Measures what a cross-encoder adds to recall on real conversations, and what it costs.
 
-Unlike the other rows of ``recall``, it asks a memory: a reranker runs in the caller. It takes half a
-second for each question, on one thread.
+Unlike the other rows of ``recall``, it asks a memory: a reranker runs in the caller. It takes half
+a second for each question, on one thread.
 """
 
 from __future__ import annotations
