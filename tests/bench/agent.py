@@ -189,13 +189,12 @@ def _turn(folder: Path, plan: Plan) -> list[Row]:
     draw, times_ms = random.Random(1), []
     with NodeProcess(folder) as node, AgentMemory(node.url, learn=True) as memory:
         for number in range(plan.turns * 5):
-            chat, asked, answer = (
-                memory.of("u", f"{number // 10}"),
-                _words(draw, 20),
-                _words(draw, 60),
-            )
+            chat = memory.of("u", f"{number // 10}")
+            # Frameworks give each message an id.
+            asked = {"role": "user", "content": _words(draw, 20), "id": f"q{number}"}
+            answer = {"role": "assistant", "content": _words(draw, 60), "id": f"a{number}"}
             with timed() as timing:
-                chat.after(answer, chat.before(asked))
+                chat.after(answer, chat.before([asked]))
             times_ms.append(timing.wall_s * 1_000)
     later = times_ms[len(times_ms) // 2 :]
     return [
