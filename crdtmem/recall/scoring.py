@@ -60,9 +60,7 @@ PARTS: Final = (
 )  # fmt: skip
 """The parts of a score, in the order of the rows that ``parts`` returns."""
 
-LEXICAL, MANNER, UPDATE, DATE, WEAK = map(
-    PARTS.index, ("lexical", "manner", "update", "date", "weak")
-)
+LEXICAL, UPDATE, DATE, WEAK = map(PARTS.index, ("lexical", "update", "date", "weak"))
 
 _UNASKED: Final = slice(PARTS.index("recency"), PARTS.index("confidence") + 1)
 
@@ -189,18 +187,7 @@ def parts(
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0] = lexical[slots] * weights.lexical
     rows[1] = semantic[slots] * weights.semantic
-    for neighbour in _links(catalogue):
-        at: NDArray[Any] = slots
-        for weight in weights.neighbours:
-            at = neighbour[at]
-            own = lexical[at] * weights.lexical + semantic[at] * weights.semantic
-            rows[2] += own * weight // _THOUSAND
-    if weights.neighbours and catalogue.has_threads:
-        # An answer does not repeat the words of its question. The assistant's replies do.
-        at = catalogue.before[slots]
-        answers = (catalogue.marks[at] & ASKS != 0) & (catalogue.marks[slots] & REPLY == 0)
-        asked = lexical[at] * weights.lexical + semantic[at] * weights.semantic
-        rows[2] += answers * asked * _OF_QUESTION // _THOUSAND
+    rows[2] = _from_neighbours(catalogue, slots, lexical, semantic, weights)
     said = np.maximum(rows[0] + rows[1] + rows[2], 0)
     if speakers:
         named = (catalogue.speaker[slots] == np.array([*speakers])[:, None]).any(axis=0)
@@ -215,15 +202,11 @@ def parts(
         manner = manner + handed * named * weights.speaker // _THOUSAND
     rows[7] = manner * weights.manner // _THOUSAND
     if nearness is not None or wanted.when:
-        so_far = np.maximum(rows.sum(axis=0), 0)
-        gained = so_far // 2 * (wanted.when & (catalogue.marks[slots] & TIMED != 0))
-        if nearness is not None:
-            whole = so_far + gained + _OF_PERIOD * _THOUSAND
-            gained += whole * _BY_NEARNESS[nearness[slots]] // _THOUSAND
+        gained = _of_dates(catalogue, slots, rows.sum(axis=0), wanted, nearness)
         rows[DATE] = gained * weights.date // _THOUSAND
     if wanted.wishes and weights.manner:
-        is_wish = standing(catalogue, slots, catalogue.live if allowed is None else allowed)
-        rows[7] += _of_wishes(catalogue, slots, rows.sum(axis=0), is_wish, weights.manner)
+        allowed = catalogue.live if allowed is None else allowed
+        rows[7] += _of_wishes(catalogue, slots, rows.sum(axis=0), allowed, weights.manner)
     if weights.recency:
         age_us = np.maximum(now_us - catalogue.recorded_us[slots], 0)
         half_life_s = max(weights.half_life_us // ONE, 1)
@@ -232,7 +215,9 @@ def parts(
         # By whole days, so that answers stay equal for a day, in all regions.
         days = np.maximum(now_us // DAY_US - catalogue.recorded_us[slots] // DAY_US, 0)
         fades = catalogue.marks[slots] & PINNED == 0
-        lost = days * (said + rows[3] + rows[7]) // (2 * (weights.half_life_days + days))
+        lost = (
+            days * (said + rows[3] + rows[7] + rows[DATE]) // (2 * (weights.half_life_days + days))
+        )
         rows[4] -= np.where(fades, lost, 0)
     if weights.trust:
         trust = catalogue.trust[slots].astype(np.int64)
@@ -240,6 +225,48 @@ def parts(
     if weights.confidence:
         rows[6] = catalogue.confidence[slots].astype(np.int64) * weights.confidence
     return rows // _THOUSAND
+
+
+def _from_neighbours(
+    catalogue: Catalogue,
+    slots: Slots,
+    lexical: NDArray[np.int64],
+    semantic: NDArray[np.int64],
+    weights: Weights,
+) -> NDArray[np.int64]:
+    """Return what each of ``slots`` gets from the texts before and after it in its thread."""
+
+    def match(at: NDArray[Any]) -> Any:
+        return lexical[at] * weights.lexical + semantic[at] * weights.semantic
+
+    gained = np.zeros(len(slots), np.int64)
+    for neighbour in _links(catalogue):
+        at: NDArray[Any] = slots
+        for weight in weights.neighbours:
+            at = neighbour[at]
+            gained += match(at) * weight // _THOUSAND
+    if weights.neighbours and catalogue.has_threads:
+        # An answer does not repeat the words of its question. The assistant's replies do.
+        at = catalogue.before[slots]
+        answers = (catalogue.marks[at] & ASKS != 0) & (catalogue.marks[slots] & REPLY == 0)
+        gained += answers * match(at) * _OF_QUESTION // _THOUSAND
+    return gained
+
+
+def _of_dates(
+    catalogue: Catalogue,
+    slots: Slots,
+    scores: NDArray[np.int64],
+    wanted: Wanted,
+    nearness: NDArray[np.int64] | None,
+) -> NDArray[np.int64]:
+    """Return what each of ``slots`` gains by telling a time, and by lying in a named period."""
+    so_far = np.maximum(scores, 0)
+    gained: NDArray[np.int64] = so_far // 2 * (wanted.when & (catalogue.marks[slots] & TIMED != 0))
+    if nearness is not None:
+        whole = so_far + gained + _OF_PERIOD * _THOUSAND
+        gained += whole * _BY_NEARNESS[nearness[slots]] // _THOUSAND
+    return gained
 
 
 def related(
@@ -325,17 +352,24 @@ def _of_replies(
     return np.where(is_reply, np.where(lexical > others, said * is_answer, -(said // 2)), 0)
 
 
+def best_wishes(
+    catalogue: Catalogue, slots: Slots, scores: NDArray[np.int64], allowed: NDArray[np.bool_]
+) -> Slots:
+    """Return the indexes into ``slots`` of the standing wishes that apply to a request."""
+    (found,) = standing(catalogue, slots, allowed).nonzero()
+    return found[ranked(slots[found], scores[found], catalogue.dots, WISHES)]
+
+
 def _of_wishes(
     catalogue: Catalogue,
     slots: Slots,
     scores: NDArray[np.int64],
-    is_wish: NDArray[np.bool_],
+    allowed: NDArray[np.bool_],
     weight: int,
 ) -> NDArray[np.int64]:
     """Return the bonus of the best wishes, which lifts none past the best texts without it."""
     bonus = np.zeros(len(slots), np.int64)
-    (found,) = is_wish.nonzero()
-    best = found[ranked(slots[found], scores[found], catalogue.dots, WISHES)]
+    best = best_wishes(catalogue, slots, scores, allowed)
     leading = scores[ranked(slots, scores, catalogue.dots, _LEADING_TEXTS)]
     if len(best) and leading[0] > 0:
         # A wish counts for all work, so it need not be near to the question.

@@ -39,6 +39,7 @@ from crdtmem.recall.scoring import (
     WISHES,
     Weights,
     around,
+    best_wishes,
     parts,
     periods_of,
     related,
@@ -253,26 +254,36 @@ class SpaceIndex:
         if vector is not None:
             semantic[compared] = 0
         self._score_buffer = buffer
-        if sought.wishes and weights.manner:
-            (wishes,) = standing(catalogue, candidates, live).nonzero()
-            scores = rows.sum(axis=0)[wishes]
-            is_related[wishes[ranked(candidates[wishes], scores, catalogue.dots, WISHES)]] = True
         is_earlier = False
         if periods and nearness is not None:
             is_dated = nearness[candidates] != OUTSIDE
             is_earlier = not periods.has(now_us) and bool(is_dated.any())
             is_related |= is_dated & periods.is_the_topic(catalogue.names)
+        if sought.wishes and weights.manner:
+            is_related[best_wishes(catalogue, candidates, rows.sum(axis=0), live)] = True
         # "Where did I live in 2023?" asks for no update.
         if sought.latest and weights.update and not is_earlier:
-            changed = self._changed(candidates, sought)
-            found = Candidates(candidates, rows.sum(axis=0), rows[LEXICAL], changed)
-            bonuses, updated = update_bonuses(catalogue, self.texts, asked, sought, found)
+            bonuses = self._updates(candidates, rows, asked, sought, is_related)
             rows[UPDATE] = bonuses * weights.update // 1000
-            is_related |= changed
-            is_related[[later for at, later in updated.items() if is_related[at]]] = True
         if weights.lexical or weights.semantic:
             rows[WEAK] = weakness(rows, is_related)
         return self._best(candidates, rows, count, least, asked, seeds)
+
+    def _updates(
+        self,
+        candidates: Slots,
+        rows: NDArray[np.int64],
+        asked: Sequence[str],
+        sought: Wanted,
+        is_related: NDArray[np.bool_],
+    ) -> NDArray[np.int64]:
+        """Return the bonuses of updates, and flag those of related texts in ``is_related``."""
+        changed = self._changed(candidates, sought)
+        found = Candidates(candidates, rows.sum(axis=0), rows[LEXICAL], changed)
+        bonuses, updated = update_bonuses(self.catalogue, self.texts, asked, sought, found)
+        is_related |= changed
+        is_related[[later for at, later in updated.items() if is_related[at]]] = True
+        return bonuses
 
     def _best(
         self,
