@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from itertools import takewhile
 from typing import Any, Final, Literal, Self, TypeVar
 
@@ -39,7 +39,7 @@ from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.space_names import parse_space
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.errors import Closed, CrdtmemError, InvalidValue, LocalError, Unreachable
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
 
@@ -56,6 +56,8 @@ _LINE_TOKENS: Final = 25
 """The usual size of a line of a prompt; more hits than the budget has lines would be wasted."""
 _AWAITED_TASKS: Final = 1_000
 _STOP_S: Final = 5.0
+_EXIT_S: Final = 10
+"""How long a program that ends without ``close`` waits for the extractor."""
 
 TOOLS: Final = {
     "remember": ("text", "Store one lasting fact about the user, as a sentence that stands alone."),
@@ -174,21 +176,26 @@ class AgentMemory:
         return Conversation(self, {"user": user, **named})
 
     async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
-        """Wait until the last 1,000 turns that were stored here are learned; return if they are."""
+        """Wait until the turns that are stored so far are learned; return whether they are.
 
-        async def wait(memory: Any) -> bool:
-            self._start_learner(memory)
-            tasks, clock = memory.space(*self._space, LEARNING).tasks, asyncio.get_running_loop()
-            ends_s = clock.time() + timeout_ms / 1_000
-            for name in [*self._tasks]:
-                left_ms = max(1, int((ends_s - clock.time()) * 1_000))
-                # A task is missing if its user was erased, or a week after it was done.
-                if await tasks.get(name):
-                    if (await tasks.wait(name, timeout_ms=left_ms)).state != "done":
-                        return False
-            return True
+        These are the last 1,000 that were stored here, and 1,000 that wait from other programs.
+        """
+        return await self._memory.ask(partial(self._wait, timeout_ms, of_others=True))
 
-        return await self._memory.ask(wait)
+    async def _wait(self, timeout_ms: int, memory: Any, *, of_others: bool) -> bool:
+        self._start_learner(memory)
+        tasks, clock = memory.space(*self._space, LEARNING).tasks, asyncio.get_running_loop()
+        ends_s, names = clock.time() + timeout_ms / 1_000, [*self._tasks]
+        # A task that a learner gives back meanwhile is in one of the three lists.
+        for state in ("waiting", "claimed", "waiting") if of_others else ():
+            names += [task.id for task in await tasks.list(state, limit=_AWAITED_TASKS)]
+        for name in dict.fromkeys(names):
+            left_ms = max(1, int((ends_s - clock.time()) * 1_000))
+            # A task is missing if its user was erased, or a week after it was done.
+            if await tasks.get(name):
+                if (await tasks.wait(name, timeout_ms=left_ms)).state != "done":
+                    return False
+        return True
 
     wait_for_learning = sync_method(await_learning)
     """Do the same as ``await_learning``, and block."""
@@ -232,20 +239,40 @@ class AgentMemory:
                 learner.run(stop=asyncio.Event()), context=contextvars.Context()
             )
             self._learning.add_done_callback(self._note_end)
-            atexit.register(self.close)
+            _LEARNING.add(self)
+            _finish_at_exit()
 
     def _note_end(self, learning: asyncio.Task[None]) -> None:
-        atexit.unregister(self.close)
+        _LEARNING.discard(self)
         error = None if learning.cancelled() else learning.exception()
         if error is not None and not isinstance(error, Closed):
             _log.error("learning has stopped, and starts again with the next turn: %s", error)
         self._has_stopped.set()
+
+    def _finish_learning(self) -> None:
+        """Give the learner some seconds for the turns that were stored here, and stop it."""
+        if self._learning is not None and self._learning.get_loop().is_running():
+            try:
+                self._wait_at_exit()
+            except (CrdtmemError, TimeoutError) as error:
+                _log.warning("some turns are left to the next learner: %r", error)
+        self._stop_learning()
+
+    async def _await_at_exit(self) -> None:
+        waiting = partial(self._wait, _EXIT_S * 1_000, of_others=False)
+        await self._memory.ask(waiting, timeout_s=_EXIT_S + 1)
+
+    _wait_at_exit = sync_method(_await_at_exit)
 
     def close(self) -> None:
         """Stop learning, and close the memory if it was opened here. Idempotent.
 
         Turns that are not learned yet wait for the next learner.
         """
+        self._stop_learning()
+        self._memory.close()
+
+    def _stop_learning(self) -> None:
         self._is_closed = True
         if self._learning is not None and not self._learning.done():
             loop = self._learning.get_loop()
@@ -253,7 +280,6 @@ class AgentMemory:
                 loop.call_soon_threadsafe(self._learning.cancel)
             if loop.is_running() and (can_block() or asyncio.get_running_loop() is not loop):
                 self._has_stopped.wait(_STOP_S)
-        self._memory.close()
 
     def __enter__(self) -> Self:
         return self
@@ -266,6 +292,26 @@ class AgentMemory:
 
     async def __aexit__(self, *_: object) -> None:
         await asyncio.to_thread(self.close)
+
+
+_LEARNING: Final[set[AgentMemory]] = set()
+"""The memories whose learner runs."""
+os.register_at_fork(after_in_child=_LEARNING.clear)
+
+
+@cache
+def _finish_at_exit() -> None:
+    """Let learners finish when the program ends, while its stores and executors still work.
+
+    Those end before the calls of ``atexit``, in calls of which the last one registered comes first.
+    """
+
+    def finish() -> None:
+        for memory in [*_LEARNING]:
+            memory._finish_learning()
+
+    with suppress(RuntimeError):  # The program is ending already.
+        getattr(threading, "_register_atexit", atexit.register)(finish)
 
 
 class Conversation:
@@ -317,11 +363,12 @@ class Conversation:
                 _fitted(asked[-1]), count=count, fold_turns=False, rerank=self._memory._rerank
             )
         present = {part.text for one in said for _, part in parts_of(one, 0)}
-        hits = [
-            hit
-            for hit in found.hits
-            if hit.fact.source not in SPEAKERS or hit.fact.text not in present
-        ]
+        hits = []
+        for hit in found.hits:
+            if hit.fact.source not in SPEAKERS or hit.fact.text not in present:
+                hits.append(hit)
+                if hit.fact.source == ASSISTANT_TURN:
+                    present.add(str(hit.fact))  # A reply such as "Done." needs one line at most.
         context = found.context or await (await backend_of(session._backend, self._space)).joined()
         prompt = assembled(replace(found, hits=hits, context=context), self._memory._budget_tokens)
         return Memories(prompt.text and f"{_HEADING}\n{prompt.text}", prompt)

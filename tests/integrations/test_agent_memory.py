@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -135,6 +137,44 @@ def test_turn_of_a_closed_program_is_learned_by_the_next(shared):
     with AgentMemory(shared, EXTRACTOR) as second:
         tell(second, "Hello.")
     assert "The user has a cat." in texts(shared)
+
+
+def test_wait_covers_the_turns_that_an_earlier_program_has_left(shared):
+    with AgentMemory(shared, learn=True) as first:
+        first.of("alice").before("I have a cat.")
+    with AgentMemory(shared) as without_extractor:
+        assert not without_extractor.wait_for_learning(timeout_ms=20)
+    with AgentMemory(shared, EXTRACTOR) as second:
+        assert second.wait_for_learning()
+    assert "The user has a cat." in texts(shared)
+
+
+_SCRIPT = """
+import json, sys, time
+from crdtmem import AgentMemory, ModelExtractor
+
+def model(instructions, question):
+    time.sleep(0.3)
+    return json.dumps({"facts": [{"quote": "a cat", "text": "The user has a cat."}]})
+
+AgentMemory(sys.argv[1], ModelExtractor.using(model, "m")).of("alice").before("I have a cat.")
+"""
+
+
+@pytest.mark.slow
+def test_script_that_ends_without_close_learns_its_turn_and_warns_of_nothing(tmp_path):
+    url = f"sqlite:///{tmp_path}/agents.db"
+    ended = subprocess.run([sys.executable, "-c", _SCRIPT, url], capture_output=True, check=True)
+    assert not ended.stderr
+    with Shared(url) as shared:
+        assert "The user has a cat." in texts(shared)
+
+
+def test_prompt_has_a_repeated_reply_once(shared):
+    with AgentMemory(shared) as memory:
+        for number in range(3):
+            memory.of("alice", f"day {number}").after("Done.")
+        assert memory.of("alice").before("Is it done?").text.count("Done.") == 1
 
 
 def test_tools_reach_only_the_users_memories_and_forget_takes_the_turn(agent, shared):
