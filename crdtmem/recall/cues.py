@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from crdtmem.crdt.look_alikes import unified
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.languages import listed_in, table
-from crdtmem.recall.query_terms import words
+from crdtmem.recall.query_terms import question_words, word_count, words
 
 OWN: Final = 1
 """The text is about its author: at least one word in fifty is *I*, *my* or the like."""
@@ -132,7 +132,8 @@ class Wanted(NamedTuple):
     something. ``changes`` are words that would report a change of that state: for a question with
     *live*, they include *moved*. ``people`` asks for what people said, as opposed to the
     assistant's replies. ``latest`` holds unless the question asks for an earlier state or for all
-    of them, so also for work and for a question in the past ``tense``. ``when`` asks for a time.
+    of them, so also for work and for a question in the past ``tense``. ``when`` asks for a
+    time. ``length`` is the number of its meaningful words.
     """
 
     wishes: bool = False
@@ -142,6 +143,7 @@ class Wanted(NamedTuple):
     latest: bool = False
     tense: bool = False
     when: bool = False
+    length: int = 0
 
 
 ANYTHING: Final = Wanted()
@@ -169,6 +171,7 @@ def wanted(question: str) -> Wanted:
         latest=is_latest,
         tense=is_tense,
         when=asks("when"),
+        length=word_count(question_words(question)),
     )
 
 

@@ -23,8 +23,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.look_alikes import unified
+from crdtmem.recall.cues import is_past_tense
 from crdtmem.recall.languages import listed_in, table
-from crdtmem.recall.query_terms import meaningful_words, words
+from crdtmem.recall.query_terms import meaningful_words, word_count, words
 from crdtmem.recall.scripts import is_piece
 
 DAY_US: Final = 86_400_000_000
@@ -40,6 +41,8 @@ _UNITS: Final = ("day", "week", "month", "year")
 _SATURDAY: Final = 5
 _BEGIN, _END = r"(?<![a-zà-ÿ\d])", r"(?![a-zà-ÿ\d])"
 _DIGIT_OR_UNSPACED: Final = re.compile(r"[\d\u3000-\u9fff]")
+_READ: Final = " \0 "
+"""Stands for a phrase that has been read."""
 _YEAR: Final = r"(?:19|20)\d\d"
 
 Days = tuple[int, int]
@@ -47,11 +50,10 @@ Days = tuple[int, int]
 
 
 class Periods(NamedTuple):
-    """The periods that a question names, and the question without the words that name them."""
+    """The periods that a question names, and its other words of content."""
 
     days: tuple[Days, ...]
-    rest: str
-    is_today: bool
+    others: tuple[str, ...]
 
     def has(self, time_us: int) -> bool:
         """Return whether a time lies within a period."""
@@ -60,13 +62,9 @@ class Periods(NamedTuple):
     def is_the_topic(self, names: Collection[str]) -> bool:
         """Return whether the question asks for whatever happened then: "What did Ann do in May?"
 
-        It then has at most one more word besides ``names``. "Today" is never the topic, since it
-        mostly means now: "What is the weather today?"
+        It then has at most one word of content besides ``names``.
         """
-        others = [word for word in meaningful_words(self.rest) if word not in names]
-        # A word of two ideographs has three pieces.
-        size = sum([1 if is_piece(word) else 3 for word in others])
-        return size <= 3 and not self.is_today
+        return word_count([word for word in self.others if word not in names]) <= 1
 
     def nearness(self, times_us: NDArray[np.int64]) -> NDArray[np.int64]:
         """Return for each time whether it is ``WITHIN`` a period, ``NEAR`` one, or ``OUTSIDE``."""
@@ -100,7 +98,12 @@ def _named_periods(question: str, today: int) -> Periods | None:
         return None
     reader = _Reader(text, _EPOCH + timedelta(today))
     days = tuple(reader.periods())
-    return Periods(days, reader.text, days == ((today, today + 1),)) if days else None
+    if len(days) == 2 and reader.known.between.search(reader.text):
+        days = ((min(days)[0], max([end for _, end in days])),)
+    rest = meaningful_words(reader.known.happening.sub(" ", reader.text))
+    # "Today" mostly means now: "What is the weather today?"
+    is_now = days == ((today, today + 1),) and rest and not is_past_tense(question)
+    return Periods(days, (*rest,)) if days and not is_now else None
 
 
 class _Reader:
@@ -109,14 +112,14 @@ class _Reader:
     def __init__(self, text: str, today: date) -> None:
         self.text = text
         self._today = today
-        self._words = _words()
+        self.known = _words()
 
     def periods(self) -> Iterator[Days]:
         # "3 months ago" and "last year" go first, since 3月 is March and 年 follows every year.
         counted = [*self._counted()]
         times = [*self._times()][:_MOST_TIMES]
         relative = [*counted, *self._relative()]
-        years = [int(found[1]) for found in self._take(self._words.year)][:_MOST_TIMES]
+        years = [int(found[1]) for found in self._take(self.known.year)][:_MOST_TIMES]
         years += [first.year for unit, first, _ in relative if unit == "year"]
         # In "the last week of May" the week is not counted from today.
         spans = [] if times else [one for one in relative if one[0] != "year"][:_MOST_TIMES]
@@ -127,14 +130,18 @@ class _Reader:
 
     def _take(self, pattern: re.Pattern[str]) -> list[re.Match[str]]:
         found = [*pattern.finditer(self.text)]
-        self.text = pattern.sub(" ", self.text) if found else self.text
+        self.text = pattern.sub(_READ, self.text) if found else self.text
         return found
 
     def _times(self) -> Iterator[_Time]:
-        known = self._words
+        known = self.known
         for found in self._take(known.range):
             first = known.time(found["name"]).month
             yield _Time(first, (known.value(found["until"]) - first) % 12 + 1)
+        for found in self._take(known.slashed):
+            # 5/8/2023 is a day of May in the United States, and of August elsewhere.
+            one, other, year = map(int, found.groups())
+            yield from dict.fromkeys([_Time(one, 1, other, year), _Time(other, 1, one, year)])
         for pattern in known.numbered:
             for found in self._take(pattern):
                 parts = {name: known.value(one) for name, one in found.groupdict("0").items()}
@@ -153,7 +160,7 @@ class _Reader:
         return year - (today < _days_of(time, year - 1)[0][1]) if is_this else 0
 
     def _counted(self) -> Iterator[tuple[str, date, date]]:
-        known = self._words
+        known = self.known
         for pattern, reaches_today in known.counted:
             for found in self._take(pattern):
                 unit, count = _UNITS[known.units[found["unit"]]], known.value(found["number"])
@@ -165,8 +172,8 @@ class _Reader:
                 )
 
     def _relative(self) -> Iterator[tuple[str, date, date]]:
-        for found in self._take(self._words.relative):
-            unit, distance = self._words.distances[found[0]]
+        for found in self._take(self.known.relative):
+            unit, distance = self.known.distances[found[0]]
             yield self._span(unit, distance)
 
     def _span(self, unit: str, distance: int) -> tuple[str, date, date]:
@@ -217,16 +224,20 @@ class _Words:
         self.months, self._seasons = _numbered("months", 1), _numbered("seasons", 0)
         self.units, self._numbers = _numbered("units", 0), _numbered("numbers", 1)
         self.distances = _distances()
-        during, until, last, last_after, this = (
-            _either([one for each in languages for one in listed_in(each.get(kind, ""))])
-            for kind in ("during", "until", "last", "last_after", "this")
+        during, since, until, last, last_after, this = (
+            _either(_listed(kind))
+            for kind in ("during", "since", "until", "last", "last_after", "this")
         )
+        self.between = re.compile(rf"(?:{since}) +\0 +(?:{until}) +\0|\0 +(?:bis|到|至|から) +\0")
+        self.happening = re.compile(_either(_listed("happening"), whole=True))
         month = f"(?P<month>{_either(self.months)})"
         day, year = r"(?P<day>[0-3]?\d)(?:st|nd|rd|th|er)?", f"(?P<year>{_YEAR})"
         then_year = rf"(?:\.?,? (?:de |of )?{year})"
         numeral = r"\d\d?|[二三]?十[一二三四五六七八九]?|[一二三四五六七八九]"
+        self.slashed = re.compile(rf"{_BEGIN}(\d\d?)/(\d\d?)/({_YEAR}){_END}")
         self.numbered = _compiled(
             rf"{_BEGIN}{year}[-/](?P<month>\d\d?)(?:[-/](?P<day>\d\d?))?(?!\d)",
+            rf"{_BEGIN}(?<!/)(?P<month>\d\d?)/{year}{_END}",
             rf"{_BEGIN}(?P<day>\d\d?)\.(?P<month>\d\d?)\.{year}{_END}",
             rf"(?:{year} ?年 ?)?(?P<month>{numeral}) ?月(?: ?(?P<day>{numeral}) ?[日号])?",
             rf"{_BEGIN}{day}\.? (?:of |de )?{month}{then_year}?{_END}",
@@ -243,6 +254,7 @@ class _Words:
             rf"{_BEGIN}(?:(?P<last>{last})|(?P<this>{this})) {name}",
             rf"{_BEGIN}{name} (?P<last>{last_after}){_END}",
             rf"{_BEGIN}(?:{during})[ -]?{_BEGIN}{name}",
+            rf"{_BEGIN}in (?P<name>{_either(self.months)}){_END}",
             rf"{_BEGIN}{name}(?=,? (?:de |of )?{_YEAR}{_END})",
             f"(?P<name>{_either(self._seasons.keys() - spaced)})",
         )
@@ -279,6 +291,10 @@ def _key_words() -> frozenset[str]:
     """Return words of which every date has one, so that other questions need no pattern."""
     named = [*_numbered("months", 1), *_numbered("seasons", 0), *_numbered("units", 0)]
     return frozenset([*named, *[max(words(phrase), key=len) for phrase in _distances()]])
+
+
+def _listed(kind: str) -> list[str]:
+    return [one for each in table("dates").values() for one in listed_in(each.get(kind, ""))]
 
 
 def _numbered(kind: str, first: int) -> dict[str, int]:

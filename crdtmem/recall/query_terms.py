@@ -28,7 +28,7 @@ from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.scripts import VOWEL_SIGNS, in_pieces, is_piece
 
 QUESTION_WORDS: Final = 32
-"""At most so many words of a question are looked up; further ones are ignored."""
+"""At most so many words of a question are looked up; those in its middle are ignored."""
 
 QUESTION_PIECES: Final = 96
 """The same limit for pieces of writing without spaces, of which a word has several."""
@@ -98,9 +98,19 @@ def question_words(question: str) -> tuple[str, ...]:
         or [*dict.fromkeys(words(in_pieces(unified(question))))]
     )
     if question.isascii():
-        return tuple(asked[:QUESTION_WORDS])
+        return tuple(_ends(asked, QUESTION_WORDS))
     spaced = [word for word in asked if not is_piece(word)]
-    return *spaced[:QUESTION_WORDS], *[*filter(is_piece, asked)][:QUESTION_PIECES]
+    return *_ends(spaced, QUESTION_WORDS), *_ends([*filter(is_piece, asked)], QUESTION_PIECES)
+
+
+def _ends(asked: list[str], most: int) -> list[str]:
+    """Return the first and the last words: a long message has its question at one of its ends."""
+    return asked if len(asked) <= most else [*asked[: most // 2], *asked[-most // 2 :]]
+
+
+def word_count(asked: Collection[str]) -> int:
+    """Return the number of some words, where three pieces are one: so many have two ideographs."""
+    return -(-sum([1 if is_piece(word) else 3 for word in asked]) // 3)
 
 
 def meaningful_words(question: str) -> list[str]:

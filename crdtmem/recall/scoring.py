@@ -51,7 +51,7 @@ from crdtmem.recall.cues import (
     WISH,
     Wanted,
 )
-from crdtmem.recall.dates import DAY_US, Periods, named_periods
+from crdtmem.recall.dates import DAY_US
 from crdtmem.recall.documents import NONE, ONE, Catalogue, Slots, ranked
 
 PARTS: Final = (
@@ -75,9 +75,11 @@ _THOUSAND: Final = 1000
 _OF_QUESTION: Final = 300
 """What a turn gets of the question before it, in thousandths, beside the weight of a neighbour."""
 _BY_NEARNESS: Final = np.array([0, 750, 1000])
-"""How much a named period counts for a text outside it, near it and within it, in thousandths."""
-_OF_PERIOD: Final = ONE // 5
-"""What a text within a named period gains even if nothing else of it matches."""
+"""What a text gains outside a named period, near it and within it, in thousandths of its score."""
+_OF_PERIOD: Final = np.array([0, ONE // 20, ONE // 4])
+"""What such a text gains even if nothing else of it matches, if the question is short."""
+_SHORT_QUESTION: Final = 4
+"""The words of a short question. In a longer one, each word and each date count for less."""
 _RELATING_SHARE: Final = 2 * ONE // 5
 """The share of a question's words that relates a text to it, whatever its meaning."""
 _BELOW_ZERO: Final = ONE // 1000
@@ -118,16 +120,6 @@ def chosen(query: RecallQuery, half_life_days: int = 0) -> Weights:
         return DEFAULT_WEIGHTS
     named: dict[str, Any] = {**query.weights, "has_floor": query.has_floor}
     return replace(DEFAULT_WEIGHTS, half_life_days=half_life_days, **named)
-
-
-def periods_of(question: str, wanted: Wanted, now_us: int, weights: Weights) -> Periods | None:
-    """Return the periods whose texts a question prefers.
-
-    A request for work, such as "Any ideas for May?", names a time to come, unless it is in the past
-    tense.
-    """
-    is_plan = wanted.wishes and not wanted.tense
-    return named_periods(question, now_us) if weights.date and not is_plan else None
 
 
 def around(catalogue: Catalogue, slots: Slots, steps: int) -> Slots:
@@ -253,6 +245,10 @@ def _from_neighbours(
     return gained
 
 
+def _length(wanted: Wanted) -> int:
+    return max(wanted.length, _SHORT_QUESTION)
+
+
 def _of_dates(
     catalogue: Catalogue,
     slots: Slots,
@@ -264,8 +260,9 @@ def _of_dates(
     so_far = np.maximum(scores, 0)
     gained: NDArray[np.int64] = so_far // 2 * (wanted.when & (catalogue.marks[slots] & TIMED != 0))
     if nearness is not None:
-        whole = so_far + gained + _OF_PERIOD * _THOUSAND
-        gained += whole * _BY_NEARNESS[nearness[slots]] // _THOUSAND
+        near = nearness[slots]
+        gained += (so_far + gained) * _BY_NEARNESS[near] // _THOUSAND
+        gained += _OF_PERIOD[near] * _THOUSAND * _SHORT_QUESTION // _length(wanted)
     return gained
 
 
@@ -274,18 +271,20 @@ def related(
     slots: Slots,
     lexical: NDArray[np.int64],
     semantic: NDArray[np.int64],
+    wanted: Wanted,
     floor: int,
     steps: int,
 ) -> NDArray[np.bool_]:
     """Return which of ``slots`` match the question, or have a neighbour that does.
 
-    A text matches by two fifths of the question's words, by a semantic part of ``floor``, or by a
-    mix of the two; without a floor, by any word or any positive part. No weight and no bonus
-    counts, so the answer is the same for every caller.
+    A text matches by two fifths of the words of a short question, or as many of a longer one; by a
+    semantic part of ``floor``; or by a mix of the two. Without a floor, any word or any positive
+    part will do. No weight and no bonus counts, so the answer is the same for every caller.
     """
 
     def matches(at: NDArray[Any]) -> NDArray[np.bool_]:
-        by_both = lexical[at] * max(floor, 1) + np.maximum(semantic[at], 0) * _RELATING_SHARE
+        by_words = lexical[at] * _length(wanted) // _SHORT_QUESTION
+        by_both = by_words * max(floor, 1) + np.maximum(semantic[at], 0) * _RELATING_SHARE
         is_match: NDArray[np.bool_] = by_both >= max(floor * _RELATING_SHARE, 1)
         return is_match
 

@@ -24,11 +24,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.recall.cues import wanted
+from crdtmem.recall.dates import named_periods
 from crdtmem.recall.documents import NONE, SearchDocument
 from crdtmem.recall.embedders.traits import PLAIN
 from crdtmem.recall.lexical import Statistics
 from crdtmem.recall.query_terms import name_words, question_words
-from crdtmem.recall.scoring import Weights, around, periods_of
+from crdtmem.recall.scoring import Weights, around
 from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, Seeds, SpaceIndex
 from crdtmem.recall.vectors import Rows
@@ -96,7 +97,7 @@ class Shortlist:
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         scored = index.texts.scores(self._asked, live, self.statistics)
         copied: dict[int, _Kept] = {}
-        periods = periods_of(self._question, self._sought, self.now_us, self._weights)
+        periods = named_periods(self._question, self.now_us) if self._weights.date else None
         nearness = periods and periods.nearness(catalogue.since_us)
         for seeds in index.seeds(self._sought, self.vector, self._count, live, scored, nearness):
             self._merge(index, seeds, live, copied)

@@ -25,7 +25,7 @@ from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
-from crdtmem.recall.dates import OUTSIDE
+from crdtmem.recall.dates import OUTSIDE, named_periods
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
 from crdtmem.recall.embedders.traits import PLAIN, Traits
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
@@ -41,7 +41,6 @@ from crdtmem.recall.scoring import (
     around,
     best_wishes,
     parts,
-    periods_of,
     related,
     standing,
     weakness,
@@ -225,7 +224,7 @@ class SpaceIndex:
         catalogue = self.catalogue
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         asked, sought = question_words(question), wanted_by(question)
-        periods = periods_of(question, sought, now_us, weights)
+        periods = named_periods(question, now_us) if weights.date else None
         nearness = periods and periods.nearness(catalogue.since_us)
         # The buffer is all 0 between two calls. After a failure the next call makes a new one.
         buffer, self._score_buffer = self._score_buffer, _NO_SCORES
@@ -249,7 +248,7 @@ class SpaceIndex:
             nearness,
         )  # fmt: skip
         floor = traits.floor_for(question) if weights.has_floor and vector is not None else 0
-        is_related = related(catalogue, candidates, lexical, semantic, floor, steps)
+        is_related = related(catalogue, candidates, lexical, semantic, sought, floor, steps)
         lexical[holding] = 0
         if vector is not None:
             semantic[compared] = 0

@@ -34,7 +34,14 @@ NAMED = {
         "last May", "in May last year", "im Mai letzten Jahres", "en mai dernier", "去年五月",
         "the last week of May 2025", "mayo de 2025",
     ),
-    ("2023-05-01", "2023-07-31"): ("between May and July 2023", "von Mai bis Juli 2023"),
+    ("2023-05-01", "2023-07-31"): (
+        "between May and July 2023", "von Mai bis Juli 2023", "from 2023-05-01 to 2023-07-31",
+        "between May 2023 and 07/2023", "2023年5月到2023年7月",
+    ),
+    ("2021-01-01", "2023-12-31"): ("from 2021 to 2023",),
+    ("2025-10-01", "2025-10-31"): ("in Oct last year", "3个月前发生了什么"),
+    ("2023-05-25", "2023-05-25"): ("25/5/2023", "5/25/2023"),
+    ("2026-01-14", "2026-01-14"): ("What happened today?", "What did I eat today?"),
     ("2025-06-01", "2025-08-31"): ("last summer", "summer 2025", "l’été dernier", "去年の夏"),
     ("2025-12-01", "2026-02-28"): ("this winter",),
     ("2023-01-01", "2023-12-31"): ("in 2023?", "2023年に", "three years ago"),
@@ -63,6 +70,7 @@ def test_question_names_its_period_in_each_language(days, questions):
         "May I come?", "Who will march there?", "Did prices fall?", "Where is order #2023?",
         "Is version 1.2023 out?", "What do I do on Sunday?", "Was ist hier los?", "30 February",
         "What was the last day like?", "早上天气怎么样", "13月", "Il a été malade",
+        "Where is the invoice? I need it today.",
     ],
 )  # fmt: skip
 def test_words_that_only_look_like_dates_name_no_period(question):
@@ -122,6 +130,8 @@ def test_question_for_a_month_finds_its_facts_without_a_shared_word():
     async def body(memory: Memory) -> None:
         facts = await _diary(memory.space("diary"))
         for question in (
+            "Can you tell me what happened in May, please?",
+            "Show me everything between April and June 2025",
             "What did she do in May?",
             "Was hat sie im Mai gemacht?",
             "她五月做了什么",
@@ -134,6 +144,17 @@ def test_question_for_a_month_finds_its_facts_without_a_shared_word():
         plain = await facts.recall("What did she do in May?", weights={"date": 0})
         assert not any("date" in hit.parts for hit in plain)
         assert not await facts.recall("Who won the football cup in May?", min_score=0)
+
+    with_memory(fresh_url(), body)
+
+
+def test_named_day_comes_before_the_days_after_it():
+    async def body(memory: Memory) -> None:
+        facts = memory.space("diary").facts.of(user="ann")
+        for day, text in enumerate([*DIARY.values(), "Something happened at work."], 1):
+            await facts.add(text, valid_at=f"2025-05-0{day}T12:00:00Z")
+        for day, text in enumerate(DIARY.values(), 1):
+            assert str((await facts.recall(f"What was on {day} May 2025?"))[0].fact) == text
 
     with_memory(fresh_url(), body)
 

@@ -33,7 +33,7 @@ _ROUNDED_TO: Final = 2_000
 _LEAST_DIMENSIONS: Final = 64
 """Shorter vectors are not those of a trained model, and their cosines are taken as they are."""
 
-_FOREIGN_FLOOR: Final = 4
+_FOREIGN_FLOOR: Final = 6
 """An English model finds all texts of another language alike, so its floor is so much higher."""
 
 

@@ -117,3 +117,44 @@ def test_standing_wish_is_not_weak_for_a_request_that_nothing_else_matches():
         assert len(await facts.recall("Schreib mir ein Gedicht für die Feier", min_score=0)) == 1
 
     with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("repeats", [1, 4])
+def test_answer_to_the_end_of_a_long_message_is_not_weak(repeats):
+    chatter = [
+        "Good",
+        "morning,",
+        "hope",
+        "your",
+        "weekend",
+        "went",
+        "well,",
+        "mine",
+        "was",
+        "rainy",
+        "and",
+        "we",
+        "stayed",
+        "indoors",
+        "playing",
+        "cards",
+        "yesterday,",
+        "then",
+        "visited",
+        "grandma,",
+        "who",
+        "baked",
+        "a",
+        "wonderful",
+        "plum",
+        "cake",
+    ]
+    message = " ".join([word + "x" * number for number in range(repeats) for word in chatter])
+
+    async def body(memory: Memory) -> None:
+        facts = facts_of(memory)
+        await remember(facts, FACTS)
+        found = await facts.recall(f"{message}. Anyway, who approves invoices?", min_score=0)
+        assert str(found[0].fact) == FACTS[1]
+
+    with_memory(fresh_url(), body)
