@@ -50,7 +50,7 @@ from crdtmem.recall.cues import PINNED, marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
-from crdtmem.recall.scripts import as_indexed, in_pieces, is_piece
+from crdtmem.recall.scripts import as_indexed, in_pieces, is_fragment
 from crdtmem.recall.terms import TOKENIZER
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import create_private
@@ -212,7 +212,7 @@ class Texts(ABC):
             counts = [statistics.holding[word] for word in asked]
         weights = [word_weight(texts, count) for count in counts]
         for at, word in enumerate(asked):
-            if not counts[at] and len(word) > 1 and is_piece(word):
+            if not counts[at] and is_fragment(word):
                 weights[at] //= _SPANNING_PAIR
         slots, sums = self._summed(holders, weights, allowed)
         # 4 / (3 + length / average length) in integers, and at least a half.

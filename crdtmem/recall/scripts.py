@@ -54,6 +54,12 @@ def is_piece(word: str) -> bool:
     return not word.isascii() and _RUN.match(word) is not None
 
 
+def is_fragment(word: str) -> bool:
+    """Return whether a piece is mostly no word by itself, as all are but single ideographs."""
+    found = None if word.isascii() else _RUN.match(word)
+    return found is not None and not (found["ideographs"] and len(word) == 1)
+
+
 def _pieces(run: re.Match[str]) -> str:
     letters = _LETTER.findall(run[0])
     pairs = [*map(str.__add__, letters, letters[1:])]
