@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import heapq
 from abc import ABC, abstractmethod
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Final
 
@@ -70,7 +71,8 @@ class Decider(ABC):
         self._clear()
 
     def _clear(self) -> None:
-        self._changed: dict[SpaceKey, None] = {}
+        # A plain dict would pass over all deleted keys to find its first one.
+        self._changed: OrderedDict[SpaceKey, None] = OrderedDict()
         self._timers: list[tuple[int, SpaceName, str]] = []
 
     def recover(self, state: State) -> None:

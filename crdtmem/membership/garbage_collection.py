@@ -21,6 +21,7 @@ trust.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -63,7 +64,7 @@ class Collector:
         # Per key the fields to check, or ``None`` for all.
         self._queue: dict[_Candidate, dict[Field, None] | None] = {}
         # The tables whose keys are still to be queued.
-        self._tables: dict[tuple[SpaceName, int], None] = {}
+        self._tables: OrderedDict[tuple[SpaceName, int], None] = OrderedDict()
         # By main space and id of a queued fact: a vector that covers the removal of its claims.
         self._unclaimed_at: dict[tuple[SpaceName, str], VersionVector] = {}
         self.has_more = False
