@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import ast
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple
 
@@ -216,6 +216,10 @@ def normalized_date(date: str | None) -> str | None:
 # ------------------------------------------------------------------ filters
 
 
+_WRAPPED: Final = 2
+"""Within so many ``AND``, a second value of a scope is a condition that nothing meets."""
+
+
 class Scoped(NamedTuple):
     """The scopes that a filter requires, and its other conditions as a filter of facts."""
 
@@ -233,19 +237,28 @@ def scoped(filters: Mapping[str, Any]) -> Scoped:
         )
     scopes: dict[str, str] = {}
     rest: list[dict[str, Any]] = []
-    for part in (filters, *_conjuncts(filters)):
-        for name, wanted in part.items():
-            if part is filters and name == "AND":
-                continue
-            scope = SCOPE_NAMES.get(name)
-            if scope is not None and type(wanted) is str and wanted != _ANY:
-                if scopes.setdefault(scope, wanted) != wanted:
-                    raise InvalidValue(
-                        f"{name} cannot have two values at once", hint="use OR for either of them"
-                    )
-            else:
-                rest.append(_translated({name: wanted}))
+    for depth, name, wanted in _conditions(filters):
+        scope = SCOPE_NAMES.get(name)
+        is_scope = scope is not None and type(wanted) is str and wanted != _ANY
+        if scope is not None and is_scope and scopes.setdefault(scope, wanted) == wanted:
+            continue
+        if is_scope and depth < _WRAPPED:
+            raise InvalidValue(
+                f"{name} cannot have two values at once", hint="use OR for either of them"
+            )
+        rest.append(_translated({name: wanted}))
     return Scoped(scopes, {"AND": rest} if rest else {})
+
+
+def _conditions(filters: Mapping[str, Any], depth: int = 0) -> Iterator[tuple[int, str, Any]]:
+    """Yield the conditions that all have to hold, each after the number of ``AND`` around it."""
+    nested = filters.get("AND")
+    is_list = type(nested) is list and all(type(part) is dict for part in nested)
+    for name, wanted in filters.items():
+        if name != "AND" or (depth and not is_list):
+            yield depth, name, wanted
+    for part in _conjuncts(filters) if is_list or not depth else ():
+        yield from _conditions(part, depth + 1)
 
 
 def _conjuncts(filters: Mapping[str, Any]) -> list[dict[str, Any]]:

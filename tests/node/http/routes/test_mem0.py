@@ -27,6 +27,8 @@ def test_filter_is_split_into_scopes_and_conditions() -> None:
         {"user": "ada", "run": "r"},
         {"AND": [{"metadata.topic": "tea"}]},
     )
+    nested = {"AND": [{"AND": [{"AND": [{"user_id": "ada"}, {"user_id": "bob"}]}]}]}
+    assert scoped(nested) == ({"user": "ada"}, {"AND": [{"user": "bob"}]})
     either = {"OR": [{"user_id": "ada"}, {"agent_id": "guide"}]}
     assert scoped(either) == ({}, {"AND": [{"OR": [{"user": "ada"}, {"agent": "guide"}]}]})
 
