@@ -214,6 +214,7 @@ class Node:
             log_bytes=settings.checkpoints.log_bytes,
             sync_log_bytes=settings.sync_log.budget_bytes,
             retention_us=settings.history.retention_days * 24 * 3_600 * 1_000_000,
+            is_deadline="retention_days" in settings.history.model_fields_set,
         )
         runtime.archive = archive
         runtime.linger_us = int(settings.group_commit.linger_ms * 1_000)

@@ -686,7 +686,7 @@ class HistorySettings(Section):
 
     retention_days: Annotated[int, Field(ge=0)] = 30
     """Days of history kept for reads as of a past context, replay and cursors; 0 keeps all. Reads
-    of an older past fail with HistoryGap."""
+    of an older past fail with HistoryGap. If it is set, it holds in a small store too."""
 
 
 class ClockSettings(Section):

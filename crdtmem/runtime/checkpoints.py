@@ -6,9 +6,9 @@ exact, because joining a delta twice changes nothing. The records written during
 the chunks, as ``[1, "log", [[kind, data], …]]``, so that a checkpoint needs no log below its
 position.
 
-Only complete checkpoints are used. The sync log is cut only below a complete checkpoint and beyond
-its budget, the history only beyond its retention. The new beginning of the history is durable
-before anything is deleted. History that a space's policy does not keep expires after a
+Only complete checkpoints are used. The sync log is cut only below a complete checkpoint, and beyond
+its budget or a deadline; the history only beyond its retention. The new beginning of the history is
+durable before anything is deleted. History that a space's policy does not keep expires after a
 checkpoint, and about once a day without any: see ``history_expiry``.
 
 The checkpointer also schedules the other background work on the store, since most of it needs new
@@ -87,7 +87,10 @@ _LEAST_REST_US: Final = 1_000_000
 _BUSY_PAUSE_US: Final = 20_000
 _LOOK_EVERY_US: Final = 3_600 * 1_000_000
 _HISTORY_POINTS: Final = 1_000
-"""Most stored points for cutting the history; beyond it, the oldest history is kept longer."""
+"""Most stored points for cutting the history; beyond it, the closest ones are thinned out."""
+
+_POINTS_PER_RETENTION: Final = 30
+"""Under a deadline, a store with new writes gets at least so many points within the retention."""
 
 
 class Checkpointer:
@@ -100,10 +103,14 @@ class Checkpointer:
         log_bytes: int = LOG_BYTES,
         sync_log_bytes: int = SYNC_LOG_BYTES,
         retention_us: int = RETENTION_US,
+        is_deadline: bool = False,
     ) -> None:
+        """With ``is_deadline``, history ends at its retention in a small or idle store too."""
         self._executor = executor
         self._sync_log_bytes = sync_log_bytes
         self._retention_us = retention_us
+        self._is_deadline = is_deadline and retention_us > 0
+        self._deadline_timer: Timer | None = None
         self.due = CheckpointDue(executor.engine, log_bytes)
         self._running = self._is_redacting = False
         self._expiry = HistoryExpiry(executor, self._renew, self._cut_through, read_beginning)
@@ -137,6 +144,8 @@ class Checkpointer:
         self._start_if_due()
         if self._expiry_timer is None and self._expiry.is_wanted:
             self._expiry_timer = self._executor.after(_FIRST_LOOK_US, self._start_expiry)
+        if self._deadline_timer is None and self._is_deadline:
+            self._deadline_timer = self._executor.after(_FIRST_LOOK_US, self._start_deadline)
         if self._scrub_timer is None and self._has_erasure_work:
             self._scrub_timer = self._executor.after(self._scrub.delay_us, self._start_scrub)
 
@@ -169,7 +178,12 @@ class Checkpointer:
     def close(self) -> None:
         """Cancel the timers of checkpoints, history expiry, erasure and retention."""
         self._retention.close()
-        for timer in (self._expiry_timer, self._scrub_timer, self._rest_timer):
+        for timer in (
+            self._expiry_timer,
+            self._scrub_timer,
+            self._rest_timer,
+            self._deadline_timer,
+        ):
             if timer is not None:
                 timer.cancel()
 
@@ -180,6 +194,27 @@ class Checkpointer:
             return
         self._expiry_timer = executor.after(_LOOK_EVERY_US, self._start_expiry)
         self._redact_unless_busy()
+
+    def _start_deadline(self) -> None:
+        """Look every hour whether the deadline of the history needs a checkpoint."""
+        executor, self._deadline_timer = self._executor, None
+        if executor.closed or executor.defect is not None:
+            return
+        self._deadline_timer = executor.after(_LOOK_EVERY_US, self._start_deadline)
+        if executor.broken is None:
+            executor.start(self.meet_deadline(), partial(self._ended, "a checkpoint"))
+
+    def meet_deadline(self) -> Procedure[None]:
+        """Write a checkpoint if history is due to be cut, or new writes need a point for that."""
+        executor = self._executor
+        points = yield InStore(partial(_points, executor.store))
+        now_us, flat = executor.now_us(), tuple(executor.engine.replica.state.vector.flat())
+        if points:
+            is_old = points[0][0] <= now_us - self._retention_us
+            is_behind = points[-1][0] <= now_us - self._retention_us // _POINTS_PER_RETENTION
+            if not (is_old or (is_behind and points[-1][1] != flat)):
+                return
+        yield from self.checkpoint_when_free()
 
     def _start_scrub(self) -> None:
         """Start an erasure pass if one is due, and schedule the next check."""
@@ -351,8 +386,7 @@ class Checkpointer:
         """Cut the history beyond the retention, at the last old enough point of a checkpoint."""
         executor = self._executor
         store, at_us, replica = executor.store, executor.now_us(), executor.engine.replica
-        known = (yield InStore(store.metadata)).get(_HISTORY)
-        points = [] if known is None else list(unpack(known))
+        points = yield InStore(partial(_points, store))
         points.append((at_us, tuple(replica.state.vector.flat()), replica.latest_order))
         old = [point for point in points if point[0] <= at_us - self._retention_us]
         if not self._retention_us:
@@ -366,7 +400,12 @@ class Checkpointer:
             executor.history_begins = yield InStore(partial(_note_cut, store, _HISTORY, point))
             for origin, last in point.vector.items():
                 yield InStore(partial(store.cut_history, origin, last + 1))
-        kept = points[len(old) :][-_HISTORY_POINTS:]
+            if self._is_deadline:
+                # A record stays as long as either log has it.
+                yield from self._cut_through(point)
+        kept = points[len(old) :]
+        if len(kept) > _HISTORY_POINTS:
+            del kept[min(range(1, len(kept) - 1), key=lambda at: kept[at + 1][0] - kept[at - 1][0])]
         yield InStore(partial(_note_points, store, pack(kept)))
 
 
@@ -406,6 +445,12 @@ def _begun(store: Store) -> tuple[int, int]:
 def _note_begun(store: Store, ordinal: int) -> None:
     store.put_metadata({_BEGUN: pack((_begun(store)[1], ordinal))})
     store.sync()
+
+
+def _points(store: Store) -> list[Any]:
+    """Return time, flat vector and order of the points at which the history can be cut."""
+    known = store.metadata().get(_HISTORY)
+    return [] if known is None else list(unpack(known))
 
 
 def _note_points(store: Store, points: bytes) -> None:

@@ -6,7 +6,11 @@ import asyncio
 from itertools import pairwise, repeat
 from pathlib import Path
 
+import pytest
+
+from crdtmem.errors import HistoryGap
 from crdtmem.memory import Memory
+from crdtmem.runtime import checkpoints
 from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
 from crdtmem.runtime.checkpoints import Checkpointer
 
@@ -59,6 +63,48 @@ def test_retention_of_zero_keeps_all_history(tmp_path: Path) -> None:
             for_ever = Checkpointer(memory.runtime, sync_log_bytes=1, retention_us=0)
             await _rounds(memory, for_ever, 4)
             assert memory.runtime.store.history_floors()[memory.replica_id] == 1
+
+    asyncio.run(story())
+
+
+_HOUR_US = 3_600 * 1_000_000
+
+
+@pytest.mark.parametrize("is_deadline", [False, True])
+def test_history_of_a_small_idle_store_ends_only_at_a_deadline(tmp_path, monkeypatch, is_deadline):
+    async def story() -> None:
+        async with await Memory.open(f"sqlite:///{tmp_path}/a.db", region="eu") as memory:
+            runtime, city = memory.runtime, memory.space("team").register("city")
+            keeper = Checkpointer(runtime, retention_us=30 * _HOUR_US, is_deadline=is_deadline)
+            first, began_us = (await city.set("Rome")).context, runtime.now_us()
+            await city.set("Oslo")
+            for hour in range(33):
+                monkeypatch.setattr(runtime, "now_us", lambda at=hour: began_us + at * _HOUR_US)
+                await runtime.perform(keeper.meet_deadline())
+                if hour < 30 or not is_deadline:
+                    assert (await city.read(as_of=first)).value == "Rome"
+            assert keeper.written == 2
+            if is_deadline:
+                with pytest.raises(HistoryGap):
+                    await city.read(as_of=first)
+            assert await city.get() == "Oslo"
+
+    asyncio.run(story())
+
+
+def test_history_ends_although_checkpoints_outnumber_the_stored_points(tmp_path, monkeypatch):
+    monkeypatch.setattr(checkpoints, "_HISTORY_POINTS", 6)
+
+    async def story() -> None:
+        async with await Memory.open(f"sqlite:///{tmp_path}/a.db", region="eu") as memory:
+            runtime, began_us = memory.runtime, memory.runtime.now_us()
+            keeper = Checkpointer(runtime, sync_log_bytes=1, retention_us=20 * _HOUR_US)
+            for hour in range(50):
+                monkeypatch.setattr(runtime, "now_us", lambda at=hour: began_us + at * _HOUR_US)
+                await memory.space("team").put("hour", hour)
+                await runtime.perform(keeper.checkpoint())
+            kept = memory.engine.state.vector[memory.replica_id]
+            assert 20 <= kept - runtime.store.history_floors()[memory.replica_id] + 1 <= 30
 
     asyncio.run(story())
 
