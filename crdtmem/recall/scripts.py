@@ -32,8 +32,10 @@ _RUN: Final = re.compile(
 _LETTER: Final = re.compile(r"\w\W*")
 """A letter with the vowel signs and tone marks that are written above and below it."""
 
-_OPTIONAL_VOWELS: Final = re.compile("[\u0591-\u05bd\u05bf\u05c1\u05c2\u05c7\u0640\u064b-\u0652]")
-"""The marks of Hebrew and Arabic that most writers leave out."""
+_IGNORED_MARKS: Final = re.compile(
+    r"[\u0591-\u05bd\u05bf\u05c1\u05c2\u05c7\u0640\u064b-\u0652]|(?<![^\W_])[\u0300-\u036f]+"
+)
+"""The marks of Hebrew and Arabic that most writers leave out, and accents without a letter."""
 
 VOWEL_SIGNS: Final = f"\u0900-\u0963\u0970-\u0df3{_SOUTHEAST_ASIAN}"
 """The ranges of scripts whose words contain marks, which ``\\w`` does not match."""
@@ -41,7 +43,7 @@ VOWEL_SIGNS: Final = f"\u0900-\u0963\u0970-\u0df3{_SOUTHEAST_ASIAN}"
 
 def in_pieces(text: str) -> str:
     """Return a text with its runs of such scripts as pieces, with spaces between them."""
-    return text if text.isascii() else _RUN.sub(_pieces, _OPTIONAL_VOWELS.sub("", text))
+    return text if text.isascii() else _RUN.sub(_pieces, _IGNORED_MARKS.sub("", text))
 
 
 def as_indexed(text: str) -> str:

@@ -51,7 +51,8 @@ class _Tokenizer:
                 database.executemany(
                     "INSERT INTO texts(rowid, text) VALUES(?, ?)", enumerate(texts)
                 )
-                asked = "SELECT doc, CAST(term AS BLOB) FROM terms ORDER BY offset"
+                # An accent without a letter is a token without a term.
+                asked = "SELECT doc, CAST(term AS BLOB) FROM terms WHERE term > '' ORDER BY offset"
                 for number, term in database.execute(asked).fetchall():
                     found[number].append(term)
             finally:
