@@ -30,13 +30,14 @@ def test_rules_find_more_in_dialogues_of_every_language_and_lose_no_plain_fact()
         kinds = measured(some, embedder, weights)
         return {kind: sum(shares) / len(shares) for kind, shares in kinds.items()}
 
-    for some, first in (
-        ([each for each in every if each.name in TUNED], 0.43),
-        ([each for each in every if each.name not in TUNED and each.language == "en"], 0.44),
-        ([each for each in every if each.language != "en"], 0.2),
+    for some, first, gain in (
+        ([each for each in every if each.name in TUNED], 0.43, 0.05),
+        ([each for each in every if each.name not in TUNED and each.language == "en"], 0.44, 0.05),
+        # One of these 25 questions is 0.04, and words alone answer nine.
+        ([each for each in every if each.language != "en"], 0.4, 0.03),
     ):
         now, before = found(some, DEFAULT_WEIGHTS), found(some, PLAIN)
-        assert now["newer first"] >= max(first, before["newer first"] + 0.05)
+        assert now["newer first"] >= max(first, before["newer first"] + gain)
         for kind in ("current", "contradiction", "wish", "fact", "past"):
             assert now[kind] >= before[kind], kind
 

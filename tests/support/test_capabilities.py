@@ -43,7 +43,7 @@ def run_planted_in_ci(folder: Path) -> str:
     result = subprocess.run(
         [
             *(sys.executable, "-m", "pytest", "-q", "--continue-on-collection-errors"),
-            *("-p", "tests.conftest", "-p", "no:cacheprovider"),
+            *("-p", "tests.conftest", "-p", "pytest_timeout", "-p", "no:cacheprovider"),
         ],
         cwd=folder,
         # Plugins of the environment take most of the time, and have no part in this.

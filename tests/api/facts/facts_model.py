@@ -176,8 +176,12 @@ class Model:
         if known:
             own = [word for word in known if word.speaker.name == speaker.name]
             said = max(own or known, key=_trust_then_time)
-            claim = {**_as_said_by(speaker, said), **claim}
+            given, claim = claim, {**_as_said_by(speaker, said), **claim}
         same = [word for word in held if statement(word.value) == statement(claim)]
+        if known and said.speaker.trust < speaker.trust:
+            # A speaker does not vouch for the source or the end that a less trusted one has named.
+            unsaid = {"source", "invalid_at_us"} - given.keys()
+            claim = {name: value for name, value in claim.items() if name not in unsaid}
         action = "noop" if known else "update"
         claim = {**claim, "created_at_us": shown.value["created_at_us"]}
         if say.repeats(claim, same or held, expires_at_us, labels):

@@ -127,7 +127,12 @@ def _without_floor(answer: Any, found: Any) -> Any:
     if not any("weak" in hit.parts for hit in found.hits):
         return _known(answer, _positive(found))
     given = {hit["fact"]["id"] for hit in answer["hits"]}
-    matching = {hit.fact.id for hit in found.hits if hit.score > hit.parts.get("weak", 0)}
+    matching = {
+        hit.fact.id
+        for hit in found.hits
+        if min(hit.parts.get("lexical", 0), hit.parts.get("semantic", 0)) > 0
+        and hit.parts.get("neighbours", 0) >= 0
+    }
     # Weights of trust order weak hits among the others, so a full answer may have other ones.
     assert matching <= given or len(given) == len(found.hits), (answer, found)
     return answer
