@@ -104,6 +104,8 @@ class ErasedSubjects:
         """The ids of the erasures whose events were removed from the archive of streams."""
         self.late_arrivals = 0
         """Counts erased data that arrived after its erasure: the store must be scrubbed again."""
+        self.late_removals = 0
+        """Counts those ``late_arrivals`` that are ordinary removals, and change no read."""
         self.scrubbed_arrivals = 0
         """The value of ``late_arrivals`` when the last complete scrub of the store began."""
         self.has_authors = False
@@ -511,7 +513,9 @@ class ErasedSubjects:
             if segment.values is None:
                 # A removal stores the key and field that it empties, which may be personal data.
                 erases = is_by_erasure(segment.stamp, is_removal=True)
-                self.late_arrivals += erases or self.has_unreported(segment.stamp.replica)
+                is_late = not erases and self.has_unreported(segment.stamp.replica)
+                self.late_arrivals += erases or is_late
+                self.late_removals += is_late
             elif has_places or SUBJECTS in segment.stamp.metadata:
                 steps += self._removals(segment, state, by_place=has_places)
         self.late_arrivals += len(steps)

@@ -132,7 +132,9 @@ class Visit:
             return [(one["id"], [row["erased_us"] for row in one["members"]]) for one in listed]
         memory = self.exchange.face.node.memory
         erased, swept = memory.engine.replica.erased, len(memory.engine.eraser.swept)
-        return erased.digest, erased.late_arrivals, swept, erased.has_unreported(memory.replica_id)
+        # A member that lags behind an erasure sends removals all the time, and no read would end.
+        late = erased.late_arrivals - erased.late_removals
+        return erased.digest, late, swept, erased.has_unreported(memory.replica_id)
 
     async def slow_read(
         self, request: Hashable, work: Callable[[], Coroutine[Any, Any, T]]
