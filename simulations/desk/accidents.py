@@ -62,10 +62,13 @@ class Scene:
 
 
 async def kill(scene: Scene) -> None:
-    """Kill a node, and start it again on its store."""
-    await scene.regions.end(scene.region, signal.SIGKILL)
-    await asyncio.sleep(scene.down_s)
-    await scene.regions.start_node(scene.region)
+    """Kill a node twice, and start it again on its store: first with another embedding model."""
+    for model in ("hashed", "static"):
+        await asyncio.sleep(scene.down_s / 4)
+        await scene.regions.end(scene.region, signal.SIGKILL)
+        await asyncio.sleep(scene.down_s / 4)
+        scene.regions.models[scene.region] = model
+        await scene.regions.start_node(scene.region)
 
 
 async def suspend(scene: Scene) -> None:

@@ -55,6 +55,8 @@ class Regions(Cluster):
         """The file of shards, and the number of this one."""
         self.judge: dict[str, Any] = {} if beside is None else beside.judge
         """The section ``judge`` of the settings."""
+        self.models = dict.fromkeys(REGIONS, "static")
+        """The embedding model with which each node starts."""
         self.region_of: dict[str, str] = {} if beside is None else beside.region_of
         """The region of each replica id that a node has had."""
         self.has_kafka: bool = beside is not None and beside.has_kafka
@@ -132,6 +134,7 @@ class Regions(Cluster):
         return given | {
             "http": http,
             "judge": self.judge,
+            "recall": {"model": self.models[region]},
             "learn": self.judge and {**self.judge, "spaces": CHATS},
             "probes": {"listen": "127.0.0.1:0"},
             "memory": {"unpacked_bytes": ALLOWANCE_BYTES},

@@ -115,7 +115,7 @@ class Cluster:
             return f"sqlite:///{self.store(region)}"
         return f"{self._server.url}&schema={self.schemas[region]}"
 
-    def start(self, region: str) -> None:
+    def start(self, region: str, **changed: Any) -> None:
         """Start a node, at its former address, and wait until all have the same writes."""
         others = [node.peers.address for node in self.nodes.values()]
         ring = self.store(region).with_name("store.db.keys")
@@ -135,6 +135,7 @@ class Cluster:
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,
             **self._of_shard(self.shard, region),
+            **changed,
             **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )
         node = self.run(lambda: start(settings))

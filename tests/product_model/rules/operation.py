@@ -6,17 +6,21 @@ import json
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 from crdtmem import NotCaughtUp, SyncMemory, attach_sync
+from crdtmem.api.recall_notes import ranking_notes
 from tests.product_model.answers import as_json, outline
 from tests.product_model.calls import IT, MEMORY, items, within
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.doors.command import Command, run_command
 from tests.product_model.doors.mcp import STREAM
+from tests.product_model.doors.python import Socket
 from tests.product_model.model import Write
 from tests.product_model.product import Key
 from tests.product_model.rules.across import check_disks, check_everything
 from tests.product_model.rules.console import open_page
+from tests.product_model.rules.facts import add_fact, ask, facts_of
 from tests.product_model.step import AUTHORS, SHOP, Step, costly_rule, rule
 from tests.support.waiting import wait_until
 
@@ -93,7 +97,7 @@ def inspect_node(step: Step) -> None:
 # ------------------------------------------------------------------ nodes
 
 
-def _start(step: Step, region: str) -> None:
+def _start(step: Step, region: str, **changed: Any) -> None:
     """Start a node, and wait until it has fetched the events that a snapshot does not bring."""
 
     def has_all_streams() -> bool:
@@ -104,7 +108,7 @@ def _start(step: Step, region: str) -> None:
             return False
         return True
 
-    step.cluster.start(region)
+    step.cluster.start(region, **changed)
     wait_until(has_all_streams, "end of the fetching of older events")
     for space in step.model.streams:
         read = MEMORY.space(*space).stream(STREAM).read()
@@ -142,6 +146,34 @@ def bring_back(step: Step) -> None:
     step.model.write(visits, Write(100, "nomad", "", 0), beside=True)
     check_disks(step)
     check_everything(step)
+
+
+@costly_rule
+def change_model(step: Step) -> None:
+    """Restart a node with another embedding model, and then with that of the other nodes.
+
+    Meanwhile the status names the difference, and a shared word still finds its fact. Afterwards
+    all nodes rank alike again, also the facts that were written meanwhile.
+    """
+    bring_back(step)
+    step.key, question = None, "Where is the kayak?"
+
+    def restart(model: str, notes: int) -> None:
+        step.product.close_doors()
+        step.cluster.stop(step.region)
+        _start(step, step.region, recall__model=model)
+        members = MEMORY.call("members", ())
+        door = step.product.door(Socket, step.region)
+        wait_until(lambda: len(ranking_notes(door.perform(members))) == notes, "note on models")
+
+    add_fact(step, "The paddles hang in the shed.")
+    ask(step, question)
+    restart("hashed", notes=1)
+    name = add_fact(step, "The kayak lies at the jetty.")
+    hits = step.read(facts_of(step).recall(question, count=100)).hits
+    assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
+    restart("static", notes=0)
+    ask(step, question)
 
 
 @rule
