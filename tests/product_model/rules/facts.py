@@ -74,7 +74,7 @@ def tell_a_change(step: Step) -> None:
     change = step.one_of(*changes_of(step.user))
     add_fact(step, change.before)
     add_fact(step, change.after)
-    ask(step, change.question)
+    ask_everywhere(step, change.question)
 
 
 @rule
@@ -84,7 +84,7 @@ def tell_an_addition(step: Step) -> None:
     pair = add_fact(step, told.before), add_fact(step, told.after)
     hits = step.read(facts_of(step).recall(told.question)).hits
     assert pair not in [(hit.instead_of, hit.fact.id) for hit in hits]
-    ask(step, told.question)
+    ask_everywhere(step, told.question)
 
 
 @rule
@@ -98,7 +98,7 @@ def ask_in_another_script(step: Step) -> None:
     name = add_fact(step, statement)
     hits = step.read(facts_of(step).recall(question, count=100)).hits
     assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
-    ask(step, question)
+    ask_everywhere(step, question)
 
 
 @rule
@@ -108,7 +108,7 @@ def ask_by_date(step: Step) -> None:
     question = step.one_of("What happened in May 2019?", "Was war im Mai 2019?", "2019年5月")
     hits = step.read(facts_of(step).recall(question, count=100)).hits
     assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
-    ask(step, question)
+    ask_everywhere(step, question)
 
 
 @rule
@@ -178,7 +178,7 @@ def disagree(step: Step) -> None:
     feed = within(facts.disagreements(after=before), items(IT, 1))
     ((opened,),) = step.read(feed)
     step.expect((opened.kind, opened.id), ("opened", fact_id))
-    ask(step, "Where does the user live?")
+    ask_everywhere(step, "Where does the user live?")
     if step.one_of(True, False):
         (claim,) = [claim for claim in fact.claims if claim.object == other]
         step.write(facts_of(step, trust=1).resolve(fact_id, dot=claim.dot))
@@ -221,10 +221,10 @@ def list_facts(step: Step) -> None:
 
 @rule
 def ask(step: Step) -> None:
-    ask(step, step.one_of(*changes_of(step.user)).question)
+    ask_everywhere(step, step.one_of(*changes_of(step.user)).question)
 
 
-def ask(step: Step, question: str) -> None:
+def ask_everywhere(step: Step, question: str) -> None:
     """Recall at every node, and assemble a prompt with the last events."""
     facts, held = facts_of(step), _held(step)
     asked = step.one_of({}, {}, {"count": 3}, {"weights": {"trust": 500, "confidence": 500}})

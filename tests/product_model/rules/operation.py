@@ -20,7 +20,7 @@ from tests.product_model.model import Write
 from tests.product_model.product import Key
 from tests.product_model.rules.across import check_disks, check_everything
 from tests.product_model.rules.console import open_page
-from tests.product_model.rules.facts import add_fact, ask, facts_of
+from tests.product_model.rules.facts import add_fact, ask_everywhere, facts_of
 from tests.product_model.step import AUTHORS, SHOP, Step, costly_rule, rule
 from tests.support.waiting import wait_until
 
@@ -167,13 +167,13 @@ def change_model(step: Step) -> None:
         wait_until(lambda: len(ranking_notes(door.perform(members))) == notes, "note on models")
 
     add_fact(step, "The paddles hang in the shed.")
-    ask(step, question)
+    ask_everywhere(step, question)
     restart("hashed", notes=1)
     name = add_fact(step, "The kayak lies at the jetty.")
     hits = step.read(facts_of(step).recall(question, count=100)).hits
     assert [hit.weak for hit in hits if hit.fact.id == name] == [False], hits
     restart("static", notes=0)
-    ask(step, question)
+    ask_everywhere(step, question)
 
 
 @rule
