@@ -4,6 +4,7 @@ Scores depend on statistics of all texts that are searched, so there are two pas
 up the statistics, the second collects the best documents in a ``Shortlist``. The answer is that of
 one space with all the facts. A question costs time for every fact, but memory only for one space:
 an index that is opened for it is only *visited*, and displaces no other (see ``open_indexes``).
+If its filter names users, only their spaces and the main space are searched, in both passes.
 
 The passes are no snapshot. A fact that is written meanwhile may or may not count. The main space is
 read first, and the users' spaces are listed after it, so a fact that moves meanwhile is not missed.
@@ -11,7 +12,7 @@ read first, and the users' spaces are listed after it, so a fact that moves mean
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from crdtmem.crdt.batch import SpaceName
@@ -54,7 +55,7 @@ async def shortlisted(
     from crdtmem.recall.shortlist import Shortlist
 
     shortlist = Shortlist(query.question, count, weights, embedder.dimensions)
-    for space in _in_order(indexer, main_space, query.scopes):
+    for space in _in_order(indexer, main_space, query):
         await spaces.count(space, shortlist)
     if not shortlist.statistics.texts:
         return shortlist, ""
@@ -62,16 +63,17 @@ async def shortlisted(
     shortlist.vector, shortlist.traits, has_failed = await indexer.on_thread(
         question_vector, embedder, query.question, shortlist.names, indexer.health
     )
-    for space in _in_order(indexer, main_space, query.scopes):
+    for space in _in_order(indexer, main_space, query):
         await spaces.offer(space, shortlist)
     return shortlist, degradation(has_failed, shortlist.lacks_vectors)
 
 
 def _in_order(
-    indexer: RecallIndexer, main_space: SpaceName, scopes: Mapping[str, str] | None
+    indexer: RecallIndexer, main_space: SpaceName, query: RecallQuery
 ) -> Iterator[SpaceName]:
     yield main_space
-    yield from indexer.runtime.engine.replica.facts.users.spaces_for(main_space, scopes)[1:]
+    users = indexer.runtime.engine.replica.facts.users
+    yield from users.spaces_for(main_space, query.scopes, query.where)[1:]
 
 
 class PresentSpaces:

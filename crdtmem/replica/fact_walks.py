@@ -47,6 +47,25 @@ def tables_of(
             yield None
 
 
+def tables_of_users(
+    replica: ReadSide, main_space: SpaceName, where: Any, first: SpaceName = ()
+) -> Iterator[Table | None]:
+    """Yield those of ``tables_of`` that list the facts of the users which a filter names."""
+    tables, users = replica.state.tables, replica.facts.users
+    last = first if is_user_space(first) and main_space_of(first) == main_space else ()
+    for is_main in (False,) if last else (True, False):
+        yield from users.catch_up(main_space)
+        # Listed after the main space was read, so that a fact which moves is not missed.
+        names = [main_space] if is_main else users.spaces_for(main_space, None, where)[1:]
+        names = names if is_main else users.with_other_holders(main_space, names)
+        for number, name in enumerate(sorted([name for name in names if name >= last]), 1):
+            yield from users.catch_up(main_space)
+            if (table := tables.get((name, FACT))) is not None and table.size:
+                yield table
+            if number % TABLES_PER_SLICE == 0:
+                yield None
+
+
 def _has_user_label(space: SpaceName, main_space: SpaceName) -> bool:
     return space[: len(main_space)] == main_space and space[len(main_space)] == USER_LABEL
 

@@ -11,13 +11,17 @@ names that a filter may use, and look their values up. Texts compare in form NFC
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.spelling import composed
 from crdtmem.errors import InvalidValue, LimitExceeded
 
 T = TypeVar("T")
+
+Choices = frozenset[tuple[str, str | None]]
+"""Names, each with a text in form NFC; ``None`` stands for any value that is no text."""
 
 _MOST: Final = 200
 _DEEPEST: Final = 8
@@ -141,6 +145,51 @@ class FilterCompiler(Generic[T]):
         if operator in ("in", "nin") and type(operand) not in _LISTS:
             raise InvalidValue(f"{asked!r} takes a list", hint=f'write {{"{asked}": […]}}')
         return self._compare(name, operator, operand)
+
+
+def required_choices(
+    where: Any, names: Collection[str], cost: Callable[[Choices], float] = len
+) -> Choices | None:
+    """Return values of ``names`` of which each match of a filter has one, if there are such.
+
+    For ``{"OR": [{"user": "a"}, {"user": {"in": ["b"]}}]}`` these are the users a and b, so a
+    reader may skip all others. Of conditions that all must hold, that of least ``cost`` counts.
+    """
+    return min(_choices(where, names, cost, 0), key=cost, default=None)
+
+
+def _choices(
+    where: Any, names: Collection[str], cost: Callable[[Choices], float], depth: int
+) -> Iterator[Choices]:
+    """Yield the choices of each condition that has to hold; a malformed one has none."""
+    if not isinstance(where, Mapping) or depth > _DEEPEST:
+        return
+    for name, wanted in where.items():
+        if name in ("AND", "OR") and type(wanted) in _LISTS:
+            parts = [list(_choices(one, names, cost, depth + 1)) for one in wanted]
+            if name == "AND":
+                yield from [choices for part in parts for choices in part]
+            elif all(parts):
+                yield frozenset().union(*[min(part, key=cost) for part in parts])
+        elif name in names:
+            for asked, operand in wanted.items() if type(wanted) is dict else [("eq", wanted)]:
+                if asked in ("eq", "$eq"):
+                    yield frozenset([(name, _text(operand))])
+                elif asked in ("in", "$in") and type(operand) in _LISTS:
+                    yield frozenset([(name, _text(item)) for item in operand])
+
+
+def _text(operand: Any) -> str | None:
+    return composed(operand) if type(operand) is str else None
+
+
+def named_users(where: Any) -> list[str | None] | None:
+    """Return the users to whose facts a filter is limited; ``None`` if it is not limited so.
+
+    An item ``None`` stands for the facts without a user.
+    """
+    choices = required_choices(where, ("user",)) if where else None
+    return None if choices is None else sorted([user for _, user in choices], key=repr)
 
 
 def _both(tests: list[Callable[[T], bool]]) -> Callable[[T], bool]:

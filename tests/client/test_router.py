@@ -124,6 +124,7 @@ async def _answers(memory: Any) -> dict[str, Any]:
     queries: list[dict[str, Any]] = [
         {}, {"newest": True}, {"near": [1.0, 0.2]}, {"where": {"n": {"$gte": 20}}},
         {"datatype": "fact"}, {"prefix": ("app", "t3")},
+        {"datatype": "fact", "where": {"OR": [{"user": "ada"}, {"user": {"$in": ["cy"]}}]}},
     ]  # fmt: skip
     exported = [(one["space"], one["type"], one["operation"]) async for one in memory.export()]
     return {

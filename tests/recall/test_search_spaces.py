@@ -116,6 +116,21 @@ def test_question_of_user_gets_scores_of_space_with_only_that_user() -> None:
     with_memory(fresh_url(), body)
 
 
+def test_filter_of_two_users_gets_scores_of_space_with_only_these_users() -> None:
+    async def body(memory: Memory) -> None:
+        memory.recall_indexer.use(MODELS("static"))
+        split = await _split(memory)
+        await _fill(memory, "split", _USERS[:4])
+        await _fill(memory, "alone", ("ada", "bob"))
+        where, alone = {"OR": [{"user": "ada"}, {"user": "bob"}]}, memory.space("alone").facts
+        for asked, _ in _QUESTIONS:
+            found = _told(await split.recall(asked, where=where, everybody=True))
+            assert found and found == _told(await alone.recall(asked, everybody=True))
+        assert not memory.recall_indexer.is_open(user_space(("split",), "cem"))
+
+    with_memory(fresh_url(), body)
+
+
 def test_question_of_user_finds_facts_in_main_space_and_in_own_space() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())

@@ -44,6 +44,7 @@ from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.replica.changes import Lagging
 from crdtmem.replica.facts.index import FactQuery, Position, check_scopes, look_up
+from crdtmem.replica.filters import named_users
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import InternalBackend
@@ -449,7 +450,7 @@ class FactsRead:
         found: dict[str, Fact] = {}
         # Unchanged facts whose verdicts may differ; like all unchanged ones, they get no context.
         judged: set[str] = set()
-        async for fact in self.every(everybody=everybody, ended=True):
+        async for fact in self._stored_for(query, since):
             if fact.contested and same_policy is None:
                 same_policy = await self._policy(None) == await self._policy(moment)
             claims = fact.claims or (fact,)
@@ -474,6 +475,24 @@ class FactsRead:
             judged.update(others)
             unread += others
         return sorted(found.values(), key=place_of, reverse=True)
+
+    async def _stored_for(self, query: FactQuery, unsure: dict[str, None]) -> AsyncIterator[Fact]:
+        """Yield the stored facts of the scope; with a filter that names users, only theirs.
+
+        A fact with a claim of such a user that now shows another user's is added to ``unsure``.
+        """
+        users = None if "user" in self.scopes else named_users(query.where)
+        if users is not None and not all(users):
+            users = None
+        seen: set[str] = set()
+        where = None if users is None else {"user": {"in": users}}
+        async for fact in self.every(where=where, everybody=query.scopes is None, ended=True):
+            seen.add(fact.id)
+            yield fact
+        for user in filter(None, users or ()):
+            scopes = {**self.scopes, "user": user}
+            own = FactsRead(self._backend, self._space, self.instructions, scopes).every(ended=True)
+            unsure.update({fact.id: None async for fact in own if fact.id not in seen})
 
     async def _policy(self, moment: Context | None) -> Any:
         """Return the policy that counts for this space, now or at a moment."""

@@ -12,7 +12,7 @@ the earlier claims that ``index`` keeps for each listing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heappush, heappushpop
 from typing import Final
@@ -63,11 +63,12 @@ class UserScan:
     """The search for one page.
 
     ``former`` has the claims that updated facts had when the listing began, and ``name`` is equal
-    for all pages of one listing. ``bounds`` has one item for each of the main space's users'
-    spaces.
+    for all pages of one listing. ``bounds`` has one item for each of ``spaces``, which are those of
+    the users whose facts may match.
     """
 
     main_space: SpaceName
+    spaces: Sequence[SpaceName]
     scopes: Mapping[str, str] | None
     wanted: Callable[[Lookup], bool]
     only_contested: bool
@@ -99,7 +100,7 @@ class NewestOfUsers:
         self, scan: UserScan, after: Position | None, count: int
     ) -> Generator[None, None, dict[str, tuple[Position, FactView]]]:
         """Return the newest ``count`` matching facts below a position, by id, in slices."""
-        spaces = self._users.of(scan.main_space)
+        spaces = scan.spaces
         bounds = scan.bounds = self._kept.pop((scan.main_space, scan.name, after), [])
         shared: set[SpaceName] | None = None
         if scan.only_contested:

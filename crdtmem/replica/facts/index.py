@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sized
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass, field
 from heapq import merge
 from itertools import islice
@@ -43,7 +43,6 @@ from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
 from crdtmem.replica.facts.rows import (
     AS_WRITTEN,
-    INDEXED,
     SEVERAL,
     FactRows,
     Listed,
@@ -123,6 +122,8 @@ _SEQUENCE_BITS: Final = 40
 _MOMENTS: Final = (1 << SEQUENCE_BITS - _SEQUENCE_BITS) - 1
 
 _SLICE: Final = 500
+_TEST_COST: Final = 16
+"""Testing a fact by a filter takes about as long as putting so many in order."""
 _SHOWN_AT_ONCE: Final = 200
 _SMALL_SPACES_KEPT: Final = 1_024
 """The most spaces of at most a slice of facts whose rows are kept."""
@@ -320,10 +321,13 @@ class _EarlierClaims:
 
     def before(self, position: Position | None) -> Iterator[Listed]:
         """Yield the earlier positions of these facts below a position, newest first."""
-        if position is None:
-            return reversed(self._listed)
-        end = bisect_left(self._listed, (*position, ""))
-        return map(self._listed.__getitem__, range(end - 1, -1, -1))
+        return _before(self._listed, position)
+
+
+def _before(ascending: list[Listed], position: Position | None) -> Iterator[Listed]:
+    """Yield the items of a sorted list that lie below a position, newest first."""
+    end = len(ascending) if position is None else bisect_left(ascending, (*position, ""))
+    return map(ascending.__getitem__, range(end - 1, -1, -1))
 
 
 ReaderOf = Callable[[], SpaceReader]
@@ -410,7 +414,8 @@ class FactIndex:
             yield from self.users.catch_up(space)
             former.catch_up()
             scan = UserScan(
-                space, query.scopes, wanted, query.needs_siblings, former.claims,
+                space, self.users.spaces_for(space, query.scopes, query.where)[1:],
+                query.scopes, wanted, query.needs_siblings, former.claims,
                 repr((query.scopes, query.where, query.ended, begun)), reader_of,
             )  # fmt: skip
             of_users = yield from self._newest.find(scan, after, query.limit + 1)
@@ -450,10 +455,12 @@ class FactIndex:
         last, former = listing
         found: list[tuple[Position, str]] = []
         size = min(query.limit + 1, _SLICE)
+        united = yield from self._positions_in_several_rows(space, query)
         while len(found) <= query.limit:
-            ready = yield from self._ready(space, query)
+            ready = [] if united is not None else (yield from self._ready(space, query))
             former.catch_up()
             lists = [rows.before(row, last) for rows, row in ready]
+            lists.append(_before(united or [], last))
             part = list(islice(merge(*lists, former.before(last), reverse=True), size))
             views = self._views(space, query.scopes, reader_of())
             for order, dot, key in part:
@@ -468,6 +475,36 @@ class FactIndex:
             yield
             size = min(4 * size, _SLICE)
         return found
+
+    def _positions_in_several_rows(
+        self, space: SpaceName, query: FactQuery
+    ) -> Generator[None, None, list[Listed] | None]:
+        """Return the positions in a space's own table for a filter such as one of two users.
+
+        Returns ``None`` if one row does as well, whose order is kept from page to page.
+        """
+        if not query.where or (query.scopes and "user" in query.scopes):
+            return None
+        held = yield from self._catch_up(space)
+        rows = self._rows_of(space, held, query)
+        # In the row of all facts, a page has to test ``limit * len(held.rows) / size`` of them.
+        if len(rows) == 1 or held.size(rows) ** 2 > _TEST_COST * query.limit * len(held.rows):
+            return None
+        return (yield from held.positions(rows))
+
+    def ids_of_users(
+        self, space: SpaceName, users: Sequence[str | None]
+    ) -> Generator[None, None, list[str] | None]:
+        """Return the ids in a space's own table that may be facts of some users, in slices.
+
+        Returns ``None`` if the index cannot tell them from the others.
+        """
+        held = yield from self._catch_up(space)
+        rows = held.fewest((), {"user": {"in": users}})
+        if 2 * held.size(rows) > len(held.rows):
+            return None
+        # The claim of a fact that lies in several tables may be in another one.
+        return list({*held.listed_ids(rows), *self.users.shared(space)})
 
     def matching(
         self, space: SpaceName, query: FactQuery, reader_of: ReaderOf
@@ -523,7 +560,8 @@ class FactIndex:
             keys: list[str] = done.value
         for part in self._views_in_main(space, keys, scopes, reader_of):
             yield [(key, view) for key, view in part if wanted(view.look)]
-        spaces = users.spaces_for(space, scopes)[1:]
+        spaces = users.spaces_for(space, scopes, query.where)[1:]
+        spaces = users.with_other_holders(space, spaces) if of_all else spaces
         in_main = set(keys) if spaces else set()
         for own in spaces:
             if not of_all:
@@ -547,7 +585,7 @@ class FactIndex:
     def _listed_ids(self, space: SpaceName, query: FactQuery) -> Generator[None, None, list[str]]:
         """Return the ids in a space's own table that may match a query."""
         held = yield from self._catch_up(space)
-        return held.listed_ids(self._row_of(space, held, query))
+        return held.listed_ids(self._rows_of(space, held, query))
 
     def _views_in_main(
         self,
@@ -597,7 +635,7 @@ class FactIndex:
 
         name = repr((query.scopes, thaw(dict(query.where)), policy))
         followed = yield from self._filters.ready(
-            space, name, lambda: held.listed_ids(self._row_of(space, held, query)), sieve
+            space, name, lambda: held.listed_ids(self._rows_of(space, held, query)), sieve
         )
         return (yield from followed.count(test(reader_of())))
 
@@ -689,21 +727,23 @@ class FactIndex:
                     waited = True
                     yield
                 held = self._rows(one)
-                ready.append((held, self._row_of(one, held, query)))
+                rows = self._rows_of(one, held, query)
+                if len(rows) != 1:
+                    rows = held.fewest((query.scopes or {}).items(), {})
+                ready.append((held, rows[0]))
                 for _ in held.catch_up(ready[-1][1]):
                     waited = True
                     yield
             if not waited:
                 return ready
 
-    def _row_of(self, space: SpaceName, held: FactRows, query: FactQuery) -> Row:
-        """Return the shortest row that holds all matching facts."""
+    def _rows_of(self, space: SpaceName, held: FactRows, query: FactQuery) -> list[Row]:
+        """Return the shortest rows that together hold all matching facts."""
         asked = [*(query.scopes or {}).items()]
-        asked += [(name, query.where[name]) for name in INDEXED if name in query.where]
         # With users' spaces, the claims of a contested fact may lie in two tables.
         if query.needs_siblings and not self.users.include(space):
             asked.append(SEVERAL)
-        return held.fewest(asked)
+        return held.fewest(asked, query.where)
 
 
 def _values(

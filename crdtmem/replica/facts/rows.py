@@ -8,16 +8,18 @@ former ones: the reader of a row must check which position counts.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.moves import first_position
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.replica import lazy_order
+from crdtmem.replica.filters import Choices, required_choices
 from crdtmem.replica.lazy_order import LazyOrder
 
 Row = tuple[str, str]
@@ -38,6 +40,12 @@ _NONE: Final[frozenset[str]] = frozenset()
 def listed(key: str, claims: Slot | None) -> list[Listed]:
     """Return the positions at which a fact with these claims is listed."""
     return [(*first_position(entry), key) for entry in as_siblings(claims)]
+
+
+def _rows_of(choices: Choices) -> list[Row]:
+    """Return the rows of some names and texts. Only ``ALL`` has the facts that lack a name."""
+    rows = [(name, text) for name, text in choices if text is not None]
+    return sorted(rows) if len(rows) == len(choices) else [ALL]
 
 
 class FactRows:
@@ -93,14 +101,36 @@ class FactRows:
         """Return the ids that a row holds."""
         return self.rows.keys() if row == ALL else self.sets.get(row, _NONE)
 
-    def listed_ids(self, row: Row) -> list[str]:
-        """Return the ids that a row holds, in an order that repeats while nothing is written."""
-        return list(self.rows) if row == ALL else sorted(self.ids(row))
+    def size(self, rows: Iterable[Row]) -> int:
+        """Return the sum of the lengths of some rows."""
+        return sum([len(self.ids(row)) for row in rows])
 
-    def fewest(self, asked: Iterable[tuple[str, Any]]) -> Row:
-        """Return the shortest row among those of the given names and values, else ``ALL``."""
-        rows = [(name, composed(value)) for name, value in asked if type(value) is str]
-        return min(rows, key=lambda row: len(self.ids(row)), default=ALL)
+    def listed_ids(self, rows: list[Row]) -> list[str]:
+        """Return the ids in some rows, in an order that repeats while nothing is written."""
+        return list(self.rows) if rows == [ALL] else sorted(set().union(*map(self.ids, rows)))
+
+    def fewest(self, asked: Iterable[Row], where: Mapping[str, Any]) -> list[Row]:
+        """Return the shortest rows that hold each fact which is in all ``asked`` and matches."""
+        options = [[(name, composed(value))] for name, value in asked]
+        if where and (choices := required_choices(where, INDEXED, self._cost)) is not None:
+            options.append(_rows_of(choices))
+        rows = min(options, key=self.size, default=[ALL])
+        # Uniting rows that hold most facts would cost more than it saves.
+        return [ALL] if len(rows) > 1 and 2 * self.size(rows) > len(self.rows) else rows
+
+    def _cost(self, choices: Choices) -> int:
+        return self.size(_rows_of(choices))
+
+    def positions(self, rows: list[Row]) -> Generator[None, None, list[Listed]]:
+        """Return the positions in some rows, oldest first, a slice at a time.
+
+        A fact that is updated meanwhile may be listed at its former position only.
+        """
+        items: list[Listed] = []
+        for part in sliced([key for row in rows for key in self.ids(row)]):
+            items += [item for key in part for item in self._listed(key)]
+            yield
+        return (yield from sorted_in_slices(items))
 
     def catch_up(self, row: Row) -> Iterator[None]:
         """Update the order of a row, a slice at a time; short rows need none."""

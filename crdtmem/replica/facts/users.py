@@ -28,6 +28,7 @@ from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.replica.facts.locator import Locator, checksums_of
+from crdtmem.replica.filters import named_users
 
 Place = dict[Any, Slot]
 """The fields of a fact."""
@@ -157,14 +158,33 @@ class UserSpaces:
             yield
 
     def spaces_for(
-        self, main_space: SpaceName, scopes: Mapping[str, str] | None
+        self, main_space: SpaceName, scopes: Mapping[str, str] | None, where: Any = None
     ) -> list[SpaceName]:
-        """Return the spaces in which facts of these scopes may lie, the main space first."""
+        """Return the spaces with the claims of some scopes and a filter, the main space first.
+
+        A later call returns the same list, with the spaces that were added meanwhile at its end.
+        """
         spaces = self.of(main_space)
-        if not spaces or scopes is None or "user" not in scopes:
+        users = [scopes["user"]] if scopes and "user" in scopes else named_users(where)
+        if not spaces or users is None:
             return [main_space, *spaces]
-        own = user_space(main_space, scopes["user"])
-        return [main_space, own] if own in self._numbers else [main_space]
+        named = {user_space(main_space, user) for user in users if user is not None}
+        held = filter(self._numbers.__contains__, named)
+        return [main_space, *sorted(held, key=self._numbers.__getitem__)]
+
+    def with_other_holders(self, main_space: SpaceName, spaces: list[SpaceName]) -> list[SpaceName]:
+        """Return some users' spaces, and then the others that may share an id with one of them.
+
+        A walk lists such a fact with the first of its tables. Call ``catch_up`` before.
+        """
+        shared = self.shared(main_space)
+        if not shared or len(spaces) == len(self.of(main_space)):
+            return spaces
+        named, found = set(spaces), dict.fromkeys(spaces)
+        for key in shared:
+            if not named.isdisjoint(holders := self.candidates(main_space, key)):
+                found.update(dict.fromkeys(holders))
+        return list(found)
 
     def hold_facts(self, main_space: SpaceName) -> bool:
         """Return whether any user's space of a main space holds anything."""

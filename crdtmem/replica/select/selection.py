@@ -8,7 +8,8 @@ pages move nothing. The cost of a page is that of the keys between its first and
 Equal state, time and query give equal pages. Work is done in slices, between which writes go on:
 an item that is written or deleted while its page is read may or may not be on it.
 
-The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
+The facts of a space with users' spaces come user by user: see ``replica.fact_walks``. A filter that
+names users reads only their tables, and in a large table of many users only their facts.
 
 A first page of a few spaces is a use of them, and unpacks their tables. Every other selection is a
 walk (``crdt.table_walks``), and unpacks nothing.
@@ -40,7 +41,8 @@ from crdtmem.crdt.table_walks import ParsedChunk, passes
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.replica.fact_walks import listed_slot, shares_facts, tables_of
+from crdtmem.replica.fact_walks import listed_slot, shares_facts, tables_of, tables_of_users
+from crdtmem.replica.filters import named_users
 from crdtmem.replica.followed_filters import FollowedFilter, is_lasting
 from crdtmem.replica.lazy_order import FEW, smallest_items_after
 from crdtmem.replica.paging import PART_BYTES, weigh
@@ -185,6 +187,8 @@ class Scan:
         self._text = repr(where)
         self._texts = required_texts(where) if query.datatype in (REGISTER, FACT) else []
         self._tests_claims = query.datatype == FACT and first_names(where) <= CLAIM_NAMES
+        self.users = named_users(where) if query.datatype == FACT else None
+        """The users to whose facts the filter is limited, if it is."""
 
     # ------------------------------------------------------------------ spaces
 
@@ -212,8 +216,12 @@ class Scan:
         for name in names:
             if name is None:
                 yield None
-            elif self.is_below(name):
+            elif not self.is_below(name):
+                continue
+            elif self.users is None:
                 yield from tables_of(self.replica, name, self.query.datatype, first)
+            else:
+                yield from tables_of_users(self.replica, name, {"user": {"in": self.users}}, first)
 
     def use_few_spaces(self) -> Iterator[None]:
         """Unpack the tables for the first page of a few spaces, such as those of one user."""
@@ -228,6 +236,13 @@ class Scan:
             # Reading the slots is the use.
             if table.slots:
                 yield
+
+    def keys_of_users(self, table: Table) -> Generator[None, None, list[str] | None]:
+        """Return the keys of a large table that may be facts of the named users, if it is known."""
+        is_indexed = table.packed is None and table.size > FEW and not is_user_space(table.space)
+        if self.users is None or not is_indexed:
+            return None
+        return (yield from self.replica.facts.ids_of_users(table.space, self.users))
 
     def is_shared(self, table: Table) -> bool:
         """Return whether the slots of a table may be only parts of facts, which tell nothing."""
@@ -381,6 +396,7 @@ class Scan:
 
     def keys(self, table: Table, after: str, count: int) -> Generator[None, None, list[str]]:
         """Return the first ``count`` wanted keys of a table after one, a slice at a time."""
+        named = yield from self.keys_of_users(table)
         slots = yield from self.slots_of(table)
         if not slots:
             return []
@@ -394,8 +410,9 @@ class Scan:
             slot = slots.get(key)
             return slot is not None and is_wanted(slot)
 
-        if table.packed is not None:
-            return (yield from smallest_items_after(list(slots), after, count, is_shown))
+        if named is not None or table.packed is not None:
+            keys = list(slots) if named is None else named
+            return (yield from smallest_items_after(keys, after, count, is_shown))
         orders = self.replica.key_orders
         if self.test is None or not self.is_followed(table):
             return (yield from orders.page(table, after, count, is_shown))
@@ -503,6 +520,8 @@ def select_by_key(scan: Scan) -> Generator[None, None, Page]:
 def count_items(scan: Scan) -> Generator[None, None, int]:
     """Return the number of items that a query selects on all its pages, a slice at a time."""
     count = 0
+    if scan.users is not None:
+        yield from scan.use_few_spaces()
     for table in scan.tables():
         if table is None:
             yield
@@ -512,7 +531,8 @@ def count_items(scan: Scan) -> Generator[None, None, int]:
             count += len(sifted[1])
             yield
         elif scan.is_shared(table) or (scan.kind.nested and scan.test is not None):
-            for key in list((yield from scan.slots_of(table))):
+            named = yield from scan.keys_of_users(table)
+            for key in list((yield from scan.slots_of(table))) if named is None else named:
                 count += yield from _is_counted(scan, table.space, key)
         elif scan.test is None and _has_only_items(scan, table):
             count += table.size

@@ -264,6 +264,8 @@ def test_answers_are_the_same_with_a_space_for_each_user(layout: str, tmp_path: 
         for path in (first, f"{first}history/", f"{second}history/", "/v1/entities/"):
             await ask("GET", path)
         await ask("POST", "/v3/memories/search/", {"query": "black tea", "filters": named[0]})
+        for two in ({"OR": [named[0], named[2]]}, {"AND": [{"user_id": {"in": ["ada", "cid"]}}]}):
+            assert (await ask("POST", "/v3/memories/", {"filters": two}))["count"] == 3
         for deleted in ("/v1/memories/?user_id=ada", "/v2/entities/user/cid/"):
             await ask("POST", "/v3/memories/", {"filters": {"user_id": "*"}})
             await ask("DELETE", deleted)
