@@ -125,7 +125,8 @@ def test_filter_of_two_users_gets_scores_of_space_with_only_these_users() -> Non
         where, alone = {"OR": [{"user": "ada"}, {"user": "bob"}]}, memory.space("alone").facts
         for asked, _ in _QUESTIONS:
             found = _told(await split.recall(asked, where=where, everybody=True))
-            assert found and found == _told(await alone.recall(asked, everybody=True))
+            assert found
+            assert found == _told(await alone.recall(asked, everybody=True))
         assert not memory.recall_indexer.is_open(user_space(("split",), "cem"))
 
     with_memory(fresh_url(), body)

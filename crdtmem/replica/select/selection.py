@@ -520,8 +520,6 @@ def select_by_key(scan: Scan) -> Generator[None, None, Page]:
 def count_items(scan: Scan) -> Generator[None, None, int]:
     """Return the number of items that a query selects on all its pages, a slice at a time."""
     count = 0
-    if scan.users is not None:
-        yield from scan.use_few_spaces()
     for table in scan.tables():
         if table is None:
             yield

@@ -115,9 +115,9 @@ def test_pages_counts_and_the_past_equal_those_of_a_plain_scan(seed, monkeypatch
     async def body(regions: Regions) -> None:
         memory, has_matched = regions[0], False
         await memory.space(*_APP).set_policy(Policy(facts_per_user=seed % 2 == 0))
-        for _ in range(3):
+        for _ in range(2):
             then = await memory.joined()
-            for _ in range(30):
+            for _ in range(45):
                 await _write(random.choice(regions.memories), random)
             await regions.exchange()
             for _ in range(4):
