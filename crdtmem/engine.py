@@ -90,7 +90,7 @@ class Engine:
         self.epoch = self.membership.epoch
         self.acknowledgements = KeptAcknowledgements(self.epoch)
         self.collector = Collector()
-        self.retries = Retries(identity.replica)
+        self.retries = Retries(identity.replica, window=limits.operation_ids)
         self.rights = RightsRequests(self.epoch, self.replica.erased)
         tasks = TaskHome(self.epoch, self.replica.erased, self.replica.policy)
         self.deciders: dict[str, Decider] = {one.label: one for one in (tasks, self.rights)}

@@ -55,6 +55,12 @@ def pack(body: object) -> bytes:
     return packed
 
 
+def array_header(length: int) -> bytes:
+    """Return the bytes that make an array of the next ``length`` encoded values."""
+    header: bytes = _PACKER.pack_array_header(length)
+    return header
+
+
 class Frozen:
     """A value that is frozen in advance; ``freeze`` returns it without checking it again."""
 

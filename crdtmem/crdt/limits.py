@@ -88,6 +88,12 @@ class Limits:
         "Largest frame on any stream. Its length is checked before it is allocated. It must hold "
         "a whole batch, and every node of a cluster should agree on it.",
     )
+    operation_ids: int = _bound(
+        100_000,
+        "Number of the latest operation ids that are remembered, so that a retry counts once. "
+        "Each takes about 110 bytes of memory. Give all nodes the same number: a retry is safe "
+        "only within the smallest.",
+    )
 
     def __post_init__(self) -> None:
         for bound in fields(self):

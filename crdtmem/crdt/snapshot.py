@@ -20,17 +20,17 @@ Such fuzzy checkpoints are those of ARIES, Mohan et al. (1992).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
 from dataclasses import field
-from itertools import repeat
+from itertools import accumulate, repeat
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.chunks import SNAPSHOT_VERSION, check, checked_number, columns_of, decode_chunk
-from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.codec import array_header, pack, unpack
 from crdtmem.crdt.entries import (
     NO_METADATA,
-    SEQUENCE_BITS,
     SEQUENCE_MASK,
     Entry,
     Field,
@@ -72,6 +72,37 @@ SlotName = tuple[str, "Field | None"]
 # ------------------------------------------------------------------ the header
 
 
+class EncodedOperations:
+    """The operations of a header, each already encoded as its row, oldest first.
+
+    A replica holds them in this form, so a header is written without an object for each of them.
+    """
+
+    def __init__(self, rows: list[bytes]) -> None:
+        self.rows = rows
+
+    @classmethod
+    def of(cls, operations: Iterable[tuple[bytes, int, int]]) -> EncodedOperations:
+        """Encode id, first dot and number of deltas of some operations."""
+        if isinstance(operations, EncodedOperations):
+            return operations
+        return cls([pack((name, *unpack_dot(first), count)) for name, first, count in operations])
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def __iter__(self) -> Iterator[tuple[bytes, int, int]]:
+        for identity, replica, sequence, count in map(unpack, self.rows):
+            yield identity, pack_dot(replica, sequence), count
+
+    def newest(self, most_bytes: int) -> EncodedOperations:
+        """Return the newest operations that take at most so many bytes."""
+        if sum(map(len, self.rows)) <= most_bytes:
+            return self
+        count = bisect_right(list(accumulate(map(len, reversed(self.rows)))), most_bytes)
+        return EncodedOperations(self.rows[len(self.rows) - count :])
+
+
 @hashable_dataclass(slots=True)
 class SnapshotHeader:
     """The header of a snapshot or checkpoint.
@@ -90,7 +121,7 @@ class SnapshotHeader:
     acknowledged: dict[int, VersionVector] = field(default_factory=dict)
     cuts: dict[int, int] = field(default_factory=dict)
     fenced: dict[int, str] = field(default_factory=dict)
-    operations: list[tuple[bytes, int, int]] = field(default_factory=list)
+    operations: Iterable[tuple[bytes, int, int]] = field(default_factory=list)
     digest: tuple[int, int] | None = None
     extra: dict[str, Any] = field(default_factory=dict)
 
@@ -107,22 +138,21 @@ class SnapshotHeader:
 
 def encode_header(header: SnapshotHeader) -> bytes:
     """Return a header's bytes; equal headers have equal bytes."""
-    return pack(
-        (
-            SNAPSHOT_VERSION,
-            header.vector.flat(),
-            [(replica, *header.tips[replica]) for replica in sorted(header.tips)],
-            header.clock,
-            [(replica, header.acknowledged[replica].flat())
-             for replica in sorted(header.acknowledged)],
-            sorted(header.cuts.items()),
-            sorted(header.fenced.items()),
-            [(identity, first >> SEQUENCE_BITS, first & SEQUENCE_MASK, count)
-             for identity, first, count in header.operations],
-            header.digest,
-            {name: header.extra[name] for name in sorted(header.extra)},
-        )
-    )  # fmt: skip
+    before = (
+        SNAPSHOT_VERSION,
+        header.vector.flat(),
+        [(replica, *header.tips[replica]) for replica in sorted(header.tips)],
+        header.clock,
+        [(replica, header.acknowledged[replica].flat()) for replica in sorted(header.acknowledged)],
+        sorted(header.cuts.items()),
+        sorted(header.fenced.items()),
+    )
+    rows = EncodedOperations.of(header.operations).rows
+    after = header.digest, {name: header.extra[name] for name in sorted(header.extra)}
+    # A join of all rows at once would take 80 bytes for each of them.
+    operations = [array_header(len(rows)), *map(b"".join, sliced(rows))]
+    parts = array_header(_HEADER_LENGTH), *map(pack, before), *operations, *map(pack, after)
+    return b"".join(parts)
 
 
 def decode_header(data: bytes) -> SnapshotHeader:

@@ -10,7 +10,8 @@ repeated value is the same value, and rights that were transferred twice are not
 A compensation has an operation id derived from the first one, so it counts once, also after a
 recovery. It takes back only what its own transaction did.
 
-Limits: the last ``window`` operation ids are remembered, and a copy that arrives later is kept.
+Limits: the last ``window`` operation ids count, and a copy that arrives later is kept. Of these,
+only the transactions with a counter, a log or a map take memory, each as one record of bytes.
 After a recovery from a checkpoint newer than the copy, the total before the copy may be unknown;
 then it is not taken back.
 """
@@ -18,7 +19,7 @@ then it is not taken back.
 from __future__ import annotations
 
 import hashlib
-from collections import OrderedDict
+import marshal
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import field
 from itertools import repeat
@@ -34,6 +35,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import Amounts, RunningField, RunningTotals
 from crdtmem.crdt.entries import NO_METADATA, Field, Metadata, as_siblings, unpack_dot
 from crdtmem.crdt.field_order import are_lone
+from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.table import State
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.reconstruct_operations import (
@@ -44,13 +46,12 @@ from crdtmem.membership.reconstruct_operations import (
     moved,
     place_of,
 )
+from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import UNDOES, Operation, Options, Transaction
 
 RETRY_PREFIX: Final = b"retry/"
 """The prefix of compensations' operation ids; clients may not use it."""
-
-WINDOW: Final = 100_000
 
 _datatype_of: Final = attrgetter("datatype")
 
@@ -77,22 +78,43 @@ class _Copy:
     counted: dict[Place, list[_Step]] = field(default_factory=dict)
     appended: dict[Place, list[int]] = field(default_factory=dict)
 
+    def as_value(self) -> tuple[Any, ...]:
+        """Return the copy as plain tuples and lists."""
+        counted = [(tuple(place), [*map(tuple, steps)]) for place, steps in self.counted.items()]
+        appended = [(tuple(place), dots) for place, dots in self.appended.items()]
+        return self.rank, self.author, self.trust, self.undoes, counted, appended
 
-@lean_dataclass(slots=True)
-class _Known:
-    """One operation id: the lowest rank so far, and this replica's copy while it has that rank."""
+    @classmethod
+    def from_value(cls, value: tuple[Any, ...]) -> _Copy:
+        """Return the copy of ``as_value``."""
+        *head, counted, appended = value
+        copy = cls(*head)
+        copy.counted = {Place(*place): [*map(_Step._make, steps)] for place, steps in counted}
+        copy.appended = {Place(*place): dots for place, dots in appended}
+        return copy
 
-    best: _Rank
-    own: _Copy | None = None
+
+def _encoded(identity: bytes, seen: int, best: _Rank, own: tuple[Any, ...] | None) -> bytes:
+    """Return the record of an operation id. Unlike MessagePack, ``marshal`` takes whole dots.
+
+    It has the count of ids before it, the lowest rank so far, and this replica's copy while that
+    has this rank.
+    """
+    return marshal.dumps((identity, seen, best, own))
+
+
+def _decoded(record: bytes) -> tuple[bytes, int, _Rank, tuple[Any, ...] | None]:
+    return marshal.loads(record)  # type: ignore[no-any-return]  # noqa: S302 - never leaves memory
 
 
 class Retries:
     """The latest operation ids, and the compensations that this replica has to write."""
 
-    def __init__(self, own: int, *, window: int = 0) -> None:
+    def __init__(self, own: int, *, window: int = DEFAULT_LIMITS.operation_ids) -> None:
         self.own = own
-        self._window = window or WINDOW
-        self._known: OrderedDict[bytes, _Known] = OrderedDict()
+        self._most = window
+        self.window = IdWindow(window, lambda record, identity: _decoded(record)[0] == identity)
+        self._seen = 0
         self._scheduled: dict[bytes, _Copy] = {}
         self._handed_out: set[bytes] = set()
 
@@ -107,40 +129,38 @@ class Retries:
             is_own = batch.header.replica == self.own
             for identity, order, metadata, segments in batch.operations():
                 rank = (order, segments[0].first)
+                is_compensated = not _COMPENSATED.isdisjoint(map(_datatype_of, segments))
                 if is_own and identity.startswith(RETRY_PREFIX):
                     self._scheduled.pop(identity, None)
                     self._handed_out.discard(identity)
-                elif is_own and not _COMPENSATED.isdisjoint(map(_datatype_of, segments)):
+                elif is_own and is_compensated:
                     earlier = earlier or _Totals(self.own, batches, state)
-                    self._note_own(identity, _copy(rank, metadata, segments, earlier))
+                    self._note_copy(identity, rank, _copy(rank, metadata, segments, earlier))
+                elif is_compensated or self.window.find(identity) is not None:
+                    self._note_copy(identity, rank, None)
                 else:
-                    self._note_rank(identity, rank)
-        while len(self._known) > self._window:
-            self._known.popitem(last=False)
+                    self._seen += 1
 
-    def _note_rank(self, identity: bytes, rank: _Rank) -> None:
-        """Record the rank of a copy of a transaction that this replica need not compensate for.
+    def _note_copy(self, identity: bytes, rank: _Rank, own: _Copy | None) -> None:
+        """Record a copy of a transaction; ``own`` is given if this replica wrote it.
 
         The copy with the lowest rank is kept. If this replica wrote a copy with a higher rank, its
         compensation is scheduled.
         """
-        known = self._known.get(identity)
-        if known is None:
-            self._known[identity] = _Known(rank)
-            return
-        known.best = min(known.best, rank)
-        if known.own is not None and known.own.rank > known.best:
-            self._schedule(identity, known.own)
-            known.own = None
-
-    def _note_own(self, identity: bytes, copy: _Copy) -> None:
-        """Record our own copy, and compensate for it if an earlier one is known."""
-        known = self._known.setdefault(identity, _Known(copy.rank))
-        known.best = min(known.best, copy.rank)
-        if copy.rank > known.best:
-            self._schedule(identity, copy)
-        else:
-            known.own = copy
+        kept = own.as_value() if own is not None and (own.counted or own.appended) else None
+        number = self.window.find(identity)
+        if number is not None:
+            _, seen, best, earlier = _decoded(self.window.record(number))
+            if self._seen - seen <= self._most:
+                if rank < best or (rank == best and own is not None):
+                    self.window.replace(number, _encoded(identity, seen, rank, kept))
+                if rank < best and earlier is not None:
+                    self._schedule(identity, _Copy.from_value(earlier))
+                elif rank > best and own is not None:
+                    self._schedule(identity, own)
+                return
+        self.window.add(identity, _encoded(identity, self._seen, rank, kept))
+        self._seen += 1
 
     def _schedule(self, identity: bytes, copy: _Copy) -> None:
         if copy.counted or copy.appended:

@@ -5,21 +5,23 @@ needs it. The caches are updated with each published batch, and rebuilt after a 
 
 A client draws an operation id for each transaction. A replica that knows the id answers a retry
 with the dots of the first transaction instead of writing again. It keeps the last
-``KNOWN_OPERATIONS`` ids, so a retry counts once if it comes within that many transactions. An id
-may name a person, so checkpoints and snapshots hold keyed hashes once any person was erased.
+``limits.operation_ids`` ids, so a retry counts once if it comes within that many transactions. An
+id may name a person, so checkpoints and snapshots hold keyed hashes once any person was erased.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from crdtmem.crdt.batch import Batch, Segment, SpaceName
+from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.entries import Field, Siblings, Stamp
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Field, Siblings, Stamp, pack_dot
+from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import (
     DEFAULT_POLICY,
     HIDDEN_SPACES,
@@ -29,10 +31,12 @@ from crdtmem.crdt.policy import (
     policy_space,
 )
 from crdtmem.crdt.slices import finish, sliced
+from crdtmem.crdt.snapshot import EncodedOperations
 from crdtmem.crdt.subjects import hashed_operation_id
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
+from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.read_results import SpaceReader
 
 Collectible: TypeAlias = "dict[tuple[SpaceName, int], dict[str, dict[Field, None] | None]]"
@@ -41,7 +45,6 @@ Collectible: TypeAlias = "dict[tuple[SpaceName, int], dict[str, dict[Field, None
 WHOLE_TABLE: Final = ""
 """In a ``Collectible``, stands for all keys of a table; no key is empty."""
 
-KNOWN_OPERATIONS: Final = 100_000
 _SLICE_KEYS: Final = 4_000
 _NO_STAMP: Final = Stamp(0, 0, 0)
 
@@ -176,11 +179,13 @@ def own_policy(state: State, space: SpaceName) -> Policy | None:
 class KnownOperations:
     """The operation ids of recent transactions, with their first dot and number of deltas."""
 
-    def __init__(self, secrets: Sequence[bytes] = ()) -> None:
+    def __init__(
+        self, secrets: Sequence[bytes] = (), most: int = DEFAULT_LIMITS.operation_ids
+    ) -> None:
         """``secrets`` are the keys by which ids are hashed after an erasure; the list grows."""
         self._secrets = secrets
-        # By id: the id or its hash, the first dot and the number of deltas.
-        self._known: OrderedDict[bytes, tuple[bytes, int, int]] = OrderedDict()
+        # Each record is a row of a snapshot's header: the id or its hash, the dot, and the count.
+        self.window = IdWindow(most, partial(_lists_id, secrets))
         self._joining: Sequence[Batch] = ()
         self._joined: KnownOperations | None = None
 
@@ -193,56 +198,70 @@ class KnownOperations:
 
     def find(self, identity: bytes) -> tuple[int, int] | None:
         """Return the first dot and the number of deltas of an operation, ``None`` if unknown."""
-        known = self._known.get(identity) or self._find_by_hash(identity)
-        if known is None and self._joining:
-            if self._joined is None:
-                self._joined = KnownOperations()
-                for batch in self._joining:
-                    self._joined.note(batch)
-            return self._joined.find(identity)
-        return None if known is None else known[1:]
+        number = self._number_of(identity)
+        if number is not None:
+            _, replica, sequence, count = unpack(self.window.record(number))
+            return pack_dot(replica, sequence), count
+        if not self._joining:
+            return None
+        if self._joined is None:
+            self._joined = KnownOperations()
+            for batch in self._joining:
+                self._joined.note(batch)
+        return self._joined.find(identity)
 
-    def _find_by_hash(self, identity: bytes) -> tuple[bytes, int, int] | None:
-        """Return the operation that is known by a hash of its id."""
+    def _number_of(self, identity: bytes) -> int | None:
+        """Return the number of an operation that was learned by its id, or by a hash of it."""
+        number = self.window.find(identity)
         for secret in self._secrets:
-            known = self._known.get(hashed_operation_id(secret, identity))
-            if known is not None:
-                return known
-        return None
+            if number is None:
+                number = self.window.find(hashed_operation_id(secret, identity))
+        return number
 
     def learn(self, identity: bytes, first: int, count: int) -> None:
         """Add an operation, unless its id is known; drop the oldest beyond the limit."""
-        listed = identity
-        if self._secrets:
-            if self._find_by_hash(identity) is not None:
-                return
-            listed = hashed_operation_id(self._secrets[0], identity)
-        self._known.setdefault(identity, (listed, first, count))
-        while len(self._known) > KNOWN_OPERATIONS:
-            self._known.popitem(last=False)
+        if self._number_of(identity) is None:
+            self.add(identity, first, count)
+
+    def add(self, identity: bytes, first: int, count: int) -> None:
+        """Do the same for an id that ``find`` does not know."""
+        listed = hashed_operation_id(self._secrets[0], identity) if self._secrets else identity
+        row = listed, first >> SEQUENCE_BITS, first & SEQUENCE_MASK, count
+        self.window.add(identity, pack(row))
 
     def forget(self, identity: bytes) -> None:
         """Remove an operation whose commit failed."""
-        self._known.pop(identity, None)
+        if (number := self.window.find(identity)) is not None:
+            self.window.remove(number)
 
     def note(self, batch: Batch) -> None:
         """Add the operations of a published batch."""
         for identity, _, _, parts in batch.operations():
-            if identity not in self._known:
-                self.learn(identity, parts[0].first, sum([part.count for part in parts]))
+            if self._number_of(identity) is None:
+                self.add(identity, parts[0].first, sum([part.count for part in parts]))
 
     def hide(self) -> Iterator[None]:
         """Replace each operation id in ``listed`` by its keyed hash; yields between slices."""
-        for some in sliced(list(self._known) if self._secrets else (), _SLICE_KEYS):
-            for identity in some:
-                if known := self._known.get(identity):
-                    listed = hashed_operation_id(self._secrets[0], known[0])
-                    self._known[identity] = (listed, *known[1:])
+        window = self.window
+        for some in sliced(window.numbers() if self._secrets else (), _SLICE_KEYS):
+            for number in some:
+                if record := window.record(number):
+                    identity, *rest = unpack(record)
+                    hashed = hashed_operation_id(self._secrets[0], identity)
+                    window.replace(number, pack((hashed, *rest)))
             yield
 
-    def listed(self) -> list[tuple[bytes, int, int]]:
+    def listed(self) -> EncodedOperations:
         """Return id, first dot and number of deltas of each operation, oldest first."""
-        return list(self._known.values())
+        return EncodedOperations(self.window.records())
+
+
+def _lists_id(secrets: Sequence[bytes], record: bytes, identity: bytes) -> bool:
+    """Return whether a record of ``KnownOperations`` lists an id, or a hash of it."""
+    listed = unpack(record)[0]
+    return listed == identity or any(
+        listed == hashed_operation_id(one, identity) for one in secrets
+    )
 
 
 def note_collectible(found: Collectible, segment: Segment) -> None:

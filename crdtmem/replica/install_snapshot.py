@@ -202,7 +202,7 @@ def redacted_marker(
         kind, missing, packed, *vectors = rest
         header = decode_header(packed)
         hidden = [(hide_id(identity), first, count) for identity, first, count in header.operations]
-        if hidden == header.operations:
+        if hidden == list(header.operations):
             return None
         packed = encode_header(replace(header, operations=hidden))
         return pack((version, name, kind, missing, packed, *vectors))

@@ -139,7 +139,7 @@ class Replica(ReadSide):
         self._installation_stage: InstallationStage | None = None
         self.superseded = SupersededDots()
         self.erased = ErasedSubjects(identity.replica, limits)
-        self.operations = KnownOperations(self.erased.secrets)
+        self.operations = KnownOperations(self.erased.secrets, limits.operation_ids)
         self._dependencies_sent: VersionVector = VersionVector()
         self.packer = Packer(self.state)
         self.state.packing.on_pack.append(self.log_orders.drop)
@@ -582,6 +582,9 @@ class Replica(ReadSide):
             self.note_installed(flight.installation)
         for batch in flight.batches:
             self._note_published(batch)
+            if batch.header.replica != self.identity.replica:
+                # The ids of own operations are known from their staging on.
+                self.operations.note(batch)
         if flight.batches or flight.installation is not None:
             effects.append(Notify(flight.batches))
         effects += self._answers(flight)
@@ -652,6 +655,7 @@ class Replica(ReadSide):
                 packing.grow(table, theirs.packing.bytes_of(merged))
         for batch in installation.batches:
             self._note_published(batch)
+            self.operations.note(batch)
         self._policies.note_all()
         self._read_shard()
         self.erased.recover(self.state)
@@ -695,7 +699,6 @@ class Replica(ReadSide):
                     self.expiry.note(segment, self.state)
         if has_facts:
             self.facts.note(batch.segments)
-        self.operations.note(batch)
 
     def _read_shard(self) -> None:
         """Take ``shard`` from its record, if that has changed."""
@@ -822,6 +825,7 @@ class Replica(ReadSide):
         if header.replica == self.identity.replica:
             self.clock.recover(*batch.transactions[-1][:2])
         self._note_published(batch, recovering=True)
+        self.operations.note(batch)
         self.packer.catch_up()
 
     def recover_installation(self, installation: Installation) -> None:

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.differences import encode_beyond
-from crdtmem.crdt.snapshot import encode_chunks, encode_header
+from crdtmem.crdt.snapshot import EncodedOperations, encode_chunks, encode_header
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
@@ -359,7 +359,10 @@ class SnapshotSender:
             chunk = next(capture.chunks, None)
             if chunk is None:
                 header = self._host.snapshot_header()
-                exact = replace(header, digest=self._host.state.digest())
+                # The header is one frame, of which an eighth is left to its other parts.
+                room_bytes = self._host.limits.frame_bytes * 7 // 8
+                operations = EncodedOperations.of(header.operations).newest(room_bytes)
+                exact = replace(header, digest=self._host.state.digest(), operations=operations)
                 return SnapshotEnd(capture.transfer, encode_header(exact)), 0
             for start in range(0, len(chunk), _PIECE_BYTES):
                 piece = chunk[start : start + _PIECE_BYTES]

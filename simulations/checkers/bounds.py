@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.replica.derived_state import KNOWN_OPERATIONS
 from gossip.mesh import Mesh
 from gossip.pool.member_table import GONE_PER_MEMBER
 from gossip.pool.swim import Swim
@@ -64,7 +63,7 @@ def _sizes(machine: Machine) -> dict[str, tuple[int, int]]:
         "early batches of one origin": (early, limits.early_batches_per_peer + 1),
         "bytes of early batches": (inbox.size, (16 + len(inbox._waiting)) * limits.batch_bytes),
         "members": (len(engine.epoch.members), limits.members),
-        "known operation ids": (len(replica.operations.listed()), KNOWN_OPERATIONS),
+        "known operation ids": (len(replica.operations.window), limits.operation_ids),
         "waits for durability": (len(engine.durability), limits.waiters),
     }
     for peer in engine.sync.info():

@@ -14,9 +14,8 @@ from typing import Final
 
 from crdtmem.cli.demo import child
 from crdtmem.history import checksummed_rows, log_indexer, recent_excerpts
-from crdtmem.membership import deduplication
 from crdtmem.recall.embedders import static
-from crdtmem.replica import derived_state, superseded_dots
+from crdtmem.replica import superseded_dots
 from crdtmem.replica.facts import index as fact_index
 from crdtmem.runtime import allocator, shared_changes
 from crdtmem.store.sqlite import database as sqlite_database
@@ -25,8 +24,6 @@ from crdtmem.store.streams import archive
 SMALLER: Final = (
     (archive, "_SLICES_KEPT", 2),
     (checksummed_rows, "_CACHE_KIB", 512),
-    (deduplication, "WINDOW", 10_000),
-    (derived_state, "KNOWN_OPERATIONS", 10_000),
     (fact_index, "_UPDATES_KEPT", 200),
     (log_indexer, "_BEHIND_COMMITS", 256),
     (recent_excerpts, "DELTAS_KEPT", 5_000),

@@ -35,6 +35,7 @@ SUITES = (
     "access",
     "console",
     "replacement",
+    "bounds",
     "wan",
 )
 
@@ -76,7 +77,7 @@ def main() -> int:
     )
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
-        "--only", default="", help="parts of agent, streams, tenants or wan, such as batches,redis"
+        "--only", default="", help="parts of agent, bounds, streams, tenants or wan: batches,redis"
     )
     given = parser.parse_args()
     rows, about = measure(given)

@@ -169,4 +169,4 @@ def test_number_of_remembered_operation_ids_is_bounded(window: int) -> None:
     a.retries = Retries(a.id, window=window)
     for index in range(50):
         do(a, [("counter", "n", "increment", 1)], retry=b"id%d" % index)
-    assert len(a.retries._known) == window
+    assert len(a.retries.window) == window

@@ -126,7 +126,7 @@ class PutGroup(Transaction):
             if not (slots and stage_single(batch, overlay, slots, put, clock.tick(now_us))):
                 break
             if identity is not None:
-                known.learn(identity, dot, 1)
+                known.add(identity, dot, 1)
             if put[1] == STREAM:
                 events.append(dot)
             tickets.append(ticket)

@@ -18,9 +18,9 @@ from crdtmem.api.importing import known
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import ImportTotals, import_events, require_one_space
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import IMPORTS_SPACE
 from crdtmem.errors import InvalidValue, QuotaExceeded
-from crdtmem.replica import derived_state
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.support.regions import Regions, in_regions
 from tests.support.waiting import eventually_answered
@@ -28,12 +28,14 @@ from tests.support.waiting import eventually_answered
 NOTES = ("team", "notes")
 
 
-def with_memories(count: int, scenario: Callable[..., Coroutine[Any, Any, None]]) -> None:
+def with_memories(
+    count: int, scenario: Callable[..., Coroutine[Any, Any, None]], limits: Limits = DEFAULT_LIMITS
+) -> None:
     """Run a scenario over memories that know nothing of each other."""
 
     async def run() -> None:
         opened = [
-            await Memory.open("memory:", region=f"r{number}", tune_gc=False)
+            await Memory.open("memory:", region=f"r{number}", tune_gc=False, limits=limits)
             for number in range(count)
         ]
         try:
@@ -110,12 +112,7 @@ def without_digests(path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_former", [False, True])
-def test_import_of_own_export_changes_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_former: bool
-) -> None:
-    # More is written meanwhile than operation ids are remembered.
-    monkeypatch.setattr(derived_state, "KNOWN_OPERATIONS", 2)
-
+def test_import_of_own_export_changes_nothing(tmp_path: Path, is_former: bool) -> None:
     async def scenario(memory: Memory, other: Memory) -> None:
         await fill(memory)
         path = await exported(memory, tmp_path / "notes.jsonl")
@@ -135,7 +132,8 @@ def test_import_of_own_export_changes_nothing(
         assert await held(other) == {**before, "city": "Rome"}
         assert await other.spaces() == [("else",), NOTES]
 
-    with_memories(2, scenario)
+    # More is written meanwhile than operation ids are remembered.
+    with_memories(2, scenario, Limits(operation_ids=2))
 
 
 def test_imported_values_are_noted_together_and_name_their_origin(

@@ -1,0 +1,154 @@
+"""Measures what a memory keeps although its live data does not grow: after writes, and of tasks.
+
+Each figure comes from a process of its own. ``--only`` chooses among ``_PARTS``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import tempfile
+import time
+import tracemalloc
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from multiprocessing import get_context
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from crdtmem import Memory, connect
+from tests.bench.report import Row, show_progress
+from tests.bench.service_peers import a_node
+
+_MIB: Final = 1 << 20
+_KEYS: Final = 200
+_CALLERS: Final = 50
+_VALUE: Final = {"url": "https://example.com/reports/2031.pdf", "pages": 12}
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The numbers of single writes, of finished tasks, and of waiting tasks at a start."""
+
+    writes: int = 600_000
+    finished: int = 20_000
+    waiting: int = 100_000
+    only: str = ""
+    directory: str = ""
+
+    @classmethod
+    def quick(cls) -> Plan:
+        """Return a small plan that ends within a minute."""
+        return cls(writes=20_000, finished=2_000, waiting=10_000)
+
+
+async def _by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None:
+    async def caller(first: int) -> None:
+        for number in range(first, count, _CALLERS):
+            await call(number)
+
+    await asyncio.gather(*map(caller, range(_CALLERS)))
+
+
+async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
+    """Return the resident memory of a node after single writes to a few keys, and its peak."""
+    with a_node(folder, max(os.sched_getaffinity(0))) as node:
+        process, sizes = psutil.Process(node.pid), list[float]()
+        async with await connect(node.address) as memory:
+            space = memory.space("team")
+
+            async def write(number: int) -> None:
+                key = f"key-{number % _KEYS}"
+                await (space.put(key, number) if kind == "puts" else space.counter(key).increment())
+                if number % 1_000 == 0:
+                    sizes.append(process.memory_info().rss / _MIB)
+
+            await _by_callers(plan.writes, write)
+            last = process.memory_info().rss / _MIB
+    extra = {
+        "at_start": round(sizes[0]),
+        "peak": round(max(sizes)),
+        "disk_bytes_per_write": sum(one.stat().st_size for one in folder.rglob("store.db*"))
+        // plan.writes,
+    }
+    name = f"a node with {_KEYS} keys after {plan.writes:,} {kind}"
+    return [Row(name, last, "MiB", "the aim", 150, extra=extra)]
+
+
+async def _finished_tasks(plan: Plan, folder: Path, _: str) -> list[Row]:
+    """Return the heap that each further finished task takes in a queue that keeps working."""
+    async with await Memory.open(f"sqlite:///{folder}/store.db") as memory:
+        tasks, wall_clock, ahead_ns = memory.space("team").tasks, time.time_ns, 0
+        time.time_ns = lambda: wall_clock() + ahead_ns
+
+        async def work(_: int) -> None:
+            await tasks.add(_VALUE)
+            task = await tasks.claim(timeout_ms=600_000)
+            assert task is not None
+            await tasks.done(task, _VALUE, timeout_ms=600_000)
+
+        async def heap_bytes(count: int) -> int:
+            nonlocal ahead_ns
+            for _ in range(count // 1_000):
+                await _by_callers(1_000, work)
+                # The pace of one task a second, at which the answers to workers expire.
+                ahead_ns += 1_000 * 10**9
+                await tasks.counts()
+            gc.collect()
+            return tracemalloc.get_traced_memory()[0]
+
+        tracemalloc.start()
+        # Bounded caches fill first.
+        before = await heap_bytes(plan.finished // 2)
+        each = (await heap_bytes(plan.finished) - before) / plan.finished
+        assert (await tasks.counts()).done == plan.finished // 2 + plan.finished
+    return [Row("a finished task", each, "B", "the aim", 300)]
+
+
+async def _first_claim_s(url: str, count: int) -> float:
+    async with await Memory.open(url) as memory:
+        for _ in range(count // 1_000):
+            async with memory.transaction() as many:
+                for number in range(1_000):
+                    await many.space("team").tasks.add(number)
+    async with await Memory.open(url) as memory:
+        began = time.process_time()
+        assert await memory.space("team").tasks.claim(timeout_ms=600_000)
+        return time.process_time() - began
+
+
+async def _first_claim(plan: Plan, folder: Path, _: str) -> list[Row]:
+    """Return the processor time of the first claim after a start, beside a tenth of the tasks."""
+    few, many = [
+        await _first_claim_s(f"sqlite:///{folder}/{count}.db", count)
+        for count in (plan.waiting // 10, plan.waiting)
+    ]
+    name = f"first claim after a start, {plan.waiting:,} waiting tasks"
+    return [Row(name, many, "s", "a tenth of the tasks", few, 1 / 12)]
+
+
+_PARTS: Final = {
+    "puts": _node_after_writes,
+    "increments": _node_after_writes,
+    "tasks": _finished_tasks,
+    "claim": _first_claim,
+}
+
+
+def _measure(plan: Plan, part: str) -> list[Row]:
+    with tempfile.TemporaryDirectory(dir=plan.directory or None) as folder:
+        return asyncio.run(_PARTS[part](plan, Path(folder), part))
+
+
+def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
+    """Run the suite; return its rows, and what they were measured on."""
+    rows: list[Row] = []
+    for part in plan.only.split(",") if plan.only else _PARTS:
+        show_progress(part)
+        with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+            rows += pool.submit(_measure, plan, part).result()
+    return rows, {"cores": os.cpu_count()}
