@@ -51,7 +51,7 @@ _UNREAD_DELTAS: Final = 4_096
 """An idle memory indexes its log once this many deltas are unread."""
 
 _BEHIND_DELTAS: Final = 1 << 16
-_BEHIND_COMMITS: Final = 1 << 12
+_BEHIND_BYTES: Final = 4 << 20
 """A busy memory does so at either of these limits; catching up then takes a tenth of a second."""
 
 _SLICE_RECORDS: Final = 100
@@ -59,7 +59,8 @@ _SLICE_BYTES: Final = 1 << 20
 _READ_AT_ONCE: Final = 16
 _RECENT_BYTES: Final = 16 << 20
 _SLICE_DELTAS: Final = 10_000
-_BATCH_BYTES: Final = 2_000
+_BATCH_BYTES: Final = 1_300
+_TRANSACTION_BYTES: Final = 700
 _ANCHORED_FIELDS: Final = 256
 _ANCHORED_KEYS: Final = 256
 _ATTEMPTS: Final = 3
@@ -134,6 +135,7 @@ class LogIndexer:
             self.installed.set()
         if flight.last_ordinal and flight.installation is None:
             size = flight.size + _BATCH_BYTES * len(flight.batches)
+            size += _TRANSACTION_BYTES * sum([len(one.transactions) for one in flight.batches])
             self._recent.append(
                 _Commit(flight.last_ordinal, flight.batches, flight.arrived_at_us, size)
             )
@@ -142,7 +144,7 @@ class LogIndexer:
                 # The index is too far behind, and reads the records from the log.
                 self._recent.clear()
                 self._recent_bytes = 0
-        if self._unread >= _BEHIND_DELTAS or len(self._recent) >= _BEHIND_COMMITS:
+        if self._unread >= _BEHIND_DELTAS or self._recent_bytes >= _BEHIND_BYTES:
             self._follow()
 
     def _idle(self) -> None:

@@ -13,7 +13,7 @@ import time
 from typing import Final
 
 from crdtmem.cli.demo import child
-from crdtmem.history import checksummed_rows, log_indexer, recent_excerpts
+from crdtmem.history import checksummed_rows, recent_excerpts
 from crdtmem.recall.embedders import static
 from crdtmem.replica import superseded_dots
 from crdtmem.replica.facts import index as fact_index
@@ -25,7 +25,6 @@ SMALLER: Final = (
     (archive, "_SLICES_KEPT", 2),
     (checksummed_rows, "_CACHE_KIB", 512),
     (fact_index, "_UPDATES_KEPT", 200),
-    (log_indexer, "_BEHIND_COMMITS", 256),
     (recent_excerpts, "DELTAS_KEPT", 5_000),
     (shared_changes, "_BYTES_KEPT", 1 << 20),
     (sqlite_database, "_CACHE_KIB", 1_024),

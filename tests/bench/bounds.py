@@ -54,6 +54,10 @@ async def _by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None
     await asyncio.gather(*map(caller, range(_CALLERS)))
 
 
+def _store_bytes(folder: Path) -> int:
+    return sum(one.stat().st_size for one in folder.glob("store.db*"))
+
+
 async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
     """Return the resident memory of a node after single writes to a few keys, and its peak."""
     with a_node(folder, max(os.sched_getaffinity(0))) as node:
@@ -72,8 +76,7 @@ async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
     extra = {
         "at_start": round(sizes[0]),
         "peak": round(max(sizes)),
-        "disk_bytes_per_write": sum(one.stat().st_size for one in folder.rglob("store.db*"))
-        // plan.writes,
+        "disk_bytes_per_write": _store_bytes(folder) // plan.writes,
     }
     name = f"a node with {_KEYS} keys after {plan.writes:,} {kind}"
     return [Row(name, last, "MiB", "the aim", 150, extra=extra)]

@@ -78,6 +78,7 @@ EventsRead Summary: events
 Extractor: extract name version
 LeftOut
 LeftOut: as_value id other_id reason text
+Limits: operation_ids
 Memories: prompt text
 ModelExtractor: __call__ extract using version
 NewFact: contradicts repeats replaces text

@@ -161,6 +161,9 @@ class Locator:
         at = next(_offsets(bucket, _entry(checksum, number)), None)
         if at is not None:
             del bucket[at : at + _ENTRY_BYTES]
+        if not bucket:
+            # Facts that come and go would leave all 65,536 buckets behind, which take 9 MiB.
+            del self._buckets[checksum >> _MARK_BITS]
 
     def find(self, main_space: SpaceName, key: str) -> list[int]:
         """Return the numbers of the spaces that may hold an id."""

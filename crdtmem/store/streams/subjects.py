@@ -5,11 +5,11 @@ lists positions under a checksum of each name: readers check the events that the
 added as they are inserted. Those that the table held before are read by the first search.
 
 The positions of deleted events stay in the index. Once they may be half of it, it is rebuilt.
+It takes nine bytes for each subject of an event, however many different subjects there are.
 """
 
 from __future__ import annotations
 
-from array import array
 from typing import Final
 from zlib import crc32
 
@@ -17,6 +17,10 @@ from crdtmem.crdt.streams.event import subjects_of_event
 
 _LEAST_DELETED: Final = 100_000
 """The index is never rebuilt for fewer deleted events than this."""
+
+_MARK_BYTES: Final = 3
+_POSITION_BYTES: Final = 6
+_ENTRY_BYTES: Final = _MARK_BYTES + _POSITION_BYTES
 
 
 class EventSubjects:
@@ -27,16 +31,24 @@ class EventSubjects:
         self._restart(last)
 
     def _restart(self, last: int) -> None:
-        self._positions: dict[int, array[int]] = {}
+        # By the first byte of a checksum: entries of its other bytes, and a position.
+        self._buckets: dict[int, bytearray] = {}
         self._size = self._deleted = 0
         self.unread = range(1, last + 1)
         """The positions of older events that are not indexed yet."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The approximate memory of the index."""
+        return _ENTRY_BYTES * self._size
 
     def add(self, position: int, data: bytes) -> None:
         """Note an event that the table holds, or is about to."""
         for name in subjects_of_event(data):
             if type(name) is str:
-                self._positions.setdefault(_checksum(name), array("q")).append(position)
+                checksum = _checksum(name)
+                bucket = self._buckets.setdefault(checksum[0], bytearray())
+                bucket += checksum[1:] + position.to_bytes(_POSITION_BYTES)
                 self._size += 1
 
     def note_deleted(self, count: int, last: int) -> None:
@@ -47,8 +59,15 @@ class EventSubjects:
 
     def positions(self, name: str) -> list[int]:
         """Return the positions that may hold events of a subject, ascending."""
-        return sorted(set(self._positions.get(_checksum(name), ())))
+        checksum, found = _checksum(name), set[int]()
+        bucket, mark = self._buckets.get(checksum[0], b""), checksum[1:]
+        at = bucket.find(mark)
+        while at >= 0:
+            if not at % _ENTRY_BYTES:
+                found.add(int.from_bytes(bucket[at + _MARK_BYTES : at + _ENTRY_BYTES]))
+            at = bucket.find(mark, at + 1)
+        return sorted(found)
 
 
-def _checksum(name: str) -> int:
-    return crc32(name.encode("utf-8", "surrogatepass"))
+def _checksum(name: str) -> bytes:
+    return crc32(name.encode("utf-8", "surrogatepass")).to_bytes(4)
