@@ -2,7 +2,9 @@
 
 The address of a member's name can change, for example when its container is replaced, so one
 look-up at the start is not enough; one per packet would be too slow. ``known`` answers at once,
-from the cache or for a numeric host; ``resolve`` also asks the system.
+from the cache or for a numeric host; ``resolve`` also asks the system. The use of an entry that is
+older than two seconds renews it in the background. Otherwise a replaced container would get no
+answer to its probes for the rest of the 30 seconds.
 
 The cache is bounded, failures are not cached, and each name has at most one look-up at a time.
 """
@@ -20,6 +22,7 @@ from gossip.errors import TransportError
 from gossip.transport.base import split_address
 
 _KEPT_S: Final = 30.0
+_FRESH_S: Final = 2.0
 _NAMES: Final = 1_024
 
 
@@ -29,7 +32,7 @@ class Resolver:
     def __init__(self, family: int = socket.AF_UNSPEC, *, kept_s: float = _KEPT_S) -> None:
         self.family = family
         self._kept_s = kept_s
-        self._cache: OrderedDict[str, tuple[float, tuple[Any, ...]]] = OrderedDict()
+        self._cache: OrderedDict[str, tuple[float, tuple[Any, ...], bool]] = OrderedDict()
         self._lookups: dict[str, asyncio.Task[tuple[Any, ...]]] = {}
 
     def known(self, address: str) -> tuple[Any, ...] | None:
@@ -39,28 +42,36 @@ class Resolver:
         """
         entry = self._cache.get(address)
         if entry is not None:
-            if time.monotonic() < entry[0]:
-                return entry[1]
+            found_s, target, is_name = entry
+            age_s = time.monotonic() - found_s
+            if age_s < self._kept_s:
+                if is_name and age_s >= _FRESH_S:
+                    self._lookup_of(address)
+                return target
             del self._cache[address]
         host, port = split_address(address)
         try:
             ipaddress.ip_address(host)
         except ValueError:
             return None
-        self._keep(address, (host, port))
+        self._keep(address, (host, port), is_name=False)
         return host, port
 
     async def resolve(self, address: str) -> tuple[Any, ...]:
         """Return the socket address. Raises ``TransportError`` and ``OSError``."""
         if (known := self.known(address)) is not None:
             return known
+        # Callers share the look-up, so the cancellation of one must not end it.
+        return await asyncio.shield(self._lookup_of(address))
+
+    def _lookup_of(self, address: str) -> asyncio.Task[tuple[Any, ...]]:
+        """Return the running look-up of an address; start one if there is none."""
         task = self._lookups.get(address)
         if task is None:
             task = asyncio.get_running_loop().create_task(self._look_up(address))
             self._lookups[address] = task
             task.add_done_callback(lambda done: self._lookup_done(address, done))
-        # Callers share the look-up, so the cancellation of one must not end it.
-        return await asyncio.shield(task)
+        return task
 
     async def close(self) -> None:
         """Cancel all look-ups."""
@@ -82,7 +93,7 @@ class Resolver:
         if not found:
             raise OSError(f"{host} has no address")
         target: tuple[Any, ...] = found[0][4][:2]
-        self._keep(address, target)
+        self._keep(address, target, is_name=True)
         return target
 
     def _lookup_done(self, address: str, task: asyncio.Task[tuple[Any, ...]]) -> None:
@@ -91,7 +102,7 @@ class Resolver:
             # Marks a failure as retrieved: there may be no caller left.
             task.exception()
 
-    def _keep(self, address: str, target: tuple[Any, ...]) -> None:
-        self._cache[address] = (time.monotonic() + self._kept_s, target)
+    def _keep(self, address: str, target: tuple[Any, ...], *, is_name: bool) -> None:
+        self._cache[address] = (time.monotonic(), target, is_name)
         if len(self._cache) > _NAMES:
             self._cache.popitem(last=False)

@@ -310,3 +310,34 @@ def test_counters_by_reason_can_be_printed_as_json() -> None:
     printed = json.loads(json.dumps(counters.as_value()))
     assert printed["packets_sent"] == 3
     assert printed["refused"] == {"stale": 2}
+
+
+def test_resolver_follows_a_name_to_a_replaced_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Answers to a new pod went to the former pod's address for 30 seconds."""
+    hosts, asked = ["10.0.0.1"], []
+
+    async def look_up(host: str, port: int, **_: object) -> list[tuple[object, ...]]:
+        asked.append(host)
+        if not hosts:
+            raise OSError("no such name")
+        return [(0, 0, 0, "", (hosts[0], port))]
+
+    async def play() -> None:
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+        resolver = Resolver(kept_s=3_600)
+        monkeypatch.setattr("gossip.transport.resolver._FRESH_S", 3_600)
+        for _ in range(3):
+            assert await resolver.resolve("pod:1") == ("10.0.0.1", 1)
+            assert await resolver.resolve("10.0.0.9:1") == ("10.0.0.9", 1)
+        assert asked == ["pod"]
+        monkeypatch.setattr("gossip.transport.resolver._FRESH_S", 0)
+        # While the name server fails, the former address stays in use.
+        hosts.clear()
+        await eventually(lambda: resolver.known("pod:1")[0] == "10.0.0.1" and asked[2:], "retry")
+        hosts.append("10.0.0.2")
+        resolver.known("10.0.0.9:1")
+        await eventually(lambda: resolver.known("pod:1") == ("10.0.0.2", 1), "new address")
+        assert set(asked) == {"pod"}
+        await resolver.close()
+
+    asyncio.run(play())
