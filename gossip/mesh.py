@@ -300,6 +300,10 @@ class Mesh:
         """This node's record, as in the pool of its region."""
         return self._local.me
 
+    def is_own(self, address: str) -> bool:
+        """Return whether an address, such as a seed, is known to lead to this node."""
+        return self._local.is_own(address)
+
     def members(self) -> list[MemberView]:
         """Return all other members, each with the source of its state."""
         return self._member_views.all()

@@ -124,7 +124,7 @@ class Rejoin:
 
     def _open_seeds(self) -> list[str]:
         """Return the seeds at which no live member is listed."""
-        table, mine = self._pool.table, {self._pool.address, *self._own_addresses}
+        table, mine = self._pool.table, self.own_addresses()
         found = []
         for place, member in self._seeds.items():
             # A seed may be a host name, and the member be listed by its IP address.
@@ -140,7 +140,7 @@ class Rejoin:
         """
         chance, table = self._pool.chance, self._pool.table
         # A lost member cannot answer at an address that a live one has now.
-        taken = {self._pool.address, *self._own_addresses}
+        taken = self.own_addresses()
         sought = [
             (member, place)
             for member, place in self._sought.items()
@@ -199,6 +199,10 @@ class Rejoin:
             self._pool.counters.rejoined += 1
             self._failed_turns = 0
             self._pool.compare_soon(record.profile.gossip_address)
+
+    def own_addresses(self) -> set[str]:
+        """Return this member's address, and the seeds at which it has answered itself."""
+        return {self._pool.address, *self._own_addresses}
 
     def note_own_address(self, place: str) -> None:
         """Note that an address is this member's own."""

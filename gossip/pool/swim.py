@@ -339,6 +339,10 @@ class Swim:
         """This member's present record."""
         return self._pool.me
 
+    def is_own(self, address: str) -> bool:
+        """Return whether an address is known to lead to this member."""
+        return address in self._rejoin.own_addresses()
+
     @property
     def pool(self) -> str:
         """The tag of the pool."""

@@ -95,6 +95,10 @@ class Sockets:
         """Host and reason of the last dropped stream; empty before the first."""
         return self._tcp.refusal
 
+    def is_stranger(self, address: str) -> bool:
+        """Return whether an address hangs up as a member with another ring or cluster name does."""
+        return self._tcp.is_stranger(self.routes.get(address, address))
+
     def send(self, address: str, data: bytes) -> None:
         """Send one datagram."""
         self._udp.send(self.routes.get(address, address), data)

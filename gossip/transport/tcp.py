@@ -33,6 +33,9 @@ from gossip.transport.resolver import Resolver
 P = TypeVar("P", bound=asyncio.Protocol)
 _BACKLOG: Final = 128
 _TURNS: Final = 3
+_HANG_UPS: Final = 2
+"""So many hang-ups in a row make a stranger; a member that has just started may refuse a frame."""
+_REMEMBERED_ADDRESSES: Final = 256
 
 
 def stop_accepting(server: asyncio.Server) -> None:
@@ -234,6 +237,7 @@ class Tcp:
         """All connected streams, incoming and outgoing."""
         self.refusal = ""
         """Host and reason of the last dropped stream, for operators."""
+        self._hang_ups: dict[str, int] = {}
         self._incoming = 0
         self._resolver = Resolver()
 
@@ -284,7 +288,9 @@ class Tcp:
                 host, port = await self._resolver.resolve(address)
                 opened = await connect(make, host, port)
                 answer = await opened.answer
+            self._note_outcome(address, opened, answer)
         except ConnectionRefusedError:
+            self._hang_ups.pop(address, None)
             self.counters["exchanges refused"] += 1
             return Exchanged(None, refused=True)
         except (OSError, TimeoutError, TransportError):
@@ -296,9 +302,25 @@ class Tcp:
         if answer is None:
             self.counters["exchanges failed"] += 1
             if stream is not None and stream.transport is not None:
-                # A process accepted: it has another key ring or cluster name, or is overloaded.
                 self.counters["exchanges unanswered"] += 1
+            else:
+                self._hang_ups.pop(address, None)
         return Exchanged(answer)
+
+    def _note_outcome(self, address: str, stream: _Opened, answer: bytes | None) -> None:
+        count = self._hang_ups.pop(address, 0)
+        if answer is None:
+            # A member sends its hello to every peer with which it has a key in common.
+            self._hang_ups[address] = count + (1 if stream.seal.ready else _HANG_UPS)
+            if len(self._hang_ups) > _REMEMBERED_ADDRESSES:
+                del self._hang_ups[next(iter(self._hang_ups))]
+
+    def is_stranger(self, address: str) -> bool:
+        """Return whether an address hangs up as a member with another ring or cluster name does.
+
+        Silence is no such sign. An answer or a failure to connect clears the earlier ones.
+        """
+        return self._hang_ups.get(address, 0) >= _HANG_UPS
 
     def answer(self, stream: Any, frame: bytes) -> None:
         """Send the answer, and close the connection after it is sent."""

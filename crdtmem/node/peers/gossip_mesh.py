@@ -686,12 +686,24 @@ class MeshMember:
             self._refused = refused
         if self._awaits_answer and at_us >= self._started_us + _NO_ANSWER_US:
             self._awaits_answer = False
-            self._alarm(
-                "mesh: alone",
-                f"no node answers at {', '.join(self._settings.join)}: it does not run, cannot be "
-                "reached, or has another cluster name or key ring, which its log and `crdtmem "
-                "status` would show; this node keeps trying",
-            )
+            if others := [seed for seed in self._settings.join if not mesh.is_own(seed)]:
+                cause = self._strangers(others) or (
+                    f"no node answers at {', '.join(others)}: it does not run yet, or cannot be "
+                    "reached"
+                )
+                self._alarm("mesh: alone", f"{cause}; this node keeps trying")
+
+    def _strangers(self, seeds: Sequence[str]) -> str:
+        """Return a sentence about the seeds that refuse this node's seal; empty if none does."""
+        sockets, alive = self._sockets, self._alive_addresses()
+        found = [one for one in seeds if one not in alive and sockets and sockets.is_stranger(one)]
+        if not found:
+            return ""
+        return f"a node listens at {', '.join(found)} and has another key ring or cluster name"
+
+    def _alive_addresses(self) -> list[str]:
+        alive = [one for one in self.views() if one.state is State.ALIVE]
+        return [one.record.profile.gossip_address for one in alive]
 
     @property
     def is_excluded(self) -> bool:
@@ -721,18 +733,15 @@ class MeshMember:
                 "a node is connected, but its memory, which holds the admission, does not arrive",
                 "crdtmem doctor tries the link, and names the cause",
             )
-        alive = [one.record.profile for one in self.views() if one.state is State.ALIVE]
-        if {profile.gossip_address for profile in alive}.issuperset(seeds):
-            return (
-                f"a node answers at {named}, with the right key ring and cluster name",
-                "wait some seconds; if the alarm stays, run crdtmem doctor there",
-            )
-        counters = {} if self._sockets is None else self._sockets.counters
-        if counters.get("exchanges unanswered") or counters.get(_REFUSED_CONNECTIONS):
+        if cause := self._strangers(seeds):
             cluster = self._settings.cluster
+            return cause, f"copy the key ring of a member; the setting cluster is {cluster!r} here"
+        if alive := self._alive_addresses():
+            # A seed may be another name of the address that its node announces.
+            answering = ", ".join([seed for seed in seeds if seed in alive] or alive[:1])
             return (
-                f"a node listens at {named} and has another key ring or cluster name",
-                f"copy the key ring of a member; the setting cluster is {cluster!r} here",
+                f"a node answers at {answering}, with the right key ring and cluster name",
+                "wait some seconds; if the alarm stays, run crdtmem doctor there: it may wait too",
             )
         return (
             f"no node answers at {named}",
