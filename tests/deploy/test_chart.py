@@ -13,6 +13,7 @@ import jsonschema_rs
 import pytest
 import yaml
 
+from crdtmem.errors import NotCaughtUp, StoreError, Unreachable
 from tests.deploy.chart import CHART, VALUES, helm, node_environment, pod, rendered
 from tests.deploy.settings_of import settings_of
 from tests.support.capabilities import ROOT, needs
@@ -207,3 +208,41 @@ def test_backup_container_copies_a_node_when_a_backup_is_due(tmp_path: Path) -> 
         made.append([path.name for path in (store / "backups").iterdir()])
     assert len(made[0]) == 1
     assert made[0] == made[1] != ["old.backup"]
+
+
+def backup_attempts(folder: Path, answers: list[str]) -> tuple[list[int], str]:
+    """Run the backup's script while a node gives these answers; return its pauses and errors."""
+    _, backup, _ = pod(json.dumps({"backup": {"everyHours": 24, "keepDays": 7}}))["containers"]
+    shell, option, script = backup["command"]
+    lines = [
+        "done" if code == "done" else json.dumps({"error": {"code": code}}) for code in answers
+    ]
+    (folder / "answers").write_text("\n".join([*lines, ""]))
+    stand_ins = f"""exec 3<{folder}/answers
+        crdtmem() {{ read -r said <&3; echo "$said"; test "$said" = done && touch "$2"; }}
+        sleep() {{ echo "$1" >>pauses; test "$(wc -l <pauses)" -lt {len(answers)} || kill $$; }}
+    """
+    done = subprocess.run(
+        [shell, option, stand_ins + script.replace("/var/lib/crdtmem", str(folder))],
+        capture_output=True, text=True, check=True, timeout=60,
+    )  # fmt: skip
+    return [*map(int, (folder / "pauses").read_text().split())][: len(answers)], done.stderr
+
+
+def test_backup_container_waits_for_a_node_that_starts_and_joins(tmp_path: Path) -> None:
+    answers = [Unreachable.code, NotCaughtUp.code, "done"]
+    assert backup_attempts(tmp_path, answers) == ([5, 5, 300], "")
+    assert len(list((tmp_path / "backups").iterdir())) == 1
+
+
+def test_backup_container_logs_any_other_failure_at_once(tmp_path: Path) -> None:
+    pauses, errors = backup_attempts(tmp_path, [StoreError.code])
+    assert pauses == [300]
+    assert StoreError.code in errors
+
+
+@pytest.mark.slow
+def test_backup_container_logs_a_node_that_stays_away(tmp_path: Path) -> None:
+    pauses, errors = backup_attempts(tmp_path, [Unreachable.code] * 61)
+    assert pauses == [5] * 60 + [300]
+    assert Unreachable.code in errors

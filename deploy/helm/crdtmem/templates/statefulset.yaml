@@ -121,12 +121,24 @@ spec:
             - |
               trap 'exit 0' TERM
               cd /var/lib/crdtmem && mkdir -p backups
+              waits=0
               while :; do
+                pause=300
                 if test -z "$(find backups -name '*.backup' -mmin -{{ mul 60 .Values.backup.everyHours }})"; then
-                  crdtmem backup "backups/$(date -u +%Y%m%dT%H%M%SZ).backup" --node /run/crdtmem/node.sock &&
+                  file="backups/$(date -u +%Y%m%dT%H%M%SZ).backup"
+                  if said=$(crdtmem backup "$file" --node /run/crdtmem/node.sock --json); then
+                    echo "$said"
                     find backups -name '*.backup' -mtime +{{ .Values.backup.keepDays }} -delete
+                    waits=0
+                  else
+                    # A node that starts, or still fetches its cluster's data, is no failure for five minutes.
+                    case $said in
+                      *'"unreachable"'* | *'"not_caught_up"'*) test $((waits += 1)) -gt 60 || pause=5 ;;
+                    esac
+                    test $pause = 5 || echo "$said" >&2
+                  fi
                 fi
-                sleep 300 & wait $!
+                sleep $pause & wait $!
               done
           securityContext: *restricted
           volumeMounts:
