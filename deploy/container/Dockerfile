@@ -5,12 +5,18 @@
 ARG PYTHON=python:3.11-slim-bookworm
 
 FROM ${PYTHON} AS build
+# The extras of pyproject.toml that nodes and commands use. For others: --build-arg EXTRAS=postgres,semantic
+ARG EXTRAS=archive,folder,kafka,mcp,postgres,redis,sentences
 WORKDIR /source
-COPY . .
-RUN python -m venv /opt/crdtmem \
- && /opt/crdtmem/bin/pip install --no-cache-dir . \
- && /opt/crdtmem/bin/pip uninstall -y pip setuptools \
+# The libraries have a layer of their own, so that a change of the source downloads none of them again.
+COPY pyproject.toml deploy/container/requirements.py ./
+RUN python requirements.py "$EXTRAS" > requirements.txt \
+ && python -m venv /opt/crdtmem \
+ && /opt/crdtmem/bin/pip install --no-cache-dir --requirement requirements.txt \
  && find /opt/crdtmem/lib -type d -name tests -prune -exec rm -r {} +
+COPY . .
+RUN /opt/crdtmem/bin/pip install --no-cache-dir --no-deps . \
+ && /opt/crdtmem/bin/pip uninstall -y pip setuptools
 
 FROM ${PYTHON}
 RUN groupadd --gid 10001 crdtmem \

@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 from typing import Any
@@ -62,6 +63,24 @@ def test_image_copies_only_existing_files() -> None:
     kept = re.findall(r"^!(.+)$", ignored, re.MULTILINE)
     assert len(kept) > 4
     assert [name for name in kept if not (ROOT / name).exists()] == []
+
+
+def requirements(extras: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, DOCKERFILE.with_name("requirements.py"), extras]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+def test_image_has_the_libraries_of_stores_archives_and_bridges() -> None:
+    (extras,) = re.findall(r"^ARG EXTRAS=(.*)$", DOCKERFILE.read_text(), re.MULTILINE)
+    names = set(re.findall(r"^[\w-]+", requirements(extras).stdout, re.MULTILINE))
+    assert names >= {"aiohttp", "aiokafka", "obstore", "psycopg", "redis"}
+    assert "sentence-transformers" not in names
+
+
+def test_build_of_the_image_refuses_a_mistyped_extra() -> None:
+    done = requirements("kafka,postgre")
+    assert done.returncode == 1
+    assert "'postgre'" in done.stderr
 
 
 def test_image_environment_holds_valid_settings() -> None:
