@@ -50,6 +50,8 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 # What takes minutes may take many of them where three run on two slow cores.
 _SLOW_TIMEOUT_S = 900
 _SIMULATED_TIMEOUT_S = 1_800
+# The first test with containers also builds the image.
+_CONTAINERS_TIMEOUT_S = 2_400
 
 
 # The frameworks' suites, and those that hold the simulator, the models and the description of the
@@ -123,6 +125,9 @@ def _mark(item: pytest.Item) -> None:
             # `.ci/run` gives these only the processor time that other steps leave.
             item.add_marker(pytest.mark.simulated)
             item.add_marker(pytest.mark.timeout(_SIMULATED_TIMEOUT_S * deep(1)), append=False)
+    if item.get_closest_marker("containers"):
+        item.add_marker(pytest.mark.deep)
+        item.add_marker(pytest.mark.timeout(_CONTAINERS_TIMEOUT_S))
     if item.get_closest_marker("deep"):
         item.add_marker(pytest.mark.slow)
     if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):

@@ -40,7 +40,7 @@ def play_script(folder: Path, *arguments: str) -> tuple[list[str], str]:
 
 
 @pytest.mark.parametrize(
-    ("run", "left_out"), [("deep", set()), ("short", {"oldest", "postgres14"})]
+    ("run", "left_out"), [("deep", set()), ("short", {"oldest", "postgres14", "containers"})]
 )
 def test_run_starts_each_of_its_steps_once(tmp_path: Path, run: str, left_out: set[str]) -> None:
     started, whole = play_script(tmp_path, *({run} - {"short"}))

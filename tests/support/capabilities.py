@@ -19,7 +19,7 @@ import sysconfig
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import pytest
 
@@ -180,6 +180,12 @@ CAPABILITIES: dict[str, Capability] = {
     "npm": Capability(_command("npm"), True, "install Node.js with npm"),
     "valgrind": Capability(_command("valgrind"), True, "apt-get install valgrind"),
     "nft": Capability(_command("nft"), True, "apt-get install nftables"),
+    "podman": Capability(
+        lambda: all(map(shutil.which, ("podman", "buildah", "runc", "debootstrap", "catatonit"))),
+        True,
+        "apt-get install podman buildah runc debootstrap netavark aardvark-dns catatonit iptables",
+    ),
+    "containers": Capability(_namespaces, False, "run as root where containers may be started"),
     "root": Capability(lambda: os.geteuid() == 0, False, "run as root, to mount file systems"),
 }
 
@@ -208,6 +214,11 @@ def needs(*names: str) -> None:
         if in_ci() and CAPABILITIES[name].installed_by_ci:
             pytest.fail(f"{reason} (.ci/run installs it, so it may not be skipped)")
         pytest.skip(reason, allow_module_level=True)
+
+
+def skip_as_refused(name: str, answer: str) -> NoReturn:
+    """Skip the calling test, since the machine has refused a capability with this ``answer``."""
+    pytest.skip(f"{_PREFIX}{name}: {CAPABILITIES[name].remedy}; this machine answered: {answer}")
 
 
 def is_legitimate_skip(reason: str) -> bool:

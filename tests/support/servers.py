@@ -30,6 +30,7 @@ _CACHES: Final = Path("/var/cache") if os.geteuid() == 0 else Path.home() / ".ca
 CACHE: Final = _CACHES / "crdtmem-tests"
 
 _CONDA_PACKAGES: Final = {
+    "docker-compose": ("docker-compose",),
     "etcd": ("etcd",),
     "helm": ("kubernetes-helm",),
     "kube-apiserver": ("kubernetes-server",),
@@ -342,5 +343,5 @@ if __name__ == "__main__":
     print(*map(program, ("helm", "redis-server")), kafka_jars(), mcp_memory_script(), sep="\n")
     if sys.argv[1:] != ["short"]:
         print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
-        print(schema_registry_jar())
+        print(schema_registry_jar(), installed("docker-compose"), sep="\n")
         print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")

@@ -1,0 +1,59 @@
+"""Builds the image of ``deploy/container`` without an image registry.
+
+Debian with its own Python 3.11 stands in for the base image. It trusts the authorities that the
+machine trusts, and is kept with the servers of the tests.
+"""
+
+from __future__ import annotations
+
+import shutil
+import ssl
+from pathlib import Path
+from typing import Final
+
+from crdtmem.version import __version__
+from tests.deploy.sandbox import Sandbox
+from tests.support.capabilities import ROOT
+from tests.support.servers import cached
+
+BASE: Final = "localhost/python-stand-in"
+IMAGE: Final = "localhost/crdtmem"
+BUILD_S: Final = 1_200
+
+_PACKAGES: Final = "python3,python3-venv,python-is-python3,ca-certificates,openssl"
+_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_AUTHORITIES: Final = "/etc/ssl/certs/ca-certificates.crt"
+
+
+def build(builder: Sandbox) -> None:
+    """Build the image, under the names that the Compose file and the chart use."""
+    if builder.attempt("buildah", "inspect", "--type=image", BASE).returncode:
+        _import_base(builder)
+    builder.run(
+        "buildah", "build", "--isolation=chroot", "--pull-never", "--layers",
+        # The other format has no HEALTHCHECK.
+        "--format=docker",
+        f"--build-arg=PYTHON={BASE}", f"--tag={IMAGE}", f"--tag={IMAGE}:{__version__}",
+        f"--file={ROOT}/deploy/container/Dockerfile", ROOT,
+        timeout_s=BUILD_S,
+    )  # fmt: skip
+
+
+def _import_base(builder: Sandbox) -> None:
+    def install(home: Path) -> None:
+        home.mkdir()
+        files = builder.folder / "base"
+        options = "--variant=minbase", f"--include={_PACKAGES}"
+        builder.require("debootstrap", *options, "bookworm", files, timeout_s=BUILD_S)
+        shutil.rmtree(files / "var/cache/apt/archives")
+        (files / "etc/pip.conf").write_text(f"[global]\ncert = {_AUTHORITIES}\ntimeout = 180\n")
+        builder.run("tar", "-C", files, "-cf", home / "base.tar", "--exclude=./proc/*", ".")
+
+    archive = cached("debian-bookworm-python", install) / "base.tar"
+    trusted = ssl.get_default_verify_paths().cafile or _AUTHORITIES
+    builder.require("buildah", "from", "--name=base", "scratch")
+    builder.require("buildah", "add", "base", archive, "/")
+    builder.require("buildah", "copy", "base", Path(trusted).resolve(), _AUTHORITIES)
+    builder.require("buildah", "config", f"--env=PATH={_PATH}", "base")
+    builder.require("buildah", "run", "--isolation=chroot", "base", "python", "--version")
+    builder.require("buildah", "commit", "--rm", "--format=docker", "base", BASE)
