@@ -53,6 +53,7 @@ from crdtmem.crdt.policy import (
     HIDDEN_SPACES,
 )
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
+from crdtmem.crdt.table import State
 from crdtmem.crdt.timestamps import Moment
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -100,7 +101,7 @@ from crdtmem.runtime.rescue_writes import lost_writes, rescue_all
 from crdtmem.runtime.streams.reader import PAGE_EVENTS, EventReader
 from crdtmem.runtime.task_reads import LocalTaskReads
 from crdtmem.runtime.turns import Turns
-from crdtmem.store import open_store
+from crdtmem.store import Store, open_store
 from crdtmem.store.streams.archive import Archive, open_archive
 from crdtmem.telemetry import tracer
 from crdtmem.wall_clock import now_us
@@ -182,6 +183,7 @@ class Memory(MemoryBase, FormerNames):
         tune_gc: bool = True,
         archive: str = "",
         unpacked_bytes: int | None = None,
+        idle_ms: int | None = None,
         model: str | PathLike[str] | None = None,
     ) -> Opening[Memory]:
         """Open a store, creating it if needed, and recover its replica.
@@ -200,6 +202,8 @@ class Memory(MemoryBase, FormerNames):
           ``s3://bucket/prefix`` or ``file:///folder``.
         - ``unpacked_bytes``: the memory for tables in use; the others are packed into a temporary
           file. By default a quarter of the machine's memory, at most 256 MiB.
+        - ``idle_ms``: the time without a use after which a table is packed in any case; 0 for
+          never. By default ten minutes, or never if ``unpacked_bytes`` is given.
         - ``model``: the embedding model of recall, such as ``"multilingual"``, a name on the
           Hugging Face hub, or a folder. It is loaded now, and the store keeps the choice. By
           default the model that was chosen last, or else ``"static"``.
@@ -217,7 +221,7 @@ class Memory(MemoryBase, FormerNames):
             found=found,
             tune_gc=tune_gc,
             archive=open_archive(archive),
-            unpacked_bytes=unpacked_bytes,
+            packing=partial(packing_for, allowance_bytes=unpacked_bytes, idle_ms=idle_ms),
             model=None if model is None else ModelChoice.of(model),
         )
         return Opening(opening)
@@ -233,14 +237,15 @@ class Memory(MemoryBase, FormerNames):
         found: bool,
         tune_gc: bool,
         archive: Archive,
-        unpacked_bytes: int | None,
+        packing: Callable[[Store], Callable[[State], None]],
         model: ModelChoice | None,
     ) -> Memory:
         store = open_store(store_url)
         try:
             node = NodeInfo(name=node_name)
-            packing = packing_for(store, unpacked_bytes)
-            engine = open_engine(store, region=region, node=node, limits=limits, packing=packing)
+            engine = open_engine(
+                store, region=region, node=node, limits=limits, packing=packing(store)
+            )
         except BaseException:
             store.close()
             raise

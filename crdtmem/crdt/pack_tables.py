@@ -73,21 +73,26 @@ def is_worth_packing(state: State, weight_bytes: int) -> bool:
     return min(LEAST_BYTES, allowance_bytes) < weight_bytes <= TABLE_BYTES
 
 
-def loads_packed(state: State, space: SpaceName, datatype: int, weight_bytes: int) -> bool:
+def loads_packed(
+    state: State, space: SpaceName, datatype: int, weight_bytes: int, *, is_small: bool = False
+) -> bool:
     """Return whether a new table of this weight is to stay packed when it is loaded.
 
     The first tables are unpacked, up to half of the allowance, so a small memory packs nothing.
     Once a table is packed, or more are expected, the memory is not small, and decoding tables would
     only delay a start or a join.
+
+    If idle tables are packed, a packed table does not show that. A table that ``is_small`` then
+    counts as idle, since it has not been used yet.
     """
     packing = state.packing
     needed_bytes = max(packing.expected_bytes, packing.unpacked_bytes + weight_bytes)
     is_short = 2 * needed_bytes > (packing.allowance_bytes or 0)
-    return (
-        is_worth_packing(state, weight_bytes)
-        and (is_short or packing.packed_tables > 0)
-        and may_be_packed(space, datatype)
-    )
+    if packing.idle_us is None:
+        is_short |= packing.packed_tables > 0
+    else:
+        is_short |= is_small and needed_bytes > packing.resting_bytes
+    return is_worth_packing(state, weight_bytes) and is_short and may_be_packed(space, datatype)
 
 
 def pack_table(table: Table, *, announce: bool = True) -> bool:
@@ -179,7 +184,10 @@ def _shared_keys(state: State, columns: Columns, weight_bytes: int, *, check: bo
     if table is None or packed is None:
         if table is not None and table.size:
             return None
-        if not loads_packed(state, columns.space, columns.datatype, weight_bytes):
+        is_small = len(columns.sequences) < ENTRIES_PER_CHUNK
+        if not loads_packed(
+            state, columns.space, columns.datatype, weight_bytes, is_small=is_small
+        ):
             return None
     elif state.packing.bytes_of(table) + weight_bytes > TABLE_BYTES:
         return None

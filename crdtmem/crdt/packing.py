@@ -5,6 +5,9 @@ tables that were used longest ago. To learn that order without a cost for each r
 the tables that are next in line: a watched table reports its next use, and goes to the end of the
 line. These are the active and the inactive list of Linux's page cache.
 
+A table that stays watched for the *idle time* is packed also within the allowance. For that, the
+runtime tells the packer the time now and then, and all tables are watched from then on.
+
 Each write adds an estimate to its table, also if it replaces a value. So a table is weighed again
 before its growth causes any packing. Tables that cannot be packed, or are not worth it, are
 *exempt*: they do not count, or one large table would leave no room for all others.
@@ -55,6 +58,12 @@ class Packing(Generic[T]):
     def __init__(self) -> None:
         self.allowance_bytes: int | None = None
         """``None`` never packs; 0 packs every table after every commit."""
+        self.idle_us: int | None = None
+        """The time without a use after which a table is packed; ``None`` for never."""
+        self.clock_us = 0
+        """The time that the runtime has told last."""
+        self.resting_bytes = 0
+        """The memory that unpacked tables may keep, however long they are idle."""
         self.shelf = Shelf()
         self.chunk_entries: int | None = None
         """The most entries in a chunk of a packed table, if not those of a checkpoint's chunk."""
@@ -67,6 +76,10 @@ class Packing(Generic[T]):
         # The counted bytes of each unpacked table, the one that was used longest ago first.
         self.used: OrderedDict[T, int] = OrderedDict()
         self.watched: OrderedDict[T, int] = OrderedDict()
+        # The time since which watched tables are known to be unused, the earliest first.
+        self.idle_since_us: OrderedDict[T, int] = OrderedDict()
+        # The unpacked tables that were packed before.
+        self.returned: set[T] = set()
         # By how many bytes each exempt table may grow before it counts again.
         self._exempt: dict[T, int] = {}
         # The bytes that were added by estimate, and the tables in which they matter.
@@ -81,6 +94,8 @@ class Packing(Generic[T]):
         """Uses of watched tables, which were still unpacked."""
         self.misses = 0
         """Uses of packed tables, each of which unpacked one."""
+        self.idle_packings = 0
+        """How often a table was packed because it was idle."""
         self.decodings = 0
         """How often a packed table was decoded, for a use or for a view."""
 
@@ -88,6 +103,7 @@ class Packing(Generic[T]):
         """Use the shelf and the allowance of another state."""
         self.allowance_bytes, self.shelf = other.allowance_bytes, other.shelf
         self.chunk_entries = other.chunk_entries
+        self.idle_us, self.resting_bytes = other.idle_us, other.resting_bytes
 
     @property
     def excess_bytes(self) -> int:
@@ -126,6 +142,8 @@ class Packing(Generic[T]):
         watched_bytes = self.watched.pop(table, 0)
         self.watched_bytes -= watched_bytes
         self.unpacked_bytes -= watched_bytes + self.used.pop(table, 0)
+        self.idle_since_us.pop(table, None)
+        self.returned.discard(table)
         self._exempt.pop(table, None)
         self._estimated.pop(table, None)
         self.doubted.pop(table, None)
@@ -143,6 +161,7 @@ class Packing(Generic[T]):
             self._exempt.pop(table, None)
             counted_bytes = self.watched.pop(table, 0)
             self.watched_bytes -= counted_bytes
+            self.idle_since_us.pop(table, None)
         self.used[table] = counted_bytes + more_bytes
         self.used.move_to_end(table)
         self.unpacked_bytes += more_bytes
@@ -154,10 +173,12 @@ class Packing(Generic[T]):
     def wake(self, table: T, packed: Packed | None) -> None:
         """Put a table at the end of the line that was watched, or that had packed content."""
         if packed is not None:
+            self.returned.add(table)
             self.grow(table, estimated_bytes(packed.entries, packed.encoded_bytes))
         elif table in self.watched:
             counted_bytes = self.used[table] = self.watched.pop(table)
             self.watched_bytes -= counted_bytes
+            self.idle_since_us.pop(table, None)
 
     def note_use(self, *, was_packed: bool) -> None:
         """Count the use of a watched or a packed table."""
@@ -187,4 +208,6 @@ class Packing(Generic[T]):
         table, counted_bytes = self.used.popitem(last=False)
         self.watched[table] = counted_bytes
         self.watched_bytes += counted_bytes
+        if self.idle_us is not None:
+            self.idle_since_us[table] = self.clock_us
         return table

@@ -26,6 +26,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context
 from crdtmem.engine import Engine
 from crdtmem.errors import NotCovered, StoreError
@@ -66,7 +67,7 @@ from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import resident_bytes
-from crdtmem.runtime.allowance import Squeeze, default_bytes, packing_for
+from crdtmem.runtime.allowance import Squeeze, packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.machine_memory import allowed_memory_bytes
@@ -397,7 +398,7 @@ def _recover(store: Store, settings: Settings, identity: str) -> Engine:
             node=replace(node_info(settings), identity=identity),
             limits=settings.limits,
             sync=SyncConfig(credit_bytes=settings.streams.credit_window_bytes),
-            packing=packing_for(store, _allowance_bytes(settings), settings.memory.shelf_folder),
+            packing=_packing(store, settings),
         )
     except BaseException:
         store.close()
@@ -492,11 +493,16 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-def _allowance_bytes(settings: Settings) -> int:
-    """Return the memory for unpacked tables."""
-    if settings.memory.unpacked_bytes != "auto":
-        return settings.memory.unpacked_bytes
-    return default_bytes(settings.admission.bounds(_allowed_memory_bytes()).memory_bytes)
+def _packing(store: Store, settings: Settings) -> Callable[[State], None]:
+    """Return the argument ``packing`` of ``open_engine``."""
+    memory = settings.memory
+    return packing_for(
+        store,
+        None if memory.unpacked_bytes == "auto" else memory.unpacked_bytes,
+        memory.shelf_folder,
+        idle_ms=None if memory.idle_ms == "auto" else memory.idle_ms,
+        limit_bytes=settings.admission.bounds(_allowed_memory_bytes()).memory_bytes,
+    )
 
 
 def _allowed_memory_bytes() -> int | None:

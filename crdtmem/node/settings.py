@@ -668,6 +668,10 @@ class MemorySettings(Section):
     quarter of admission.memory_bytes, at most 256 MiB. A higher value keeps more spaces ready at
     once. The node lowers it while it is short of memory."""
 
+    idle_ms: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    """Time without a read or write after which a table is packed, also within unpacked_bytes; 0
+    for never. auto: ten minutes, or never if unpacked_bytes is set."""
+
     shelf_folder: str = ""
     """Folder on a local disk for the temporary file of packed tables. Empty: that of a SQLite
     store, else TMPDIR or /var/tmp."""

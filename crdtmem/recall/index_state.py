@@ -48,6 +48,8 @@ class FollowedIndex:
         # Whether no question to this space alone has used the index; and its size as last counted.
         self.is_visited = False
         self.size_bytes = 0
+        self.held_at_us = 0
+        """When a question has held the index last, by the wall clock."""
         self._late_since_us = 0
 
     @property

@@ -141,6 +141,7 @@ class RecallIndexer:
         # Called once the model is loaded, before it is used.
         self.on_model_loaded: list[Callable[[], Awaitable[None]]] = []
         runtime.before_close.append(self.close)
+        runtime.idle_tables.on_round.append(self._close_idle)
         runtime.on_redacted.append(lambda _: runtime.purge(self._purge_erased))
 
     def use(self, embedder: str | ModelChoice | Embedder | None) -> None:
@@ -158,6 +159,14 @@ class RecallIndexer:
         if limit_bytes:
             self._indexes.note_memory(used_bytes, limit_bytes, elapsed_us())
             self._begin_following()
+
+    def _close_idle(self, before_us: int) -> None:
+        """Close the small indexes that were not used since a time, if their tables are packed."""
+        find = self.runtime.engine.state.find
+        self._indexes.note_idle(
+            before_us, lambda space: bool((table := find(space, _FACT.code)) and table.packed)
+        )
+        self._begin_following()
 
     @property
     def size_bytes(self) -> int:
@@ -563,6 +572,7 @@ class RecallIndexer:
         held[space] += 1
         try:
             index = await self._open(space)
+            index.held_at_us = self.runtime.wall_us()
             if not is_visit:
                 self._indexes.note_use(index)
             yield index

@@ -7,7 +7,7 @@ as the oldest: it stays while there is room, and never displaces another.
 
 The allowances are shares of the memory limit. While the process is near that limit they shrink, so
 that indexes, which can be built again, give way before writes are refused. Memory and time are
-inputs here.
+inputs here. A small index is also closed once it and its table are idle.
 
 Invariant: an index that a question holds is not chosen, unless ``_HELD_FACTOR`` times the allowed
 number of large indexes are open.
@@ -16,6 +16,7 @@ number of large indexes are open.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -71,6 +72,9 @@ class OpenIndexes:
         self.held: Counter[SpaceName] = Counter()
         """The number of questions that are using a space's index."""
         self._shrinks_at_us = 0
+        # The spaces whose indexes are to be closed, unless they are held after a time.
+        self._idle: list[SpaceName] = []
+        self._idle_before_us = 0
 
     def __len__(self) -> int:
         return len(self._small) + len(self._large)
@@ -127,7 +131,17 @@ class OpenIndexes:
 
     def excess(self) -> FollowedIndex | None:
         """Return the next index to close, ``None`` if all may stay."""
+        while self._idle:
+            index = self._small.get(self._idle[-1])
+            if index and index.held_at_us <= self._idle_before_us and not self.held[index.space]:
+                return index
+            self._idle.pop()
         return self._small.excess(self.held, None) or self._large.excess(self.held, LARGE_INDEXES)
+
+    def note_idle(self, before_us: int, is_packed: Callable[[SpaceName], bool]) -> None:
+        """Choose the small indexes of packed tables that no question has held since a time."""
+        unused = [space for space, index in self._small.items() if index.held_at_us <= before_us]
+        self._idle, self._idle_before_us = list(filter(is_packed, unused)), before_us
 
     def note_memory(self, used_bytes: int, limit_bytes: int, now_us: int) -> None:
         """Set the allowances by the memory of the process and its limit."""

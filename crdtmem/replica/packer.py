@@ -1,5 +1,11 @@
 """Packs the tables that were used longest ago, while the unpacked ones exceed their allowance.
 
+Within the allowance it packs the tables that have not been used for the idle time. Python
+reuses their memory, but seldom returns it to the system: each of its arenas also holds some objects
+that stay. So the process must not grow for tables that are filled once, as by an import. A table
+that was never packed is therefore packed as soon as its use pauses, and gets the whole idle time
+from its next use on. This is the probation of the cache policy 2Q (Johnson and Shasha, 1994).
+
 Tables are packed between calls and slices, a slice of them at a time. One step may unpack many
 tables, though: a batch that writes to 10,000 spaces, or a program that reads without ever leaving
 the event loop. So once the excess passes ``overshoot_bytes``, unpacking a table packs others at
@@ -12,7 +18,8 @@ unpacked again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
 from sys import getsizeof
 from typing import Any, Final
@@ -29,6 +36,14 @@ SLICE_BYTES: Final = 512 << 10
 """The weight of the tables that one slice packs, in some milliseconds."""
 
 OVERSHOOT_BYTES: Final = 32 << 20
+
+IDLE_TABLE_BYTES: Final = 4 << 20
+"""A larger table is packed only for the allowance, since that stops other work for too long."""
+
+NEW_BYTES: Final = 16 << 20
+"""Beyond this memory of unpacked tables, a new one is packed without waiting for the idle time."""
+
+_WATCHED_AT_ONCE: Final = 2_000
 
 _WATCHED_PART: Final = 4
 """A quarter of the allowance is watched: a table has that many misses' time to show a use."""
@@ -55,6 +70,8 @@ class Packer:
         self.is_stuck = False
         """Whether the last slice left an excess, and found no table that it could pack."""
         self._unannounced: dict[Table, None] = {}
+        # The tables that the last ``watch_all`` has met, and that were never packed.
+        self._new: deque[Table] = deque()
         self._is_packing = False
         relieve = WeakMethod(self._relieve)
         state.packing.on_excess = lambda: None if (method := relieve()) is None else method()
@@ -65,6 +82,7 @@ class Packer:
         self._packing.follow(before._packing)
         self._packing.hits += before._packing.hits
         self._packing.misses += before._packing.misses
+        self._packing.idle_packings += before._packing.idle_packings
 
     @property
     def has_work(self) -> bool:
@@ -91,6 +109,62 @@ class Packer:
         """Pack a slice of the excess; return whether another call would do more."""
         self._announce()
         return self._pack_slice(announce=True)
+
+    def watch_all(self, now_us: int) -> Iterator[None]:
+        """Take the time, and watch the tables that were used since the last call, in slices.
+
+        They count as idle since that last call, so call it often within the idle time.
+        """
+        packing = self._packing
+        since_us = packing.idle_since_us
+        if not packing.clock_us or now_us < packing.clock_us:
+            # The first time, or the clock was set back.
+            packing.clock_us = now_us
+            since_us.update(dict.fromkeys(since_us, now_us))
+        self._new.clear()
+        for number in range(1, len(packing.used) + 1):
+            if packing.used:
+                (table := packing.watch_oldest()).watch()
+                if table not in packing.returned:
+                    self._new.append(table)
+            if number % _WATCHED_AT_ONCE == 0:
+                yield
+        packing.clock_us = now_us
+
+    def pack_idle(self, before_us: int, packed: list[Table]) -> bool:
+        """Pack a slice of the tables that are idle since a time, or new and no longer in use.
+
+        Adds them to ``packed``, and returns whether more may be left.
+        """
+        packing, left_bytes = self._packing, SLICE_BYTES
+        self._announce()
+        while (table := self._next_idle(before_us)) is not None:
+            if left_bytes <= 0:
+                return True
+            left_bytes -= _VISIT_BYTES
+            if table in packing.doubted:
+                self._weigh(table)
+            elif (weight_bytes := packing.bytes_of(table)) > IDLE_TABLE_BYTES or not table.size:
+                del packing.idle_since_us[table]
+            elif pack_table(table):
+                left_bytes -= weight_bytes
+                packing.idle_packings += 1
+                packed.append(table)
+            else:
+                packing.wake(table, None)
+        return False
+
+    def _next_idle(self, before_us: int) -> Table | None:
+        """Return a table for ``pack_idle``, the same one until it is packed, used or exempted."""
+        packing = self._packing
+        while self._new and packing.unpacked_bytes > NEW_BYTES:
+            if self._new[0] in packing.idle_since_us:
+                return self._new[0]
+            self._new.popleft()
+        if packing.idle_since_us and packing.unpacked_bytes > packing.resting_bytes:
+            table, since_us = next(iter(packing.idle_since_us.items()))
+            return table if since_us <= before_us else None
+        return None
 
     def _announce(self) -> None:
         """Tell the caches of the tables that were packed within other steps."""

@@ -605,6 +605,10 @@ class Replica(ReadSide):
             return False
         return self.packer.pack()
 
+    def pack_idle(self, before_us: int, packed: list[Table]) -> bool:
+        """Do as ``Packer.pack_idle``, unless a flight is being staged."""
+        return self._staging is not None or self.packer.pack_idle(before_us, packed)
+
     def failed(self, flight: Flight, error: CrdtmemError) -> list[Effect]:
         """Drop a flight that is known not to be durable; its callers get the error."""
         assert flight is self.flight

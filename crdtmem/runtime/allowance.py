@@ -3,6 +3,9 @@
 The allowance is a quarter of the memory limit, and at most ``DEFAULT_BYTES``. A node lowers it
 while its process is short of memory, so that it packs tables before it refuses writes or pauses
 replication, and raises it again as memory becomes free.
+
+With this allowance, tables are also packed after ``IDLE_MS`` without a use. An allowance that was
+set keeps all tables that fit, unless an idle time is set too.
 """
 
 from __future__ import annotations
@@ -22,6 +25,12 @@ from crdtmem.store import Store
 
 DEFAULT_BYTES: Final = 256 << 20
 """Room for about 1,500 users of 100 facts each."""
+
+IDLE_MS: Final = 600_000
+"""Longer than the pauses within a conversation."""
+
+_RESTING_BYTES: Final = 8 << 20
+"""By default, idle tables keep so much memory: a small memory packs nothing, and has no shelf."""
 
 _TEMPORARY: Final = ("/var/tmp", "/tmp")  # noqa: S108 - the file has no name, and is encrypted
 _LIMIT_PART: Final = 4
@@ -51,11 +60,27 @@ def shelf_folders(store: Store) -> list[Path]:
 
 
 def packing_for(
-    store: Store, allowance_bytes: int | None = None, folder: str = ""
+    store: Store,
+    allowance_bytes: int | None = None,
+    folder: str = "",
+    *,
+    idle_ms: int | None = None,
+    limit_bytes: int | None = None,
 ) -> Callable[[State], None]:
-    """Return the argument ``packing`` of ``open_engine``; raises ``ConfigError``."""
+    """Return the argument ``packing`` of ``open_engine``; raises ``ConfigError``.
+
+    ``idle_ms=0`` packs no table for being idle. ``limit_bytes`` is a node's memory limit.
+    """
+    resting_bytes = _RESTING_BYTES if idle_ms is None else 0
+    if idle_ms is None:
+        idle_ms = IDLE_MS if allowance_bytes is None else 0
+    elif type(idle_ms) is not int or idle_ms < 0:
+        raise ConfigError(
+            f"idle_ms is {idle_ms!r:.40}", hint="give a number of milliseconds, or 0 for never"
+        )
     if allowance_bytes is None:
-        allowance_bytes = default_bytes(allowed_memory_bytes())
+        limit_bytes = allowed_memory_bytes() if limit_bytes is None else limit_bytes
+        allowance_bytes = default_bytes(limit_bytes)
     elif type(allowance_bytes) is not int or allowance_bytes < 0:
         raise ConfigError(
             f"unpacked_bytes is {allowance_bytes!r:.40}", hint="give a number of bytes, or None"
@@ -64,6 +89,7 @@ def packing_for(
 
     def prepare(state: State) -> None:
         state.packing.allowance_bytes, state.packing.shelf = allowance_bytes, shelf
+        state.packing.idle_us, state.packing.resting_bytes = 1_000 * idle_ms or None, resting_bytes
 
     return prepare
 
@@ -102,6 +128,8 @@ def packing_status(state: State) -> dict[str, Any]:
         "unpacked_tables": packing.unpacked_tables,
         "packed_tables": packing.packed_tables,
         "packed_bytes": packing.packed_bytes,
+        "idle_ms": (packing.idle_us or 0) // 1_000,
+        "idle_packings": packing.idle_packings,
         "hits": packing.hits,
         "misses": packing.misses,
         "shelf_bytes": 0 if on_disk is None else on_disk.used_bytes,

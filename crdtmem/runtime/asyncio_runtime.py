@@ -26,6 +26,7 @@ from typing import Any, Final, TypeVar
 from weakref import WeakSet, finalize, ref
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.table import Table
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed, CrdtmemError, StoreCorrupt
 from crdtmem.ownership import Owner
@@ -34,6 +35,7 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.long_deletes import Interrupted
 from crdtmem.runtime.allocator import give_back, give_back_much
 from crdtmem.runtime.executor import Done, Executor, Procedure, Timer, answer
+from crdtmem.runtime.idle_tables import IdleTables
 from crdtmem.runtime.process_tuning import COLLECT_EVERY_US, CollectorTuning
 from crdtmem.runtime.replica_id_change import draw_replica_id
 from crdtmem.runtime.shared_changes import SharedChanges
@@ -218,6 +220,7 @@ class Runtime(Executor):
         if self.shelf is not None:
             self.shelf.on_lost = self._note_lost_chunk
         self.pack_soon()
+        self.idle_tables = IdleTables(self, self._note_packed_idle)
         self._tuning.begin_if_due(engine.replica.state)
         self._collect_timer = self.after(COLLECT_EVERY_US, self._collect)
 
@@ -314,6 +317,12 @@ class Runtime(Executor):
         if self.engine.replica.pack():
             self.pack_soon()
         return []
+
+    def _note_packed_idle(self, tables: list[Table]) -> None:
+        """Return the memory of packed tables to the system, and keep them packed at a start."""
+        self._loop.run_in_executor(None, give_back_much)
+        if self.checkpointer is not None:
+            self.checkpointer.note_idle(tables)
 
     def _note_lost_chunk(self, error: StoreCorrupt) -> None:
         """Stop, since the state lacks a table. May be called on any thread, within any step."""
@@ -532,6 +541,7 @@ class Runtime(Executor):
         for timer in (self._timer, self._idle_timer, self._give_back_timer, self._collect_timer):
             if timer is not None:
                 timer.cancel()
+        self.idle_tables.close()
         if self.checkpointer is not None:
             self.checkpointer.close()
         self.give_up_procedures(error)

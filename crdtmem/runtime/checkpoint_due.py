@@ -12,6 +12,9 @@ Packed tables change the costs. With their summaries they load four times as fas
 replayed, while a write of a few bytes makes the replay unpack a whole table and pack another. So a
 checkpoint is *wanted* earlier, by these costs, and is then written if the last one is long enough
 ago. Without that pause, a node that writes to all its spaces in turn would do little else.
+
+A checkpoint is also wanted if a replay would unpack many tables that were packed as idle, so that a
+start does not take the memory which packing has freed.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from crdtmem.crdt.batch import Batch, SpaceName
-from crdtmem.crdt.table import State
+from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
 from crdtmem.runtime.checkpoint_parts import Part
 
@@ -36,6 +40,9 @@ _SUMMARIZED_PER_BYTE: Final = 4
 
 _REPLAYED_TABLE_BYTES: Final = 64 << 10
 """What a table counts for that recovery has unpacked, since its size is no longer known."""
+
+_IDLE_PART: Final = 4
+"""A replay may unpack idle tables of this part of ``log_bytes``: 16 MiB by default."""
 
 _PARSED_BYTES: Final = 2
 """A byte of a packed table without a summary loads in the time of so many bytes of the log."""
@@ -66,6 +73,10 @@ class CheckpointDue:
         self._unpacked_bytes = 0
         # The memory of the tables that it would have packed again: about their cost as log.
         self._repacked_bytes = engine.state.packing.misses * _REPLAYED_TABLE_BYTES
+        # What the last checkpoint is known to cover, and the memory of idle tables beyond that.
+        self._covered = VersionVector() if engine.replayed_records else engine.state.vector.copy()
+        self._idle: dict[Table, int] = {}
+        self._idle_bytes = 0
 
     def __bool__(self) -> bool:
         """Whether a checkpoint is due."""
@@ -80,7 +91,17 @@ class CheckpointDue:
         replay_bytes = max(self.grown_bytes + self._repacked_bytes, parsed_bytes)
         load_bytes = self.state_bytes - self._summarized_bytes
         load_bytes += self._summarized_bytes // _SUMMARIZED_PER_BYTE
+        if _IDLE_PART * self._idle_bytes >= self._log_bytes and self._idle_bytes >= load_bytes:
+            return True
         return replay_bytes >= self._log_bytes and replay_bytes >= load_bytes
+
+    def note_idle(self, tables: Iterable[Table], state: State) -> None:
+        """Count the tables that were packed as idle, if a replay would unpack them."""
+        for table in tables:
+            if table.packed is not None and not table.packed.covered_by(self._covered):
+                weight_bytes = state.packing.bytes_of(table)
+                self._idle_bytes += weight_bytes - self._idle.get(table, 0)
+                self._idle[table] = weight_bytes
 
     def note_written(self, batches: Iterable[Batch], state: State) -> None:
         """Count batches that were added to the log, and published to a state."""
@@ -111,6 +132,7 @@ class CheckpointDue:
         """
         self.grown_bytes = self._unpacked_bytes = self._repacked_bytes = 0
         self._unpacked.clear()
+        self._covered, self._idle, self._idle_bytes = state.vector.copy(), {}, 0
         self._met_bytes = state.packing.packed_bytes
         return self._weighed(parts)
 

@@ -25,6 +25,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.snapshot import CHUNK_BYTES, encode_header
+from crdtmem.crdt.table import Table
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError, MalformedFrame
 from crdtmem.replica.effects import Alarm
@@ -148,6 +149,12 @@ class Checkpointer:
             self._deadline_timer = self._executor.after(_FIRST_LOOK_US, self._start_deadline)
         if self._scrub_timer is None and self._has_erasure_work:
             self._scrub_timer = self._executor.after(self._scrub.delay_us, self._start_scrub)
+
+    def note_idle(self, tables: Iterable[Table]) -> None:
+        """Note tables that were packed as idle; start a checkpoint if a start would unpack many."""
+        self.due.note_idle(tables, self._executor.engine.state)
+        if self._executor.broken is None:
+            self._start_if_due()
 
     def _start_if_due(self) -> None:
         """Start a checkpoint that is due; one that only shortens a start waits for the rest."""
