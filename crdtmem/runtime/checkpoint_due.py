@@ -41,8 +41,8 @@ _SUMMARIZED_PER_BYTE: Final = 4
 _REPLAYED_TABLE_BYTES: Final = 64 << 10
 """What a table counts for that recovery has unpacked, since its size is no longer known."""
 
-_IDLE_PART: Final = 4
-"""A replay may unpack idle tables of this part of ``log_bytes``: 16 MiB by default."""
+_IDLE_PART: Final = 8
+"""A replay may unpack idle tables of this part of ``log_bytes``: 8 MiB by default."""
 
 _PARSED_BYTES: Final = 2
 """A byte of a packed table without a summary loads in the time of so many bytes of the log."""
