@@ -244,7 +244,7 @@ class Memory(MemoryBase, FormerNames):
         try:
             node = NodeInfo(name=node_name)
             engine = open_engine(
-                store, region=region, node=node, limits=limits, packing=packing(store)
+                store, region=region, node=node, limits=limits, packing=packing(store), defers=True
             )
         except BaseException:
             store.close()

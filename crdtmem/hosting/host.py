@@ -240,7 +240,9 @@ def _recovered(
     """
     archive = open_archive(os.environ.get("CRDTMEM_ARCHIVE", ""))
     node, packing = NodeInfo(isolated=isolated), packing_for(store)
-    engine = open_engine(store, region="local", node=node, limits=DEFAULT_LIMITS, packing=packing)
+    engine = open_engine(
+        store, region="local", node=node, limits=DEFAULT_LIMITS, packing=packing, defers=True
+    )
     if isolated:
         # A reading copy always gets a new replica id, so an alarm would only confuse.
         engine.recovery_alarms = [

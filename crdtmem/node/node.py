@@ -23,6 +23,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Final
 
@@ -72,7 +73,7 @@ from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.machine_memory import allowed_memory_bytes
 from crdtmem.runtime.memory_pressure import Pressure
-from crdtmem.runtime.process_tuning import own_process
+from crdtmem.runtime.process_tuning import is_own_process, own_process, without_collections
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import Store, open_store
 from crdtmem.store.streams.archive import open_archive
@@ -206,10 +207,12 @@ class Node:
         except BaseException:
             store.close()
             raise
-        engine = _recover(store, settings, "" if key is None else key.public.hex())
-        # Clients can arrive before ``engine.start`` has decided whether this replica may write.
-        engine.replica.writable = False
-        runtime = Runtime(engine, store, tune_gc=tune_gc)
+        # The runtime of a node's own process begins with a full collection.
+        with without_collections() if is_own_process() else nullcontext():
+            engine = _recover(store, settings, "" if key is None else key.public.hex())
+            # Clients can arrive before ``engine.start`` has decided whether this replica may write.
+            engine.replica.writable = False
+            runtime = Runtime(engine, store, tune_gc=tune_gc)
         runtime.checkpointer = Checkpointer(
             runtime,
             log_bytes=settings.checkpoints.log_bytes,
@@ -399,6 +402,7 @@ def _recover(store: Store, settings: Settings, identity: str) -> Engine:
             limits=settings.limits,
             sync=SyncConfig(credit_bytes=settings.streams.credit_window_bytes),
             packing=_packing(store, settings),
+            defers=True,
         )
     except BaseException:
         store.close()

@@ -5,8 +5,8 @@ event loop publishes the flight and answers its callers. All writes of one turn 
 one flight. The executor decides the order of work and handles failures.
 
 Only the event loop uses the engine. The store is used by its thread, and by the loop for a small
-commit while the thread has nothing to do. Every future that is given out as a ticket is answered,
-also after a defect.
+commit while the thread has nothing to do; both hold a lock for the sake of ``deferred_chunks``.
+Every future that is given out as a ticket is answered, also after a defect.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
 from queue import SimpleQueue
-from threading import Thread
+from threading import RLock, Thread
 from typing import Any, Final, TypeVar
 from weakref import WeakSet, finalize, ref
 
@@ -109,13 +109,13 @@ class _StoreThread:
     Each durable write waits for it, and a ``ThreadPoolExecutor`` takes twice as long.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, lock: RLock) -> None:
         self._queue: SimpleQueue[_Work | None] = SimpleQueue()
         self._unfinished = 0
         # A daemon without a reference to this object, since a program may end, or forget a memory,
         # without closing it. ``_finish_all`` awaits it at the end of the program.
         self._thread = Thread(
-            target=_serve, args=(self._queue, loop), name="crdtmem-store", daemon=True
+            target=_serve, args=(self._queue, loop, lock), name="crdtmem-store", daemon=True
         )
         self._thread.start()
         self._end = finalize(self, self._queue.put, None)
@@ -160,12 +160,13 @@ def _finish_all() -> None:
         thread.finish()
 
 
-def _serve(queue: SimpleQueue[_Work | None], loop: asyncio.AbstractEventLoop) -> None:
+def _serve(queue: SimpleQueue[_Work | None], loop: asyncio.AbstractEventLoop, lock: RLock) -> None:
     while (item := queue.get()) is not None:
         work, done = item
         result, error = None, None
         try:
-            result = work()
+            with lock:
+                result = work()
         except BaseException as fault:  # noqa: BLE001 - ``done`` gets it
             error = fault
         try:
@@ -196,7 +197,10 @@ class Runtime(Executor):
         self._idle_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._owner = Owner("memory", self._loop)
-        self._thread = _StoreThread(self._loop)
+        shelf = engine.state.packing.shelf
+        self.shelf = shelf if isinstance(shelf, DiskShelf) else None
+        self._store_lock = RLock() if self.shelf is None else self.shelf.store_lock
+        self._thread = _StoreThread(self._loop, self._store_lock)
         self._computing: ThreadPoolExecutor | None = None
         # Cleared while the store commits a flight.
         self._landed = asyncio.Event()
@@ -215,8 +219,6 @@ class Runtime(Executor):
         self.on_checkpoint = self._give_back
         self._is_packing_due = False
         engine.replica.packer.on_due = self.pack_soon
-        shelf = engine.state.packing.shelf
-        self.shelf = shelf if isinstance(shelf, DiskShelf) else None
         if self.shelf is not None:
             self.shelf.on_lost = self._note_lost_chunk
         self.pack_soon()
@@ -254,7 +256,8 @@ class Runtime(Executor):
             self._thread.run(work, done)
             return
         try:
-            result = work()
+            with self._store_lock:
+                result = work()
         except BaseException as fault:
             # ``done`` also learns of a ``KeyboardInterrupt``: the work may or may not be done.
             done(None, fault)
@@ -579,7 +582,8 @@ class Runtime(Executor):
         """Finish a commit in progress, and close the store. One call, which cannot be cancelled."""
         self._thread.end()
         self._close_shelf()
-        self.store.close()
+        with self._store_lock:
+            self.store.close()
 
     def _close_shelf(self) -> None:
         if self.shelf is not None:

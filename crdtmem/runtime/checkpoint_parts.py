@@ -6,7 +6,8 @@ loop only takes a reference, and the store's thread copies its chunks from the s
 
 Decoding a table takes four times as long as all else that a start does with it. So the summaries of
 packed tables are stored with their chunks, and a start puts these on the shelf unread. A summary
-only saves time: without one, or with one of another version, the chunks are parsed.
+only saves time: without one, or with one of another version, the chunks are parsed. Of a large
+checkpoint, a start does not even read these chunks: see ``deferred_chunks``.
 
 Layout (MessagePack)::
 
@@ -19,22 +20,24 @@ facts ends with a fifth item, the checksums of their ids, from which a start fil
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.pack_tables import is_worth_packing, load_packed, may_be_packed, place_packed
-from crdtmem.crdt.packed import Packed, restored
+from crdtmem.crdt.packed import Blob, Packed, restored
 from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.snapshot import encode_table
 from crdtmem.crdt.table import State
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
+from crdtmem.engine import Engine
 from crdtmem.replica.facts.locator import checksums_of
 from crdtmem.replica.replica import Replica
+from crdtmem.runtime.deferred_chunks import DeferredChunks
 from crdtmem.store.base import Checkpoint, CheckpointWriter
 
 _LAYOUT: Final = zlib.crc32(pack((2, *Packed._fields)))
@@ -140,26 +143,47 @@ def load_summarized(
     covered = [chunk, *[data for data, _ in islice(rest, sum([row[2] for row in rows]) - 1)]]
     following = iter(covered)
     unread_bytes = 0
-    for space, datatype, count, values, *ids in rows:
-        chunks = list(islice(following, count))
-        packed = restored(values, map(state.packing.shelf.put, chunks))
-        unread_bytes += _load_table(state, space, datatype, chunks, packed)
-        if ids:
-            replica.facts.users.note_stored(space, packed.digest, *ids)
+    for row in rows:
+        blobs = map(state.packing.shelf.put, islice(following, row[2]))
+        unread_bytes += _load_table(replica, row, blobs)[1]
     return sum(map(len, covered)), unread_bytes
 
 
-def _load_table(
-    state: State, space: SpaceName, datatype: int, chunks: list[bytes], packed: Packed
-) -> int:
-    """Load a table that was packed; return its bytes if it stays so without being parsed."""
+def load_summaries(
+    engine: Engine, checkpoint: Checkpoint, deferred: DeferredChunks
+) -> Iterator[bytes]:
+    """Load the tables that have summaries without reading their chunks, and yield all other chunks.
+
+    Raises ``MalformedFrame`` and ``StoreCorrupt``.
+    """
+    number = 0
+    for first, summary in checkpoint.summaries():
+        layout, rows = unpack(summary)
+        if layout != _LAYOUT:
+            continue
+        yield from deferred.between(number, first)
+        number = first
+        for row in rows:
+            loaded = _load_table(engine.replica, row, deferred.blobs(number, row[2]))
+            engine.loaded_bytes += loaded[0]
+            engine.summarized_bytes += loaded[1]
+            number += row[2]
+    yield from deferred.between(number, checkpoint.chunk_count)
+
+
+def _load_table(replica: Replica, row: Sequence[Any], blobs: Iterable[Blob]) -> tuple[int, int]:
+    """Load the table of a summary's row; return its bytes, and how many were not parsed."""
+    state, (space, datatype, _, values, *ids) = replica.state, row
+    packed = restored(values, blobs)
+    if ids:
+        replica.facts.users.note_stored(space, packed.digest, *ids)
     if (
         is_worth_packing(state, estimated_bytes(packed.entries, packed.encoded_bytes))
         and datatype in state.shapes
         and may_be_packed(space, datatype)
     ):
         place_packed(state, space, datatype, packed)
-        return packed.encoded_bytes
-    for chunk in chunks:
+        return packed.encoded_bytes, packed.encoded_bytes
+    for chunk in packed.chunks():
         load_packed(state, chunk, check=False)
-    return 0
+    return packed.encoded_bytes, 0

@@ -18,14 +18,14 @@ checkpoints: the erasure of subjects (``subjects.scrub``) and the retention of e
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.snapshot import CHUNK_BYTES, encode_header
-from crdtmem.crdt.table import Table
+from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError, MalformedFrame
 from crdtmem.replica.effects import Alarm
@@ -33,6 +33,7 @@ from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
 from crdtmem.runtime.checkpoint_parts import copy_some, parts_of, with_summaries
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet, Timer
 from crdtmem.runtime.history_expiry import HistoryExpiry
+from crdtmem.runtime.shelf import DiskShelf
 from crdtmem.runtime.streams.retention import Retention
 from crdtmem.runtime.subjects.scrub import SubjectScrub
 from crdtmem.runtime.subjects.waits import STORE, note_wait, recorded_erasure_blocker
@@ -119,6 +120,7 @@ class Checkpointer:
         self._expiry_timer: Timer | None = None
         self._scrub_timer: Timer | None = None
         self._rest_timer: Timer | None = None
+        self._shelving_timer: Timer | None = None
         self._rests_until_us = 0
         self._retry_scrub_at_us = 0
         self._retention = Retention(executor)
@@ -143,6 +145,9 @@ class Checkpointer:
         self.due.note_written(batches, self._executor.engine.state)
         self._retention.note_written(batches)
         self._start_if_due()
+        if self._shelving_timer is None and _shelver(self._executor.engine.state):
+            # The first calls after a start go first.
+            self._shelving_timer = self._executor.after(_FIRST_LOOK_US, self._start_shelving)
         if self._expiry_timer is None and self._expiry.is_wanted:
             self._expiry_timer = self._executor.after(_FIRST_LOOK_US, self._start_expiry)
         if self._deadline_timer is None and self._is_deadline:
@@ -165,6 +170,11 @@ class Checkpointer:
             executor.start(self.checkpoint(), partial(self._ended, "a checkpoint"))
         elif is_wanted:
             self._rest_timer = executor.after(max(rest_us, _LEAST_REST_US), self._end_rest)
+
+    def _start_shelving(self) -> None:
+        executor = self._executor
+        if not executor.closed and executor.defect is None:
+            executor.start(shelve_all(executor.engine.state), partial(self._ended, "shelving"))
 
     def _end_rest(self) -> None:
         executor, self._rest_timer = self._executor, None
@@ -189,6 +199,7 @@ class Checkpointer:
             self._expiry_timer,
             self._scrub_timer,
             self._rest_timer,
+            self._shelving_timer,
             self._deadline_timer,
         ):
             if timer is not None:
@@ -301,6 +312,7 @@ class Checkpointer:
         """Write a checkpoint of the state; return the ordinal at which it began."""
         executor = self._executor
         store = executor.store
+        yield from shelve_all(executor.engine.state)
         hold = yield Quiet()
         try:
             engine = executor.engine
@@ -414,6 +426,20 @@ class Checkpointer:
         if len(kept) > _HISTORY_POINTS:
             del kept[min(range(1, len(kept) - 1), key=lambda at: kept[at + 1][0] - kept[at - 1][0])]
         yield InStore(partial(_note_points, store, pack(kept)))
+
+
+def _shelver(state: State) -> Callable[[], None] | None:
+    shelf = state.packing.shelf
+    return shelf.shelve_deferred if isinstance(shelf, DiskShelf) else None
+
+
+def shelve_all(state: State) -> Procedure[None]:
+    """Copy the ``deferred_chunks`` to the shelf, between commits. Several callers share the work.
+
+    Long work with the store waits for this, because a table that is used would wait for that work.
+    """
+    while (shelve_some := _shelver(state)) is not None:
+        yield InStore(shelve_some)
 
 
 def _ignore(_: Any, __: BaseException | None) -> None:

@@ -43,6 +43,7 @@ from crdtmem.replica.effects import (
     Retire,
 )
 from crdtmem.replica.install_snapshot import Assembler
+from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
 from crdtmem.runtime.recovery import open_engine, rederive
 from crdtmem.runtime.replica_id_change import LOST, RETIRED, WHOLE, Retirement, add_lost
@@ -83,6 +84,7 @@ class Services:
     def _retire(self, effect: Retire) -> Procedure[None]:
         """Retire this replica's id, and continue under a new one."""
         executor = self._executor
+        yield from shelve_all(executor.engine.state)
         hold = yield Quiet()
         try:
             old = executor.engine
@@ -156,6 +158,7 @@ class Services:
     def _rederive(self, effect: Rederive) -> Procedure[None]:
         """Compare the published state with the store's, and answer ``rederived``."""
         executor = self._executor
+        yield from shelve_all(executor.engine.state)
         hold = yield Quiet()
         try:
             engine = executor.engine

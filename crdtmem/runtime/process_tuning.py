@@ -16,6 +16,8 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from threading import RLock
 from typing import TYPE_CHECKING, Final
 
@@ -70,6 +72,18 @@ def own_process() -> None:
 def is_own_process() -> bool:
     """Return whether settings of the whole process may be changed for good."""
     return _Process.is_own
+
+
+@contextmanager
+def without_collections() -> Iterator[None]:
+    """Turn the collector off, while a recovery creates millions of objects and no cycles."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class CollectorTuning:

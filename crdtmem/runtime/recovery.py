@@ -12,10 +12,10 @@ anything is written under it.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import repeat
 from typing import Final
 
 from crdtmem.crdt.batch import REGION_BYTES, BatchHeader, decode_batch
@@ -38,9 +38,11 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.replica.install_snapshot import Assembler
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.subjects.eraser import LATE
-from crdtmem.runtime.checkpoint_parts import load_summarized, with_summaries
+from crdtmem.runtime.checkpoint_parts import load_summaries, load_summarized, with_summaries
 from crdtmem.runtime.checkpoints import decode_carried
+from crdtmem.runtime.deferred_chunks import DAMAGED, DeferredChunks, defer_chunks
 from crdtmem.runtime.history_expiry import drop_lost_beginnings, redacted_through
+from crdtmem.runtime.process_tuning import without_collections
 from crdtmem.runtime.replica_id_change import (
     ACCOUNT,
     LOST,
@@ -66,6 +68,7 @@ SHARD: Final = "shard"
 _EARLIER_MOST: Final = 100
 
 
+@without_collections()
 def open_engine(
     store: Store,
     *,
@@ -75,10 +78,12 @@ def open_engine(
     sync: SyncConfig = DEFAULT_SYNC,
     draw_id: Callable[[], int] = draw_replica_id,
     packing: Callable[[State], None] | None = None,
+    defers: bool = False,
 ) -> Engine:
     """Recover an engine from a store, under a new replica id if the store is not continuous.
 
-    ``packing`` gives the empty state its allowance and shelf; without it no table is packed.
+    ``packing`` gives the empty state its allowance and shelf; without it no table is packed. With
+    ``defers``, which needs a ``Runtime``, chunks may be read later: see ``deferred_chunks``.
     Raises ``InvalidValue`` for an invalid name of a region, and ``StoreError``s.
     """
     check_label(region, "region", REGION_BYTES)
@@ -90,19 +95,15 @@ def open_engine(
         engine = _identified(store, region, node, limits, sync, draw_id)
         if packing is not None:
             packing(engine.state)
-        # Loading creates millions of objects and no cycles, so collections would only cost time.
-        collecting = gc.isenabled()
-        gc.disable()
-        try:
-            is_whole = _load(engine, store)
-        finally:
-            if collecting:
-                gc.enable()
+        is_whole = _load(engine, store, defers=defers)
     if not store.lists_all_features:
         store.note_features(unread_features(engine.state, store.features), are_all=True)
         store.sync()
     drop_lost_beginnings(store, engine.replica.state.vector)
     metadata = store.metadata()
+    if DAMAGED in metadata and defers and not store.read_only:
+        store.put_metadata({DAMAGED: None})
+        store.sync()
     engine.replica.recovered(metadata)
     engine.replica.erased.late_arrivals = int(LATE in metadata)
     engine.membership.lost = read_lost(metadata.get(LOST))
@@ -233,10 +234,10 @@ def _claim(
     store.sync()
 
 
-def _load(engine: Engine, store: Store) -> bool:
+def _load(engine: Engine, store: Store, *, defers: bool) -> bool:
     """Join the content of the store; return ``False`` if a damaged part was put aside."""
     try:
-        _join(engine, store)
+        _join(engine, store, defers=defers)
     except StoreCorrupt as damage:
         if "ordinal" not in damage.details:
             if damage.details.get("is_replaceable"):
@@ -249,12 +250,13 @@ def _load(engine: Engine, store: Store) -> bool:
     return True
 
 
-def _join(engine: Engine, store: Store, *, summaries: bool = True) -> None:
+def _join(engine: Engine, store: Store, *, summaries: bool = True, defers: bool = False) -> None:
     """Join the newest complete checkpoint and the log after it; raises ``StoreCorrupt``."""
     checkpoint = store.checkpoint()
     after = 0
     if checkpoint is not None:
-        _load_checkpoint(engine, checkpoint, summaries=summaries)
+        deferred = defer_chunks(store, checkpoint, engine.state) if defers else None
+        _load_checkpoint(engine, checkpoint, deferred, summaries=summaries)
         after = checkpoint.after_ordinal
     replay = _Replay(engine)
     redacted = last = 0
@@ -281,7 +283,9 @@ def _join(engine: Engine, store: Store, *, summaries: bool = True) -> None:
         )
 
 
-def _load_checkpoint(engine: Engine, checkpoint: Checkpoint, *, summaries: bool) -> None:
+def _load_checkpoint(
+    engine: Engine, checkpoint: Checkpoint, deferred: DeferredChunks | None, *, summaries: bool
+) -> None:
     """Load the chunks of a checkpoint, and join the log records that it carries."""
     engine.load_header(decode_header(checkpoint.header))
     replay = _Replay(engine)
@@ -290,6 +294,8 @@ def _load_checkpoint(engine: Engine, checkpoint: Checkpoint, *, summaries: bool)
         # Some tables were packed, so those before the first of them are not decoded either.
         packing.expected_bytes = packing.allowance_bytes or 0
     parts = with_summaries(checkpoint)
+    if deferred is not None:
+        parts = zip(load_summaries(engine, checkpoint, deferred), repeat(b""))
     for part, summary in parts:
         carried = decode_carried(part)
         if carried is None:

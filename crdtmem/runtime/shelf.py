@@ -21,7 +21,7 @@ import tempfile
 from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from threading import Lock
+from threading import Lock, RLock
 from typing import TYPE_CHECKING, Final
 from weakref import finalize
 
@@ -137,6 +137,10 @@ class DiskShelf(Shelf):
         self.failures = 0
         self.on_lost: Callable[[StoreCorrupt], None] = lambda _: None
         """Called on the reader's thread when a chunk cannot be read."""
+        self.shelve_deferred: Callable[[], None] | None = None
+        """Shelves more of the chunks that the start has left out: see ``deferred_chunks``."""
+        self.store_lock = RLock()
+        """Held during each use of the store, since any thread may read such a chunk from it."""
 
     @property
     def used_bytes(self) -> int:

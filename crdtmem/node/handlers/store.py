@@ -28,6 +28,7 @@ from crdtmem.replica.paging import in_parts
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.staging.quotas import usage_of
 from crdtmem.runtime.allowance import packing_status
+from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.recovery import rederive
 from crdtmem.runtime.stranded_rights import list_stranded, reclaim
 from crdtmem.runtime.subjects.requests import note_backup
@@ -98,6 +99,7 @@ class _StoreVerbs:
     async def verify(self, request: VerbRequest, deep: bool) -> dict[str, Any]:
         runtime = self._memory.runtime
         store = runtime.store
+        await runtime.perform(shelve_all(runtime.engine.state))
         report = await _with_progress(
             request,
             lambda progress: runtime.in_store(
@@ -138,6 +140,7 @@ class _StoreVerbs:
 
         async def copy(progress: Progress) -> dict[str, Any]:
             # This goes on if the client leaves: receipts of erasures must name every backup.
+            await runtime.perform(shelve_all(runtime.engine.state))
             await runtime.in_store(lambda: runtime.store.backup(path, progress=progress))
             size = await asyncio.to_thread(lambda: Path(path).stat().st_size)
             await note_backup(runtime, path)

@@ -27,6 +27,7 @@ from crdtmem.errors import ConditionFailed, NotCovered
 from crdtmem.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.replica.shard import Handover, Shard
+from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.subjects.requests import require_events
 from crdtmem.store import file_of
 from crdtmem.wall_clock import elapsed_us, now_us
@@ -167,6 +168,7 @@ async def copy_store(memory: Memory) -> StoreCopy:
     remove = partial(path.unlink, missing_ok=True)
     try:
         await runtime.in_store(remove)
+        await runtime.perform(shelve_all(runtime.engine.state))
         await runtime.in_store(partial(runtime.store.backup, str(path)))
         return StoreCopy(memory, path.open("rb"), erasures)
     finally:

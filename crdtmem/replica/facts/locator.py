@@ -116,9 +116,12 @@ class Locator:
         pairs = np.frombuffer(crcs, "<u4").astype(np.uint64) << _CRC_AT
         pairs |= np.frombuffer(further, np.uint8).astype(np.uint64) << _NUMBER_BITS
         pairs |= np.repeat(np.array(numbers, np.uint64), counts)
-        pairs.sort()
-        for shard, first, end in _runs(pairs >> 64 - _SHARD_BITS):
-            self._shards[shard] += pairs[first:end].tobytes()
+        # A stable sort of single bytes is a radix sort.
+        shards = (pairs >> 64 - _SHARD_BITS).astype(np.uint8)
+        order = shards.argsort(kind="stable")
+        divided = pairs[order].tobytes()
+        for shard, first, end in _runs(shards[order]):
+            self._shards[shard] += divided[first * pairs.itemsize : end * pairs.itemsize]
 
     def add_queued(self) -> list[tuple[int, int]]:
         """Add a shard of the queued ids; return the pairs of spaces that may share an id."""

@@ -339,10 +339,33 @@ class SqlCheckpoints:
             else:
                 is_sound = _chunk_is_sound(_position(identity, number), digest, data)
             if not is_sound or position != _position(identity, number):
-                raise self._damage(
-                    identity, f"chunk {number} of checkpoint {identity} is missing or damaged"
-                )
+                raise self._missing(identity, number)
             yield data
+
+    def read_chunks(self, checkpoint: Checkpoint, first: int, count: int) -> list[bytes]:
+        """Return some chunks of the newest checkpoint, each verified. Raises ``StoreCorrupt``.
+
+        The checkpoint may have been returned before the store was opened again.
+        """
+        now, identity = self.current, max(self._sound, default=0)
+        if now is None or (now.header, now.after_ordinal, now.chunk_count) != (
+            checkpoint.header,
+            checkpoint.after_ordinal,
+            checkpoint.chunk_count,
+        ):
+            raise StoreCorrupt("the checkpoint that was loaded is no longer the newest")
+        rows = list(self._rows(identity, first, first + count - 1, count))
+        for number in range(count):
+            position, digest, data = rows[number] if number < len(rows) else (0, None, None)
+            if position != _position(identity, first + number) or not _chunk_is_sound(
+                position, digest, data
+            ):
+                raise self._missing(identity, first + number)
+        return [data for _, _, data in rows]
+
+    def _missing(self, identity: int, number: int) -> StoreCorrupt:
+        message = f"chunk {number} of checkpoint {identity} is missing or damaged"
+        return self._damage(identity, message)
 
     def _damage(self, identity: int, message: str) -> StoreCorrupt:
         """Return the error for damage in a checkpoint, and doubt that if it was not verified."""
@@ -364,12 +387,15 @@ class SqlCheckpoints:
                 first = position - _position(identity, _FIRST_SUMMARY)
                 yield first, checksums.unpack_from(data), data[checksums.size :]
 
-    def _rows(self, identity: int, first: int, last: int) -> Iterator[tuple[Any, ...]]:
+    def _rows(
+        self, identity: int, first: int, last: int, limit: int = 1
+    ) -> Iterator[tuple[Any, ...]]:
         """Yield position, digest and data of the rows between two numbers, unchecked.
 
-        Each query is for as many rows as made ``_READ_BYTES`` in the one before.
+        The first query is for ``limit`` rows, and each other for as many as made ``_READ_BYTES``
+        in the one before.
         """
-        position, end, limit = _position(identity, first), _position(identity, 0) + last, 1
+        position, end = _position(identity, first), _position(identity, 0) + last
         while position <= end:
             try:
                 with translated("reading a checkpoint", self._database.where):

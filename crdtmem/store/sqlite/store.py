@@ -18,7 +18,7 @@ from pathlib import Path
 
 from crdtmem.errors import StoreError, StoreFailed
 from crdtmem.store.backup_file import write_backup
-from crdtmem.store.base import BootReport, Progress
+from crdtmem.store.base import BootReport, Checkpoint, Progress
 from crdtmem.store.error_translation import IO_ERRORS, store_error, translated
 from crdtmem.store.files import StoreLock, require_no_folder
 from crdtmem.store.identity_check import Fingerprint, Mark, MarkFile
@@ -159,6 +159,14 @@ class SqliteStore(SqlStore):
             self.broken = error
             raise
         self.broken = None
+
+    def read_chunks(self, checkpoint: Checkpoint, first: int, count: int) -> list[bytes]:
+        """Return some chunks of the checkpoint that was the newest at the open, and still is.
+
+        A store that is broken by a failed write still reads them. Raises ``StoreCorrupt``.
+        """
+        self._require_open()
+        return self._checkpoints.read_chunks(checkpoint, first, count)
 
     def beside(self, suffix: str) -> Path:
         """Return a path beside the database itself, not beside a link to it."""
