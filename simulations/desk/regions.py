@@ -30,6 +30,9 @@ from simulations.errors import MachineFailed
 PATIENCE_S: Final = 120.0
 """The longest wait for a command, or for nodes to agree."""
 
+_IDLE_MS: Final = 2_000
+"""A customer's pause between two chats is long enough to be packed, and to lose the index."""
+
 ALLOWANCE_BYTES: Final = 50_000
 """Room for the facts of a few new customers, so that nodes pack and unpack all the time."""
 
@@ -137,7 +140,7 @@ class Regions(Cluster):
             "recall": {"model": self.models[region]},
             "learn": self.judge and {**self.judge, "spaces": CHATS},
             "probes": {"listen": "127.0.0.1:0"},
-            "memory": {"unpacked_bytes": ALLOWANCE_BYTES},
+            "memory": {"unpacked_bytes": ALLOWANCE_BYTES, "idle_ms": _IDLE_MS},
             "log_format": "json",
             "archive": f"file://{self.archive.absolute()}",
         }

@@ -7,6 +7,8 @@ The parts, which ``--only`` selects:
   further ones; before the last round each adds a fact.
 - ``postgres`` asks the same questions about the same facts: see ``tenants_postgres``.
 - ``join`` lets a node with an empty disk join the first, until their digests are equal.
+- ``absent``, which runs only if it is named, measures the RAM for the facts of users who have
+  left: see ``tenants_absent``.
 - ``walks``, which runs only if it is named, compares selections, searches, exports and erasures of
   packed tables with unpacked ones, or with the release ``--against``: see ``tenants_walks``.
 
@@ -37,14 +39,17 @@ from typing import Any, Final, Self
 
 from crdtmem import connect, connect_sync
 from tests.bench.report import Row, show_progress
+from tests.bench.tenants_absent import absent_rows
 from tests.bench.tenants_data import FACTS_PER_USER, SPACE, fill, question, user_name
 from tests.bench.tenants_walks import walk_rows
 from tests.support.capabilities import ROOT
 from tests.support.waiting import every
 
 _MIB: Final = 1 << 20
-_LIMITS: Final = {"memory": 1_024, "start": 30, "first recall": 30, "later recall": 5}
-_UNITS: Final = {"memory": "MiB", "disk": "MiB", "start": "s", "start, only reads": "s"}
+_LIMITS: Final = {"memory": 1_024, "start": 10, "first recall": 30, "later recall": 5}
+_UNITS: Final = {"memory": "MiB", "disk": "MiB"} | dict.fromkeys(
+    ("start", "start, only reads", "start, processor time"), "s"
+)
 _PATIENCE_MS: Final = 120_000
 _JOIN_S: Final = 3_600
 _STOP_S: Final = 600
@@ -62,13 +67,14 @@ class Plan:
     rounds: int = 5
     directory: str = ""
     only: str = "node,postgres,join"
+    absent_users: int = 2_000
     walked_users: int = 300
     against: str = ""
 
     @classmethod
     def quick(cls) -> Self:
         """Return a plan that takes seconds."""
-        return cls(users=200, active=20, rounds=2, walked_users=20)
+        return cls(users=200, active=20, rounds=2, absent_users=20, walked_users=20)
 
     @classmethod
     def whole(cls) -> Self:
@@ -108,6 +114,11 @@ class _Node:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", status)
         return int(peak_kib) / 1_024
+
+    def processor_s(self) -> float:
+        """Return the processor time of the node so far, also that in the kernel."""
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def disk_mib(self) -> float:
         """Return the size of the node's folder, and of its open files that have no name."""
@@ -154,6 +165,9 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
             rows += [_row(name, cost, "pgvector: ") for name, cost in theirs.costs.items()]
         if "join" in parts:
             rows += _join(_filled(plan, folder), folder / "newcomer")
+    if "absent" in parts:
+        about["absent users"] = plan.absent_users
+        rows += absent_rows(plan.absent_users)
     if "walks" in parts:
         about["users of the walks"] = plan.walked_users
         rows += walk_rows(plan.walked_users, plan.rounds, plan.against)
@@ -238,6 +252,7 @@ def _one_node(plan: Plan, home: Path) -> Measured:
             starts = {"start, only reads": time.perf_counter() - began_s}
             await add(user_name(plan.users - 1))
             starts["start"] = time.perf_counter() - began_s
+            starts["start, processor time"] = node.processor_s()
             measured = await _questions(plan, ask, add)
         measured.costs |= {**starts, "memory": node.peak_mib(), "disk": node.disk_mib()}
         return measured

@@ -32,6 +32,9 @@ REGIONS = ("eu", "us", "ap")
 _ALLOWANCES = {"eu": 1 << 30, "us": 0, "ap": 20_000}
 """One node packs only when a step tells it to, one after every commit, and one now and then."""
 
+_IDLE_MS = {"eu": 0, "us": 0, "ap": 200}
+"""The last of them also packs what the latest steps have not used."""
+
 PATIENCE_MS = int(PATIENCE_S * 1_000)
 _schemas = count()
 
@@ -131,6 +134,7 @@ class Cluster:
             listen=self._addresses.get(region, "127.0.0.1:0"),
             control_socket=str(self.store(region).with_suffix(".sock")),
             memory__unpacked_bytes=_ALLOWANCES[region],
+            memory__idle_ms=_IDLE_MS[region],
             http__listen="127.0.0.1:0",
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,

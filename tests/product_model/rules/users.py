@@ -50,7 +50,7 @@ def keep_facts_per_user(step: Step) -> None:
 
 @rule
 def list_everybody(step: Step) -> None:
-    """Ask about the facts of all users at once, and for a fact by its id alone."""
+    """Ask about the facts of all users, of some by a filter, and for a fact by its id alone."""
     facts = step.space.facts
     found = step.read(items(facts.every(everybody=True)))
     for user in PERSONS:
@@ -59,6 +59,13 @@ def list_everybody(step: Step) -> None:
     step.expect(step.read(facts.count(everybody=True)), len(found))
     first = step.read(facts.get_all(everybody=True, limit=2))
     step.expect([fact.id for fact in first], [fact.id for fact in found[:2]])
+    named = {step.user, step.one_of(*PERSONS)}
+    either = {"OR": [{"user": user} for user in sorted(named)]}
+    where = step.one_of(either, {"AND": [{"user": {"in": sorted(named)}}]})
+    theirs = [fact.id for fact in found if fact.user in named]
+    listed = step.read(items(facts.every(where=where, everybody=True)))
+    step.expect([fact.id for fact in listed], theirs)
+    step.expect(step.read(facts.count(where=where, everybody=True)), len(theirs))
     for fact in found[-1:]:
         alone = step.read(facts.get(fact.id))
         step.expect(plain(alone) | {"context": None}, plain(fact))
