@@ -25,6 +25,7 @@ from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.features import features_in, unread_features
 from crdtmem.crdt.hybrid_clock import SteadyClock
 from crdtmem.crdt.streams.event import event_rows
+from crdtmem.crdt.table import Table
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed, CrdtmemError, Defect, StoreError, StoreLocked, Undecided
@@ -254,6 +255,9 @@ class CheckpointScheduler(Protocol):
 
     def note_written(self, batches: Iterable[Batch] = ()) -> None:
         """Note that the log grew."""
+
+    def note_idle(self, tables: Iterable[Table]) -> None:
+        """Note tables that were packed as idle."""
 
     def checkpoint(self) -> Procedure[None]:
         """Write one checkpoint now."""

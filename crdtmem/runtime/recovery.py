@@ -101,7 +101,7 @@ def open_engine(
         store.sync()
     drop_lost_beginnings(store, engine.replica.state.vector)
     metadata = store.metadata()
-    if DAMAGED in metadata and defers and not store.read_only:
+    if DAMAGED in metadata and defers:
         store.put_metadata({DAMAGED: None})
         store.sync()
     engine.replica.recovered(metadata)

@@ -111,7 +111,7 @@ def test_erasure_directly_after_a_start_leaves_no_byte(url, tmp_path, monkeypatc
 
     async def body(memory: Memory) -> None:
         assert memory.runtime.shelf.shelve_deferred is not None
-        await memory.erase("user3")
+        await memory.erase("user3", reason="asked")
         await eventually(
             lambda: not any(b"user3 lives" in one for one in file_contents(tmp_path).values()),
             "the scrub",
