@@ -40,7 +40,7 @@ OVERSHOOT_BYTES: Final = 32 << 20
 IDLE_TABLE_BYTES: Final = 4 << 20
 """A larger table is packed only for the allowance, since that stops other work for too long."""
 
-NEW_BYTES: Final = 16 << 20
+NEW_BYTES: Final = 8 << 20
 """Beyond this memory of unpacked tables, a new one is packed without waiting for the idle time."""
 
 _WATCHED_AT_ONCE: Final = 2_000

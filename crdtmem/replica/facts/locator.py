@@ -1,7 +1,7 @@
 """Finds the users' spaces that may hold a fact, given only its id.
 
 An id is a hash that does not show the user, and most users' spaces are packed. So the locator keeps
-five bytes for each fact: 16 bits of a CRC-32 of the id, in the bucket that the other 16 bits name,
+six bytes for each fact: 18 bits of a CRC-32 of the id, in the bucket that the other 14 bits name,
 and the number of the space. It never misses a space. Among ten million facts it names a wrong one
 for one id in 400, so the caller checks the table.
 
@@ -23,11 +23,14 @@ from zlib import adler32, crc32
 
 from crdtmem.crdt.batch import SpaceName
 
-_ENTRY_BYTES: Final = 5
+_ENTRY_BYTES: Final = 6
 _CRC_BYTES: Final = 4
 _CHECKSUM_BYTES: Final = _CRC_BYTES + 1
-_MARK_BYTES: Final = 2
-_MARK_BITS: Final = 8 * _MARK_BYTES
+_MARK_BYTES: Final = 3
+_NUMBER_AT: Final = 8 * _MARK_BYTES
+_MARK_BITS: Final = 18
+"""The other bits name a bucket. Each takes 140 bytes, so more would cost a small memory much."""
+
 _MARK: Final = (1 << _MARK_BITS) - 1
 _NUMBER_BITS: Final = 8 * (_ENTRY_BYTES - _MARK_BYTES)
 _CRC_AT: Final = _NUMBER_BITS + 8
@@ -59,7 +62,7 @@ def checksums_of(main_space: SpaceName, keys: Sequence[str]) -> bytes:
 
 
 def _entry(checksum: int, number: int) -> bytes:
-    return (checksum & _MARK | number << _MARK_BITS).to_bytes(_ENTRY_BYTES, "little")
+    return (checksum & _MARK | number << _NUMBER_AT).to_bytes(_ENTRY_BYTES, "little")
 
 
 def _offsets(bucket: bytes | bytearray, start: bytes) -> Iterator[int]:
@@ -132,7 +135,7 @@ class Locator:
             return []
         pairs = np.sort(np.frombuffer(self._shards.popitem()[1], np.uint64))
         checksums, numbers = pairs >> _CRC_AT, pairs & (1 << _NUMBER_BITS) - 1
-        wide = (checksums & _MARK | numbers << _MARK_BITS).astype("<u8")
+        wide = (checksums & _MARK | numbers << _NUMBER_AT).astype("<u8")
         entries = wide.view(np.uint8).reshape(-1, 8)[:, :_ENTRY_BYTES].tobytes()
         for bucket, first, end in _runs(checksums >> _MARK_BITS):
             self._buckets[bucket] += entries[first * _ENTRY_BYTES : end * _ENTRY_BYTES]
@@ -165,7 +168,7 @@ class Locator:
         if at is not None:
             del bucket[at : at + _ENTRY_BYTES]
         if not bucket:
-            # Facts that come and go would leave all 65,536 buckets behind, which take 9 MiB.
+            # Facts that come and go would leave all 16,384 buckets behind, which take 2 MiB.
             del self._buckets[checksum >> _MARK_BITS]
 
     def find(self, main_space: SpaceName, key: str) -> list[int]:
