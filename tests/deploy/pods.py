@@ -72,6 +72,8 @@ class Pods:
             "--detach", f"--name={name}", f"--hostname={name}", f"--network={_NETWORK}",
             *[f"--network-alias={host}" for host in pod.hosts], "--stop-signal=KILL",
             "--no-healthcheck", "--image-volume=ignore", "--entrypoint=sleep",
+            # Kubernetes denies an absent pod's name at once; podman's name server stays silent.
+            "--dns-option=timeout:1", "--dns-option=attempts:1",
             f"localhost/{pod.spec['containers'][0]['image']}", "infinity",
         )  # fmt: skip
         for container in pod.spec.get("initContainers", ()):
