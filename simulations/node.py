@@ -26,6 +26,7 @@ from crdtmem.runtime.admission import AdmissionControl, Bounds
 from crdtmem.runtime.allowance import Squeeze
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import write_flight
+from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store.memory import MemoryStore
@@ -209,7 +210,7 @@ class Machine(Computer):
         executor = VirtualExecutor(engine, store, self)
         executor.linger_us = config.linger_us
         executor.handlers.update({Send: self._send, Disconnect: self._disconnect})
-        executor.checkpointer = Checkpointer(
+        executor.checkpointer = checkpointer = Checkpointer(
             executor, log_bytes=config.checkpoint_bytes, sync_log_bytes=config.sync_log_bytes
         )
         self.services = Services(executor)
@@ -223,7 +224,8 @@ class Machine(Computer):
         self._watch()
         self.enter(lambda: executor.attempt(lambda: engine.start(executor.now_us(), found=founds)))
         # A pass over the store may be due since before the start.
-        executor.checkpointer.note_written()
+        checkpointer.note_written()
+        self.enter(HistoryFetch(executor, checkpointer).start)
         for peer in self.peers:
             self.dial(peer)
         if self.world.mesh_kind and self.executor is executor:

@@ -27,7 +27,7 @@ from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.membership.durability import ACKNOWLEDGED
 from crdtmem.memory import Memory
 from crdtmem.node.peers.topology import MESH_MEMORY, MESH_OFFSET
-from crdtmem.runtime.checkpoints import HISTORY_BEGINS
+from crdtmem.runtime.history_cuts import HISTORY_BEGINS
 from crdtmem.runtime.replica_id_change import LOST, RETIRED
 from crdtmem.store.sql.log import ORDINAL_FLOOR
 from crdtmem.sync.framing import MESSAGES, encode_frame

@@ -56,6 +56,9 @@ SPACE_BUCKETS: Final = "space-buckets"
 PACED_CONNECTIONS: Final = "paced-connections"
 """Announced by members that read bulk frames in pieces, and resume transfers. No data needs it."""
 
+HISTORY_ON_REQUEST: Final = "history-on-request"
+"""Announced by members that send the history which another member lacks. No data needs it."""
+
 TASK_SCHEDULING: Final = "task-scheduling"
 """Announced by members that keep the due times, priorities, keys and cancellations of tasks."""
 
@@ -211,6 +214,7 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     PACED_CONNECTIONS: Feature(
         "0.5.0", "reads large frames in pieces, and resumes a transfer that broke", _NO_DATA
     ),
+    HISTORY_ON_REQUEST: Feature("0.5.0", "sends the history that another member lacks", _NO_DATA),
     CLAIMS_FOR_PERSONS: Feature(
         "0.5.0", "gives a claim for one person no task about another", _NO_DATA
     ),

@@ -22,6 +22,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import takewhile
 from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -61,6 +62,9 @@ _LEG_DELTAS: Final = 1 << 15
 
 _RUN_ENTRIES: Final = 1 << 19
 """A leg cannot end within an installation, so a large one is written in runs of this size."""
+
+_TRIMMED_SHARE: Final = 8
+"""The index is trimmed once one of so many legs lies before the beginning of the history."""
 
 _ANCHOR_EVERY: Final = 64
 _WARM_FROM: Final = 4
@@ -171,6 +175,9 @@ class LogIndex:
     def add(self, records: Iterable[LogRecord]) -> None:
         """Index the next records of the log. Raises ``StoreCorrupt`` and ``MalformedFrame``."""
         for record in records:
+            if self._ordinals and record.ordinal - self._ordinals[0] >= _SPAN // 2:
+                # A hole lies in between.
+                self._end_leg()
             if record.kind == KIND_MARKER:
                 self._add_marker(record)
             else:
@@ -295,9 +302,12 @@ class LogIndex:
         for replica, (last, known) in self._known.items():
             before = self._rows.last_number(_KNOWN, replica)
             self._rows.put(_KNOWN, replica, last, pack((before, VersionVector(known).flat())))
+        self._commit()
+        self._begin_leg()
+
+    def _commit(self) -> None:
         self._rows.put(_MANIFEST, 0, 0, pack((self._owner, *self._manifest())))
         self._rows.commit()
-        self._begin_leg()
 
     def _note_lowest(self, order: int) -> None:
         """Append the lowest order of the latest leg, and lower earlier ones to it."""
@@ -307,6 +317,65 @@ class LogIndex:
                 break
             lowest_orders[at] = order
         lowest_orders.append(order)
+
+    # ------------------------------------------------------------------ removing
+
+    def rewind(self, ordinal: int) -> None:
+        """Go back to the last waypoint before an ordinal, since the log has got records there."""
+        import numpy as np
+
+        count = bisect_left(self._waypoints, ordinal)
+        if not count:
+            self.restart()
+            return
+        point = self._waypoint(self._waypoints[count - 1])
+        self._drop_legs(self._waypoints[count:], lambda state: state.last > point.ordinal)
+        for writer in self._vector:
+            for last in self._rows.numbers(_KNOWN, writer):
+                if last > point.vector.get(writer, 0):
+                    self._rows.drop(_KNOWN, writer, last)
+        self._runs.sift(point.ordinal + 1, _MAX_NUMBER, lambda found: np.zeros(len(found), bool))
+        self.position = point.ordinal
+        self._commit()
+        self._load()
+
+    def is_worth_trimming(self, ordinal: int) -> bool:
+        """Return whether the legs up to an ordinal are so many that ``trim`` pays."""
+        count = bisect_right(self._waypoints, ordinal)
+        return count > 1 and count * _TRIMMED_SHARE >= len(self._waypoints)
+
+    def trim(self, ordinal: int, kept: Sequence[int]) -> None:
+        """Remove what concerns the records up to an ordinal, of which only ``kept`` are left."""
+        import numpy as np
+
+        count = bisect_right(self._waypoints, ordinal)
+        if count < 2 or self._install is not None:
+            return
+        if self._ordinals:
+            self._end_leg()
+        rows, point = self._rows, self._waypoint(self._waypoints[count - 1])
+        self._drop_legs(self._waypoints[: count - 1], lambda state: state.last <= ordinal)
+        # The remaining leg stands for all before it.
+        rows.put(_LOWEST, 0, point.ordinal, pack(0))
+        for writer, sequence in point.vector.items():
+            reached, vector = self.known(writer, sequence)
+            for last in takewhile(reached.__gt__, rows.numbers(_KNOWN, writer)):
+                rows.drop(_KNOWN, writer, last)
+            if reached:
+                rows.put(_KNOWN, writer, reached, pack((None, vector.flat())))
+        left = np.array(kept, np.uint64)
+        self._runs.sift(0, ordinal, lambda found: np.isin(found, left))
+        self._commit()
+        self._load()
+
+    def _drop_legs(self, waypoints: Iterable[int], is_gone: Callable[[JoinedState], bool]) -> None:
+        """Delete the rows of some waypoints, and of the installations that ``is_gone`` names."""
+        for ordinal in waypoints:
+            self._rows.drop(_WAYPOINT, 0, ordinal)
+            self._rows.drop(_LOWEST, 0, ordinal)
+        for state in filter(is_gone, self.joined):
+            self._rows.drop(_JOINED, 0, state.first)
+        self.joined = [state for state in self.joined if not is_gone(state)]
 
     # ------------------------------------------------------------------ places
 
@@ -440,13 +509,13 @@ class LogIndex:
             rows.put(_ANCHOR, place_hash(*place), ordinal, pack((place, moved)))
         rows.commit()
 
-    def forget(self, ordinal: int) -> None:
-        """Erase the anchors before an ordinal, so that the file holds nothing of them."""
+    def forget(self, ordinal: int, *, erases: bool = True) -> None:
+        """Delete the anchors before an ordinal; if it ``erases``, no byte of them stays."""
         rows = self._rows
         rows.drop_below(_CHUNK, first=ordinal)
         rows.drop_below(_ANCHORED, second=ordinal)
         rows.drop_below(_ANCHOR, second=ordinal)
-        rows.commit(emptied=True)
+        rows.commit(emptied=erases)
 
     def anchor(self, place: SpaceKey, vector: VersionVector) -> Anchor | None:
         """Return the last anchor of a place whose vector ``vector`` covers, or ``None``."""

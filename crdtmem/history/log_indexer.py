@@ -3,7 +3,8 @@
 The index follows while nothing is written, or once it is far behind, a slice at a time, and catches
 up before every read of the past. For frequently written keys it stores *anchors*, their contents at
 some vector, so that their past is read as quickly as that of other keys. A damaged index is deleted
-and rebuilt from the log, so a failure costs time only.
+and rebuilt from the log, so a failure costs time only. The index goes back when the log has got
+fetched history, and is trimmed after the log was compacted.
 
 Invariants: the store is read on its own thread, in slices that are short compared with a commit.
 When ``catch_up`` returns, everything that was published at its call is in the index. An anchor's
@@ -13,6 +14,7 @@ vector covers everything in the log up to the anchor's ordinal.
 from __future__ import annotations
 
 import asyncio
+from array import array
 from collections import deque
 from collections.abc import (
     AsyncGenerator,
@@ -20,10 +22,12 @@ from collections.abc import (
     Awaitable,
     Callable,
     Iterable,
+    Mapping,
     Sequence,
     Set,
 )
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from functools import partial
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
@@ -32,7 +36,7 @@ from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.snapshot import encode_places
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import Beginning, VersionVector
-from crdtmem.errors import Closed, CrdtmemError, StoreCorrupt
+from crdtmem.errors import Closed, CrdtmemError, HistoryGap, StoreCorrupt
 from crdtmem.history.batch_excerpt import places_hashed
 from crdtmem.history.log_index import LogIndex
 from crdtmem.history.timeline import Excerpt, excerpt_of
@@ -41,7 +45,8 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.reader import REGISTER
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import batch_holding
-from crdtmem.runtime.checkpoints import read_beginning
+from crdtmem.runtime.compaction import read_compacted
+from crdtmem.runtime.history_cuts import read_beginning
 from crdtmem.runtime.history_expiry import read_space_beginnings, redacted_through
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
@@ -100,7 +105,12 @@ class LogIndexer:
         self._keeping_up = False
         self._closed = False
         self.installed = asyncio.Event()
-        """Set by each installation."""
+        """Set by each installation, and whenever the history was cut or fetched."""
+        self.generation = 0
+        """Counts the times that the index went back; a read during that has to start again."""
+        # Whether the log may have got records before the index's position, or was compacted.
+        self._may_lack = self._may_trim = False
+        runtime.on_history_changed.append(self._history_changed)
         runtime.on_landed = self._committed
         runtime.on_idle = self._idle
         runtime.before_close.append(self.close)
@@ -147,6 +157,11 @@ class LogIndexer:
         if self._unread >= _BEHIND_DELTAS or self._recent_bytes >= _BEHIND_BYTES:
             self._follow()
 
+    def _history_changed(self) -> None:
+        self._may_lack = self._may_trim = True
+        self.installed.set()
+        self._follow()
+
     def _idle(self) -> None:
         if self._unread >= _UNREAD_DELTAS:
             self._follow()
@@ -159,15 +174,35 @@ class LogIndexer:
     async def _keep_up(self) -> None:
         try:
             await self.catch_up()
+            if self._may_trim:
+                self._may_trim = False
+                await self.attempt(self._trim)
         except CrdtmemError as error:
             self._warn(error)
         else:
-            if self._unread >= _BEHIND_DELTAS:
+            if self._unread >= _BEHIND_DELTAS or self._may_trim:
                 # Much was written during the catch-up, and no later write may come to start
                 # another.
                 self._runtime.after(0, self._follow)
         finally:
             self._keeping_up = False
+
+    async def _trim(self) -> None:
+        """Remove from the index what the compaction has removed from the log."""
+        end = (await self.in_store(read_compacted)).ordinal
+        if not end:
+            return
+        await self.catch_up()
+        await self.with_index(LogIndex.forget, end, erases=False)
+        if await self.with_index(LogIndex.is_worth_trimming, end):
+            kept = array("Q")
+            async with aclosing(self.following(0)) as slices:
+                async for records in slices:
+                    kept.extend([record.ordinal for record in records])
+                    if kept[-1] >= end:
+                        break
+            async with self._reading:
+                await self.with_index(LogIndex.trim, end, kept)
 
     @property
     def backlog(self) -> int:
@@ -179,19 +214,26 @@ class LogIndexer:
         await self.attempt(self._catch_up)
 
     async def attempt(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run ``work``, which uses the index, and repeat it if the index was damaged and deleted.
+        """Run ``work``, which uses the index, and repeat it if the index was deleted or went back.
 
         Raises ``StoreCorrupt`` if the store itself is damaged, or after the last attempt.
         """
-        for _ in range(_ATTEMPTS):
+        failures = 0
+        while True:
+            generation = self.generation
             try:
-                return await work()
-            except StoreCorrupt as error:
-                if self._index is not None:
-                    # The index is intact, so the store is damaged.
+                result = await work()
+            except HistoryGap:
+                if generation == self.generation:
                     raise
-                damage = error
-        raise damage
+            except StoreCorrupt:
+                failures += 1
+                # If the index is intact, the store is damaged.
+                if self._index is not None or failures == _ATTEMPTS:
+                    raise
+            else:
+                if generation == self.generation:
+                    return result
 
     async def _catch_up(self) -> None:
         runtime, earlier_passes = self._runtime, self._passes
@@ -201,6 +243,9 @@ class LogIndexer:
                 return
             self._passes += 1
             index = await self._open_index()
+            if self._may_lack:
+                self._may_lack = False
+                await self._rewind(index)
             self._unread = 0
             end = await runtime.in_store(runtime.store.last_ordinal)
             while index.position < end:
@@ -216,6 +261,14 @@ class LogIndexer:
             if index.hot:
                 await self._anchor(index)
             self._complete_pass = self._passes
+
+    async def _rewind(self, index: LogIndex) -> None:
+        """Go back to before the first installation of which the log has got skipped batches."""
+        for state in list(index.joined):
+            if await self.in_store(partial(_holds_any, state.brought(_START))):
+                self.generation += 1
+                await self.with_index(LogIndex.rewind, state.first)
+                return
 
     def _next_recent(self, position: int) -> list[_Commit]:
         """Return a slice of the group commits that follow an ordinal, if they are in memory."""
@@ -249,7 +302,7 @@ class LogIndexer:
         except StoreCorrupt:
             await self.on_thread(self._discard)
             raise
-        self._index, self._owner = index, owner
+        self._index, self._owner, self._may_lack = index, owner, True
         erased = await runtime.in_store(partial(redacted_through, runtime.store))
         if erased:
             await self.with_index(LogIndex.forget, erased)
@@ -352,7 +405,7 @@ class LogIndexer:
         record, _ = await self.in_store(lambda store: batch_holding(store, replica, sequence))
         return record
 
-    async def following(self, ordinal: int) -> AsyncIterator[list[LogRecord]]:
+    async def following(self, ordinal: int) -> AsyncGenerator[list[LogRecord], None]:
         """Yield the records after an ordinal, a slice at a time."""
         while records := await self.in_store(partial(_read_slice, ordinal)):
             yield records
@@ -453,6 +506,10 @@ def _read_slice(position: int, store: Store) -> list[LogRecord]:
         if len(records) >= _SLICE_RECORDS or size >= _SLICE_BYTES:
             break
     return records
+
+
+def _holds_any(spans: Mapping[int, tuple[int, int]], store: Store) -> bool:
+    return any(store.read_held(replica, *span, limit_bytes=1) for replica, span in spans.items())
 
 
 def _read_some(ordinals: Sequence[int], at: int, store: Store) -> tuple[list[LogRecord], int]:

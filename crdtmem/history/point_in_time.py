@@ -34,11 +34,13 @@ from crdtmem.history.timeline import JoinedState, history_gap
 from crdtmem.replica.install_snapshot import Kind
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import batch_holding
+from crdtmem.runtime.holes import Hole, read_holes
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH
 
 _READ_BYTES: Final = 256 * 1024
 _TOO_EARLY: Final = "this moment is before the beginning of the history that is held here"
+_NOT_FETCHED: Final = "this node has not fetched the history of this moment yet"
 _BEFORE_JOINING: Final = "this node joined after this moment, and got the memory as a snapshot"
 
 
@@ -67,6 +69,10 @@ class Moments:
             if len(held) < len(records):
                 break
         states = await log.with_index(joined_states)
+        for hole in await log.in_store(read_holes):
+            if hole.is_begun and at_us < hole.until_us and end >= await self._last_in(hole):
+                spans = [[replica, *span] for replica, span in sorted(hole.lacking.items())]
+                raise history_gap(_NOT_FETCHED, hole.through, missing=spans)
         for state in states:
             if state.last <= end and state.kind is not Kind.CORRECTION:
                 vector.join(state.vector)
@@ -77,6 +83,9 @@ class Moments:
             spans = [[replica, 1, last] for replica, last in sorted(states[0].vector.items())]
             raise history_gap(_BEFORE_JOINING, states[0].vector, missing=spans)
         return Context(vector.meet(self._published))
+
+    async def _last_in(self, hole: Hole) -> int:
+        return await self._log.in_store(lambda store: store.ordinal_before(hole.marker))
 
     @property
     def _published(self) -> VersionVector:
@@ -146,7 +155,10 @@ class Moments:
         if replica in begins.vector:
             vector.join(begins.vector)
         for state in await log.with_index(joined_states):
-            first, _ = state.brought(begins.vector).get(replica, (sequence + 1, 0))
+            first, last = state.brought(begins.vector).get(replica, (sequence + 1, 0))
+            if first <= sequence <= last:
+                # The log has got this batch just now, and the index has yet to read it.
+                raise history_gap(_NOT_FETCHED, state.vector, missing=[[replica, first, last]])
             if first <= sequence:
                 vector.join(state.vector)
         return vector

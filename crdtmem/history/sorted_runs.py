@@ -14,7 +14,7 @@ Source: the log-structured merge tree, O'Neil et al. (1996).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -76,11 +76,27 @@ class LogRuns:
         while merged := self._full_tier():
             base, last = min(run.base for run in merged), max(run.last for run in merged)
             parts = [self._entries(run) + np.uint64(run.base - base) for run in merged]
-            self._runs = [run for run in self._runs if run not in merged]
             for run in merged:
-                self._rows.drop(self._run_kind, 0, run.name)
-                self._rows.drop(self._page_kind, run.name)
+                self._drop(run)
             self._write(base, last, np.sort(np.concatenate(parts)))
+
+    def sift(
+        self, first: int, last: int, stays: Callable[[Entries], npt.NDArray[np.bool_]]
+    ) -> None:
+        """Remove the ordinals from ``first`` to ``last`` for which ``stays`` is false."""
+        for run in [one for one in self._runs if one.base <= last and first <= one.last]:
+            entries = self._entries(run)
+            ordinals = (entries & np.uint64(_SPAN - 1)) + np.uint64(run.base)
+            kept = (ordinals < first) | (ordinals > last) | stays(ordinals)
+            if not kept.all():
+                self._drop(run)
+                if kept.any():
+                    self._write(run.base, int(ordinals[kept].max()), entries[kept])
+
+    def _drop(self, run: _Run) -> None:
+        self._runs.remove(run)
+        self._rows.drop(self._run_kind, 0, run.name)
+        self._rows.drop(self._page_kind, run.name)
 
     def _write(self, base: int, last: int, entries: Entries) -> None:
         name = 1 + max((run.name for run in self._runs), default=0)
@@ -94,9 +110,10 @@ class LogRuns:
 
     def _full_tier(self) -> list[_Run] | None:
         """Return the runs of a tier with too many of them, if they may be merged."""
-        tiers: dict[int, list[_Run]] = {}
+        tiers: dict[tuple[int, int], list[_Run]] = {}
         for run in self._runs:
-            tiers.setdefault(run.tier, []).append(run)
+            # Runs whose ordinals lie too far apart must not keep the others from merging.
+            tiers.setdefault((run.tier, 2 * run.base // _SPAN), []).append(run)
         full = (runs for runs in tiers.values() if len(runs) >= _RUNS_PER_TIER)
         return next((runs for runs in full if _may_merge(runs)), None)
 

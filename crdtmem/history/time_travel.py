@@ -33,7 +33,7 @@ from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Beginning, Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidValue
 from crdtmem.history.batch_excerpt import stamp_at
 from crdtmem.history.first_pages import (
@@ -103,6 +103,10 @@ class HistoryReader:
         await self._log.catch_up()
 
     # ------------------------------------------------------------------ gaps
+
+    async def beginning(self) -> Beginning:
+        """Return where the history that is held here begins. Raises ``StoreError``."""
+        return await self._log.attempt(self._log.beginning)
 
     async def gaps(self) -> list[SnapshotGap]:
         """Return the gaps that installations have left, oldest first. Raises ``StoreError``."""
@@ -206,8 +210,8 @@ class HistoryReader:
 
     @property
     def _cuts(self) -> tuple[object, ...]:
-        """A value that changes whenever the history of the node or of a space is cut."""
-        return self._runtime.history_begins, self._runtime.space_beginnings
+        """A value that changes whenever the history of the node or of a space is cut or filled."""
+        return self._runtime.history_begins, self._runtime.space_beginnings, self._log.generation
 
     async def _save_anchor(
         self, place: SpaceKey, timeline: Timeline, known: VersionVector, vector: VersionVector
@@ -320,7 +324,7 @@ class HistoryReader:
         known.join(await self._log.space_beginning(place[0]))
         replica = self._runtime.engine.replica
         published = replica.state.vector
-        # Of the versions before the beginning of the history, only live ones are known.
+        # Of the versions before the beginning of the history, the log may lack the live ones.
         await self._turns.run(_show_live(page, replica, place, datatype, begins.vector))
         await self._log.catch_up()
         named = await self._log.with_index(_records_of_page, (place,), page.after_order)

@@ -9,8 +9,9 @@ Not every delta is held separately:
 - A *joined state* is an installation (``install_snapshot``). It is joined again if the context
   covers everything that it brought, and left out if the context covers nothing of it. In between,
   it is unknown what was live.
-- Before the *beginning* of the history, only the entries that are live now are known. An entry that
-  was overwritten since is named by the delta that superseded it, but its value is gone.
+- Of the entries before the *beginning* of the history, those are known that are live now, or that
+  the log has kept (``runtime.compaction``). Any other that was overwritten since is named by the
+  delta that superseded it, but its value is gone.
 
 Both unknown cases raise ``HistoryGap``, with the context from which reads are exact again.
 
@@ -236,7 +237,7 @@ class Timeline:
         self._redacted = redacted or VersionVector()
         self._excerpts = sorted(excerpts, key=lambda excerpt: excerpt.ordinal)
         self._joined = sorted(joined, key=lambda state: state.first)
-        self._moved = _moved_since(base.vector, self._excerpts) if base.is_partial else {}
+        self._replaced = _replaced_since(base.vector, self._excerpts) if base.is_partial else {}
 
     def as_of(self, vector: VersionVector) -> PastState:
         """Return the places as a replica that had joined exactly ``vector`` would show them.
@@ -251,10 +252,11 @@ class Timeline:
         past = PastState()
         for place, table in _copy_tables(base.state).items():
             past.state.table(*place).slots.update(table)
-        for space, key, name, entry in self._moved.values():
-            fields = past.state.table(space, FACT).slots.setdefault(key, {})
-            others = [one for one in as_siblings(fields.get(name)) if one[0] != entry[0]]
-            fields[name] = as_slot([*others, entry])
+        for space, datatype, key, name, entry in self._replaced.values():
+            held = past.state.table(space, datatype)
+            slots, at = (held.slots.setdefault(key, {}), name) if held.nested else (held.slots, key)
+            others = [one for one in as_siblings(slots.get(at)) if one[0] != entry[0]]
+            slots[at] = as_slot([*others, entry])
         waiting = [state for state in self._joined if self._is_covered(state, vector)]
         overlay = Overlay(past.state)
         parts: dict[int, list[tuple[str, Any]]] = {state.first: [] for state in waiting}
@@ -382,31 +384,32 @@ class Timeline:
                         later.update(dict.fromkeys(removed, dot))
         removals = VersionVector()
         for lost_dot, dot in later.items():
-            if lost_dot not in gone and lost_dot not in self._moved:
+            if lost_dot not in gone and lost_dot not in self._replaced:
                 removals.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
         return removals
 
 
-def _moved_since(
+def _replaced_since(
     begins: VersionVector, excerpts: Sequence[Excerpt]
-) -> dict[int, tuple[SpaceName, str, Any, Entry]]:
-    """Return, by dot, the entries from before the beginning that a move has replaced since.
+) -> dict[int, tuple[SpaceName, int, str, Any, Entry]]:
+    """Return, by dot, the known entries from before the beginning that were replaced since.
 
-    They are no longer live, but their copies show what they held, and the removal by the move
-    proves that they were live until then.
+    They are no longer live, but a kept batch or the copy of a move shows what they held, and their
+    later removal proves that they were live until then.
     """
-    originals: dict[int, tuple[SpaceName, str, Any, Entry]] = {}
+    known: dict[int, tuple[SpaceName, int, str, Any, Entry]] = {}
     replaced: set[int] = set()
+    dead: set[int] = set()
     for segment in (segment for excerpt in excerpts for segment in excerpt.segments):
-        for dot, key, name, value, superseded in (
-            segment.deltas() if is_of_move(segment.stamp) else ()
-        ):
-            if segment.values is None and not begins.covers(dot):
-                replaced.update(superseded)
-            elif segment.values is not None:
-                entry = as_original((dot, value, segment.stamp))
-                originals[entry[0]] = segment.space, key, name, entry
-    return {dot: one for dot, one in originals.items() if dot in replaced and begins.covers(dot)}
+        for dot, key, name, value, superseded in segment.deltas():
+            (dead if begins.covers(dot) else replaced).update(superseded)
+            if segment.values is None:
+                continue
+            entry = dot, value, segment.stamp
+            for one in (entry, as_original(entry)) if is_of_move(segment.stamp) else (entry,):
+                if begins.covers(one[0]):
+                    known.setdefault(one[0], (segment.space, segment.datatype, key, name, one))
+    return {dot: one for dot, one in known.items() if dot in replaced and dot not in dead}
 
 
 def _copy_tables(state: State) -> dict[tuple[Any, int], dict[str, Any]]:

@@ -71,6 +71,7 @@ from crdtmem.runtime.allocator import resident_bytes
 from crdtmem.runtime.allowance import Squeeze, packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
+from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.machine_memory import allowed_memory_bytes
 from crdtmem.runtime.memory_pressure import Pressure
 from crdtmem.runtime.process_tuning import is_own_process, own_process, without_collections
@@ -118,6 +119,9 @@ class Node:
         self.settings = settings
         self.memory = memory
         self.runtime = memory.runtime
+        checkpointer, rate = memory.runtime.checkpointer, settings.history.fetch_bytes_per_s
+        assert isinstance(checkpointer, Checkpointer)
+        self.history_fetch = HistoryFetch(memory.runtime, checkpointer, rate)
         self.stopping = asyncio.Event()
         memory.runtime.on_defect.append(self.stopping.set)
         self.started_at_us = elapsed_us()
@@ -239,6 +243,8 @@ class Node:
                 node.meshing.start()
             runtime.apply(engine.start(runtime.now_us(), found=found))
             runtime.checkpointer.note_written()
+            if settings.history.fetch:
+                node.history_fetch.start()
             # Open index and model now, so that the first question need not wait for them.
             runtime.spawn(node.memory.recall_indexer.reopen())
             runtime.spawn(node.audit.retention.run())

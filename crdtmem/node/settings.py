@@ -692,6 +692,13 @@ class HistorySettings(Section):
     """Days of history kept for reads as of a past context, replay and cursors; 0 keeps all. Reads
     of an older past fail with HistoryGap. If it is set, it holds in a small store too."""
 
+    fetch: bool = True
+    """Whether this node fetches, from other members, the history that a snapshot did not bring.
+    Turn it off where the past is not worth disk and traffic, as on a laptop."""
+
+    fetch_bytes_per_s: Annotated[int, Field(ge=1_024)] = 8 << 20
+    """Most bytes of history that this node fetches per second."""
+
 
 class ClockSettings(Section):
     """When a clock raises an alarm. Causality never depends on clocks."""

@@ -128,6 +128,22 @@ class FillGap:
 
 
 @hashable_dataclass(slots=True)
+class ReadHistory:
+    """Read the history that a peer lacks, and send it: ``request`` is its ``HistoryRequest``."""
+
+    peer: Any
+    request: Any
+
+
+@hashable_dataclass(slots=True)
+class FillHistory:
+    """Store the history that a peer sent, if it was asked for: ``part`` is its ``HistoryPart``."""
+
+    peer: Any
+    part: Any
+
+
+@hashable_dataclass(slots=True)
 class SetTimer:
     """Call ``handle_timeout`` at ``at_us`` (microseconds) or earlier."""
 
@@ -168,6 +184,8 @@ Effect = (
     | ReadLog
     | ReadEvents
     | FillGap
+    | ReadHistory
+    | FillHistory
     | SetTimer
     | Alarm
     | Retire

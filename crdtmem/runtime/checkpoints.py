@@ -1,4 +1,4 @@
-"""Writes checkpoints during writes, and cuts the log to its budget.
+"""Writes checkpoints during writes, and schedules the other work that changes the log.
 
 The capture is fuzzy: the store notes its position while no flight is out, then the state is
 encoded in chunks with the event loop running in between. Replaying the log from that position is
@@ -6,10 +6,9 @@ exact, because joining a delta twice changes nothing. The records written during
 the chunks, as ``[1, "log", [[kind, data], …]]``, so that a checkpoint needs no log below its
 position.
 
-Only complete checkpoints are used. The sync log is cut only below a complete checkpoint, and beyond
-its budget or a deadline; the history only beyond its retention. The new beginning of the history is
-durable before anything is deleted. History that a space's policy does not keep expires after a
-checkpoint, and about once a day without any: see ``history_expiry``.
+Only complete checkpoints are used. After each one the log is cut (``history_cuts``). History that a
+space's policy does not keep expires then too, and about once a day without any checkpoint: see
+``history_expiry``.
 
 The checkpointer also schedules the other background work on the store, since most of it needs new
 checkpoints: the erasure of subjects (``subjects.scrub``) and the retention of events
@@ -20,18 +19,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.snapshot import CHUNK_BYTES, encode_header
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError, MalformedFrame
 from crdtmem.replica.effects import Alarm
 from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
 from crdtmem.runtime.checkpoint_parts import copy_some, parts_of, with_summaries
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet, Timer
+from crdtmem.runtime.history_cuts import RETENTION_US, SYNC_LOG_BYTES, HistoryCuts, read_beginning
 from crdtmem.runtime.history_expiry import HistoryExpiry
 from crdtmem.runtime.shelf import DiskShelf
 from crdtmem.runtime.streams.retention import Retention
@@ -39,6 +38,8 @@ from crdtmem.runtime.subjects.scrub import SubjectScrub
 from crdtmem.runtime.subjects.waits import STORE, note_wait, recorded_erasure_blocker
 from crdtmem.store import Store
 from crdtmem.store.base import CheckpointWriter
+
+T = TypeVar("T")
 
 _VERSION: Final = 1
 _NAME: Final = "log"
@@ -68,13 +69,6 @@ def decode_carried(part: bytes) -> list[Carried] | None:
     return list(records)
 
 
-SYNC_LOG_BYTES: Final = 1 << 30
-RETENTION_US: Final = 30 * 24 * 3_600 * 1_000_000
-HISTORY_BEGINS: Final = "history begins"
-"""The metadata with the positions up to which the sync log and the history were cut."""
-
-_HISTORY: Final = "history"
-_SYNC_LOG: Final = "sync log"
 _BEGUN: Final = "checkpoints begun"
 """The metadata with the ordinals at which the last two checkpoints began."""
 
@@ -88,11 +82,6 @@ _REST: Final = 4
 _LEAST_REST_US: Final = 1_000_000
 _BUSY_PAUSE_US: Final = 20_000
 _LOOK_EVERY_US: Final = 3_600 * 1_000_000
-_HISTORY_POINTS: Final = 1_000
-"""Most stored points for cutting the history; beyond it, the closest ones are thinned out."""
-
-_POINTS_PER_RETENTION: Final = 30
-"""Under a deadline, a store with new writes gets at least so many points within the retention."""
 
 
 class Checkpointer:
@@ -109,13 +98,11 @@ class Checkpointer:
     ) -> None:
         """With ``is_deadline``, history ends at its retention in a small or idle store too."""
         self._executor = executor
-        self._sync_log_bytes = sync_log_bytes
-        self._retention_us = retention_us
-        self._is_deadline = is_deadline and retention_us > 0
+        self.cuts = HistoryCuts(executor, sync_log_bytes, retention_us, is_deadline)
         self._deadline_timer: Timer | None = None
         self.due = CheckpointDue(executor.engine, log_bytes)
         self._running = self._is_redacting = False
-        self._expiry = HistoryExpiry(executor, self._renew, self._cut_through, read_beginning)
+        self._expiry = HistoryExpiry(executor, self.renew, self.cuts.cut_sync_log, read_beginning)
         self._scrub = SubjectScrub(executor, self._expiry)
         self._expiry_timer: Timer | None = None
         self._scrub_timer: Timer | None = None
@@ -150,7 +137,7 @@ class Checkpointer:
             self._shelving_timer = self._executor.after(_FIRST_LOOK_US, self._start_shelving)
         if self._expiry_timer is None and self._expiry.is_wanted:
             self._expiry_timer = self._executor.after(_FIRST_LOOK_US, self._start_expiry)
-        if self._deadline_timer is None and self._is_deadline:
+        if self._deadline_timer is None and self.cuts.is_deadline:
             self._deadline_timer = self._executor.after(_FIRST_LOOK_US, self._start_deadline)
         if self._scrub_timer is None and self._has_erasure_work:
             self._scrub_timer = self._executor.after(self._scrub.delay_us, self._start_scrub)
@@ -224,15 +211,8 @@ class Checkpointer:
 
     def meet_deadline(self) -> Procedure[None]:
         """Write a checkpoint if history is due to be cut, or new writes need a point for that."""
-        executor = self._executor
-        points = yield InStore(partial(_points, executor.store))
-        now_us, flat = executor.now_us(), tuple(executor.engine.replica.state.vector.flat())
-        if points:
-            is_old = points[0][0] <= now_us - self._retention_us
-            is_behind = points[-1][0] <= now_us - self._retention_us // _POINTS_PER_RETENTION
-            if not (is_old or (is_behind and points[-1][1] != flat)):
-                return
-        yield from self.checkpoint_when_free()
+        if (yield from self.cuts.needs_checkpoint()):
+            yield from self.checkpoint_when_free()
 
     def _start_scrub(self) -> None:
         """Start an erasure pass if one is due, and schedule the next check."""
@@ -289,6 +269,16 @@ class Checkpointer:
             yield Pause(_BUSY_PAUSE_US)
         yield from self.checkpoint()
 
+    def alone(self, procedure: Procedure[T]) -> Procedure[T]:
+        """Run a procedure that changes the log, while no checkpoint, expiry or erasure does."""
+        while self._running or self._is_redacting:
+            yield Pause(_BUSY_PAUSE_US)
+        self._running = True
+        try:
+            return (yield from procedure)
+        finally:
+            self._running = False
+
     def checkpoint(self) -> Procedure[None]:
         """Write one checkpoint now, then cut the logs, and expire history if that is due.
 
@@ -302,8 +292,7 @@ class Checkpointer:
             finally:
                 ended_us = self._executor.elapsed_us()
                 self._rests_until_us = ended_us + _REST * (ended_us - began_us)
-            yield from self._cut_sync_log()
-            yield from self._cut_history()
+            yield from self.cuts.after_checkpoint()
             yield from self._expiry.run()
         finally:
             self._running = False
@@ -370,62 +359,13 @@ class Checkpointer:
             executor.on_checkpoint()
         yield InStore(partial(_note_begun, store, begun))
 
-    def _renew(self, ordinal: int) -> Procedure[None]:
+    def renew(self, ordinal: int) -> Procedure[None]:
         """Write checkpoints until all stored ones began at or after an ordinal of the log."""
         read_begun = InStore(partial(_begun, self._executor.store))
         while min((yield read_begun)) < ordinal:
             begun = yield from self._write()
             if min((yield read_begun)) < ordinal <= begun:
                 yield from self._copy(begun)
-
-    def _cut_through(self, point: Beginning) -> Procedure[None]:
-        """Cut the sync log up to a point, and record that unless it was already cut further."""
-        executor = self._executor
-        store = executor.store
-        cuts = yield InStore(partial(_cuts, store))
-        if _SYNC_LOG not in cuts or not cuts[_SYNC_LOG].vector.dominates(point.vector):
-            executor.history_begins = yield InStore(partial(_note_cut, store, _SYNC_LOG, point))
-        for origin, last in point.vector.items():
-            yield InStore(partial(store.cut_sync_log, origin, last + 1))
-
-    def _cut_sync_log(self) -> Procedure[None]:
-        """Cut the sync log as far as checkpoints cover it, if the store exceeds its budget."""
-        executor = self._executor
-        store = executor.store
-        size = yield InStore(store.size_bytes)
-        if size <= self._sync_log_bytes:
-            return
-        replica = executor.engine.replica
-        point = Beginning(replica.state.vector, replica.latest_order, executor.now_us())
-        executor.history_begins = yield InStore(partial(_note_cut, store, _SYNC_LOG, point))
-        for origin, last in dict(point.vector).items():
-            yield InStore(partial(store.cut_sync_log, origin, last + 1))
-
-    def _cut_history(self) -> Procedure[None]:
-        """Cut the history beyond the retention, at the last old enough point of a checkpoint."""
-        executor = self._executor
-        store, at_us, replica = executor.store, executor.now_us(), executor.engine.replica
-        points = yield InStore(partial(_points, store))
-        points.append((at_us, tuple(replica.state.vector.flat()), replica.latest_order))
-        old = [point for point in points if point[0] <= at_us - self._retention_us]
-        if not self._retention_us:
-            old = []
-        if old:
-            cut_at_us, flat, *order = old[-1]
-            # Points of earlier versions have no order; their time takes its place.
-            point = Beginning(
-                VersionVector.from_flat(flat), order[0] if order else cut_at_us, cut_at_us
-            )
-            executor.history_begins = yield InStore(partial(_note_cut, store, _HISTORY, point))
-            for origin, last in point.vector.items():
-                yield InStore(partial(store.cut_history, origin, last + 1))
-            if self._is_deadline:
-                # A record stays as long as either log has it.
-                yield from self._cut_through(point)
-        kept = points[len(old) :]
-        if len(kept) > _HISTORY_POINTS:
-            del kept[min(range(1, len(kept) - 1), key=lambda at: kept[at + 1][0] - kept[at - 1][0])]
-        yield InStore(partial(_note_points, store, pack(kept)))
 
 
 def _shelver(state: State) -> Callable[[], None] | None:
@@ -478,47 +418,3 @@ def _begun(store: Store) -> tuple[int, int]:
 def _note_begun(store: Store, ordinal: int) -> None:
     store.put_metadata({_BEGUN: pack((_begun(store)[1], ordinal))})
     store.sync()
-
-
-def _points(store: Store) -> list[Any]:
-    """Return time, flat vector and order of the points at which the history can be cut."""
-    known = store.metadata().get(_HISTORY)
-    return [] if known is None else list(unpack(known))
-
-
-def _note_points(store: Store, points: bytes) -> None:
-    store.put_metadata({_HISTORY: points})
-    store.sync()
-
-
-def _note_cut(store: Store, what: str, point: Beginning) -> Beginning:
-    """Record durably that one of the logs is about to be cut; return the history's beginning."""
-    cuts = _cuts(store)
-    cuts[what] = point
-    packed = [(name, cut.at_us, cut.order, cut.vector.flat()) for name, cut in cuts.items()]
-    store.put_metadata({HISTORY_BEGINS: pack(packed)})
-    store.sync()
-    return read_beginning(store)
-
-
-def _cuts(store: Store) -> dict[str, Beginning]:
-    """Return the stored cuts of the sync log and the history, by name."""
-    packed = store.metadata().get(HISTORY_BEGINS)
-    listed = () if packed is None else unpack(packed)
-    return {
-        name: Beginning(VersionVector.from_flat(flat), order, at_us)
-        for name, at_us, order, flat in listed
-    }
-
-
-def read_beginning(store: Store) -> Beginning:
-    """Return the beginning of a store's history: the earlier cut of its two logs.
-
-    Records below only one cut are still in the other log. If a log was never cut, the history is
-    complete. Both cuts are past vectors of this replica, so one of them dominates the other.
-    """
-    cuts = _cuts(store)
-    if len(cuts) < 2:
-        return Beginning(VersionVector(), 0, 0)
-    one, other = cuts.values()
-    return one if other.vector.dominates(one.vector) else other

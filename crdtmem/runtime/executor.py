@@ -35,6 +35,7 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.checkpoint_due import CheckpointDue
 from crdtmem.runtime.commit_pace import CommitPace
 from crdtmem.runtime.histogram import Histogram
+from crdtmem.runtime.holes import open_hole
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.streams.archive import Archive
 from crdtmem.store.streams.table import EventTable
@@ -297,6 +298,12 @@ class Executor(ABC):
         self.space_beginnings: Mapping[SpaceName, VersionVector] | None = None
         self.rewritten = Rewritten()
         self.on_redacted: list[Callable[[int], None]] = []
+        # Called after the log was compacted, or has got history from a member.
+        self.on_history_changed: list[Callable[[], None]] = []
+        # Counts the steps in which records were compacted: see ``history_source``.
+        self.compaction_steps = 0
+        # Called after an installation was published.
+        self.on_installed: Callable[[], None] | None = None
         # How many indexes still remove redacted data from their files, and the last failure.
         self.running_purges = 0
         self.purge_failure: CrdtmemError | None = None
@@ -576,6 +583,8 @@ class Executor(ABC):
                 self.written_bytes[batch.header.replica] += len(batch.data)
             if self.checkpointer is not None:
                 self.checkpointer.note_written(flight.batches)
+            if flight.installation is not None and self.on_installed is not None:
+                self.on_installed()
             return
         if not isinstance(error, StoreError):
             error = StoreError(f"the store failed unexpectedly: {error!r}")
@@ -750,6 +759,7 @@ def write_flight(store: Store, flight: Flight, arrived_at_us: int) -> None:
     noted = store.features
     features = features_in(flight.batches, noted)
     if flight.installation is not None:
+        open_hole(store, flight.overlay.state.vector, flight.vector, arrived_at_us)
         store.append_markers(flight.markers, arrived_at_us=arrived_at_us)
         _open_gaps(store, flight)
         features = features_in(flight.installation.batches, features)

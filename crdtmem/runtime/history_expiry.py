@@ -128,17 +128,21 @@ def _ends(store: Store) -> dict[SpaceName, ExpiryPoint]:
     }
 
 
-def _note_ends(store: Store, new: Mapping[SpaceName, ExpiryPoint]) -> SpaceBeginnings:
+def note_ends(store: Store, new: Mapping[SpaceName, ExpiryPoint]) -> SpaceBeginnings:
     """Record durably the new beginnings of some spaces, and that a redaction is in progress."""
     ends = _ends(store)
-    for space, end in new.items():
+    for space, end in [one for one in new.items() if one[1].ordinal]:
         held = ends.get(space, ExpiryPoint(0, VersionVector()))
-        if end.ordinal > held.ordinal:
-            ends[space] = ExpiryPoint(end.ordinal, end.vector.copy())
-            ends[space].vector.join(held.vector)
+        ends[space] = ExpiryPoint(max(end.ordinal, held.ordinal), end.vector.copy())
+        ends[space].vector.join(held.vector)
     store.put_metadata({SPACES_BEGIN: _packed(ends), _LAST_EXPIRY: None})
     store.sync()
     return read_space_beginnings(store)
+
+
+def expire_again(store: Store) -> None:
+    """Make the next expiry due, in the open transaction: the log has got older records."""
+    store.put_metadata({_LAST_EXPIRY: None})
 
 
 def _packed(ends: Mapping[SpaceName, ExpiryPoint]) -> bytes:
@@ -270,7 +274,7 @@ class _Survey:
         return self._live[at]
 
 
-def _order_at(store: Store, vector: VersionVector, begins: Beginning) -> int:
+def order_at(store: Store, vector: VersionVector, begins: Beginning) -> int:
     """Return the highest order of the transactions that a vector covers, as far as stored."""
     order = begins.order
     for replica, last in vector.items():
@@ -346,7 +350,7 @@ class HistoryExpiry:
         if last is None or (last.days, last.reached) != (asked, survey.reached):
             end = survey.last
             yield from self.renew_checkpoints(end.ordinal)
-            order = yield InStore(partial(_order_at, store, end.vector, beginning))
+            order = yield InStore(partial(order_at, store, end.vector, beginning))
             point = Beginning(end.vector, order, survey.arrived_at_us)
             ends = {main_space_of(space): at for space, at in survey.ends.items()}
             yield from self.redact(survey.ordinals, survey.redacted, ends, point)
@@ -385,7 +389,7 @@ class HistoryExpiry:
                 continue
             if not is_noted:
                 is_noted = True
-                executor.space_beginnings = yield InStore(partial(_note_ends, store, ends))
+                executor.space_beginnings = yield InStore(partial(note_ends, store, ends))
                 yield from self._cut_sync_log(point)
             yield InStore(partial(store.rewrite, changed))
             executor.rewritten = Rewritten(number, max(changed))

@@ -37,14 +37,17 @@ from crdtmem.replica.effects import (
     Alarm,
     Effect,
     FillGap,
+    FillHistory,
     FindEvidence,
     ReadEvents,
+    ReadHistory,
     Rederive,
     Retire,
 )
 from crdtmem.replica.install_snapshot import Assembler
 from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
+from crdtmem.runtime.history_source import HistorySource
 from crdtmem.runtime.recovery import open_engine, rederive
 from crdtmem.runtime.replica_id_change import LOST, RETIRED, WHOLE, Retirement, add_lost
 from crdtmem.store import LogRecord, Store
@@ -59,7 +62,7 @@ _PAUSE_MAXIMUM_US: Final = 5_000_000
 
 
 class Services:
-    """Carries out ``Retire``, ``Rederive``, ``FindEvidence``, ``ReadEvents`` and ``FillGap``.
+    """Carries out ``Retire``, ``Rederive``, ``FindEvidence``, and a peer's requests for the past.
 
     ``before_restart`` and ``after_restart`` are called around the change of engines, to close the
     connections to peers and to open them again.
@@ -76,8 +79,11 @@ class Services:
                 FindEvidence: lambda effect: executor.start(self._find_evidence(effect)),
                 ReadEvents: lambda effect: executor.start(self._read_events(effect)),
                 FillGap: lambda effect: executor.start(self._fill_gap(effect)),
+                ReadHistory: HistorySource(executor).requested,
             }
         )
+        # Without a ``HistoryFetch``, nothing was requested.
+        executor.handlers.setdefault(FillHistory, lambda _: None)
 
     # ------------------------------------------------------------------ retiring
 

@@ -40,6 +40,7 @@ from crdtmem.replica.replica import Identity
 from crdtmem.replica.subjects.eraser import LATE
 from crdtmem.runtime.checkpoint_parts import load_summaries, load_summarized, with_summaries
 from crdtmem.runtime.checkpoints import decode_carried
+from crdtmem.runtime.compaction import read_compacted
 from crdtmem.runtime.deferred_chunks import DAMAGED, DeferredChunks, defer_chunks
 from crdtmem.runtime.history_expiry import drop_lost_beginnings, redacted_through
 from crdtmem.runtime.process_tuning import without_collections
@@ -275,7 +276,7 @@ def _join(engine: Engine, store: Store, *, summaries: bool = True, defers: bool 
         if replay.met_redacted and not redacted:
             redacted = last
     engine.replayed_transactions = replay.transactions
-    if redacted and last < redacted_through(store):
+    if redacted and last < max(redacted_through(store), read_compacted(store).ordinal):
         raise StoreCorrupt(
             f"the log ends among redacted records, from {redacted} on",
             hint="peers send the missing records again; without peers, restore a backup",

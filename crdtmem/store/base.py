@@ -9,9 +9,9 @@ The conformance suite checks these invariants for every engine:
 
 1. After ``sync`` returns, every record and metadata item before it survives any crash.
 2. A crash leaves a prefix of the appended transactions, each of them whole.
-3. Ordinals strictly increase and are never reused, not even those of deleted records.
-4. Per replica, sequences strictly increase with ordinals. Only a snapshot marker may explain a gap,
-   and no read continues across a gap.
+3. Ordinals of appended records strictly increase. None is reused, even after a deletion.
+4. Per replica, sequences strictly increase with ordinals. Above its floors, only a snapshot marker
+   may explain a gap, and no read continues across a gap.
 5. After a failed ``sync`` the store is neither readable nor writable until ``reopen``: only reading
    the disk shows which records reached it.
 6. A store whose continuity is not proven reports that at every open, until the caller has durably
@@ -236,6 +236,20 @@ class Store(Protocol):
         raises a ``StoreError``, the commit fails with it.
         """
 
+    def reserve(self, count: int) -> int:
+        """Skip ``count`` ordinals for ``insert``, and return the first of them.
+
+        The open transaction has to append a record afterwards.
+        """
+
+    def insert(self, records: Sequence[LogRecord], *, is_history: bool) -> None:
+        """Add batches at reserved ordinals to the open transaction, with their times of arrival.
+
+        ``read`` never serves them, and ``read_history`` only with ``is_history``: the floors move
+        accordingly. Raises ``InvalidValue`` unless every whole checkpoint covers the ordinals, and
+        if the log has one of the sequences.
+        """
+
     def put_metadata(self, items: Mapping[str, bytes | None]) -> None:
         """Set (or, with ``None``, delete) metadata in the open transaction.
 
@@ -330,6 +344,17 @@ class Store(Protocol):
     ) -> list[LogRecord]:
         """Like ``read``, but down to the history floor."""
 
+    def read_held(
+        self, replica: int, first: int, last: int, *, limit_bytes: int
+    ) -> list[LogRecord]:
+        """Return the batches with any of some sequences, also below the floors and across gaps.
+
+        Stops once ``limit_bytes`` of data are reached. Raises ``StoreCorrupt`` as ``read`` does.
+        """
+
+    def ordinal_before(self, ordinal: int) -> int:
+        """Return the ordinal of the last record before an ordinal; 0 if there is none."""
+
     def replay(self, *, after_ordinal: int) -> Iterator[LogRecord]:
         """Yield every record after ``after_ordinal`` in arrival order, each verified.
 
@@ -397,16 +422,22 @@ class Store(Protocol):
         ``StoreCorrupt`` has the detail ``is_replaceable``, and the next call returns another.
         """
 
-    def cut_sync_log(self, replica: int, below_sequence: int) -> int:
+    def cut_sync_log(self, replica: int, below_sequence: int, *, deletes: bool = True) -> int:
         """Raise the sync floor of ``replica``; returns the new floor.
 
         The floor is a batch boundary at or below ``below_sequence``. It never falls, and never
-        exceeds what every kept whole checkpoint covers. A batch is deleted once it is below both
-        floors.
+        exceeds what every kept whole checkpoint covers. With ``deletes``, the batches below both
+        floors are deleted.
         """
 
-    def cut_history(self, replica: int, below_sequence: int) -> int:
+    def cut_history(self, replica: int, below_sequence: int, *, deletes: bool = True) -> int:
         """Like ``cut_sync_log``, for the history floor."""
+
+    def discard(self, ordinals: Sequence[int]) -> None:
+        """Delete some records, all or none; batches among them have to be below both floors.
+
+        Durable with the next ``sync``. Raises ``InvalidValue`` as ``rewrite`` does.
+        """
 
     def rewrite(self, contents: Mapping[int, bytes]) -> None:
         """Replace the data and digests of some records, by ordinal, all or none.

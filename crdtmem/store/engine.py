@@ -15,7 +15,7 @@ from crdtmem.errors import Closed, InvalidValue, StoreError, StoreReadOnly
 from crdtmem.store.base import LogRecord
 from crdtmem.store.error_translation import again
 from crdtmem.store.identity_file import SUFFIX, secret_of
-from crdtmem.store.open_transaction import PendingWrites
+from crdtmem.store.open_transaction import PendingWrites, require_covered
 from crdtmem.store.streams.table import EventTable
 
 SYNC: Final = 0
@@ -52,6 +52,31 @@ class StoreEngine(ABC):
         """Add markers that ``sync`` reads one by one, after the other records."""
         self._require_writable()
         self._pending.append_markers(markers, arrived_at_us)
+
+    def reserve(self, count: int) -> int:
+        """Skip some ordinals, and return the first of them."""
+        self._require_writable()
+        self._pending.last_ordinal += count
+        return self._pending.last_ordinal - count + 1
+
+    def insert(self, records: Sequence[LogRecord], *, is_history: bool) -> None:
+        """Add batches at reserved ordinals to the open transaction."""
+        self._require_writable()
+        require_covered([record.ordinal for record in records], self._covered_ordinal)
+        spans: dict[int, tuple[int, int]] = {}
+        for record in records:
+            first, _ = spans.get(record.replica, (record.first_sequence, 0))
+            spans[record.replica] = first, record.last_sequence
+        for replica, (first, last) in spans.items():
+            if self.read_held(replica, first, last, limit_bytes=1):
+                raise InvalidValue(f"the log has some of {first}..{last} of replica {replica:x}")
+        pending, sync, history = self._pending, self.floors(), self.history_floors()
+        for replica, (first, last) in spans.items():
+            floor = history.get(replica, first)
+            floor = min(floor, first) if is_history else max(floor, last + 1)
+            pending.floors[replica] = max(sync.get(replica, 0), last + 1), floor
+            pending.heads[replica] = max(pending.heads.get(replica, 0), last)
+        pending.inserted += records
 
     def put_metadata(self, items: Mapping[str, bytes | None]) -> None:
         """Set or delete metadata in the open transaction."""
@@ -119,13 +144,29 @@ class StoreEngine(ABC):
         """Return verified batches from the history, without a gap."""
         return self._read(HISTORY, replica, from_sequence, limit_bytes, through_sequence)
 
-    def cut_sync_log(self, replica: int, below_sequence: int) -> int:
+    def cut_sync_log(self, replica: int, below_sequence: int, *, deletes: bool = True) -> int:
         """Raise the sync floor."""
-        return self._cut(SYNC, replica, below_sequence)
+        return self._cut(SYNC, replica, below_sequence, deletes)
 
-    def cut_history(self, replica: int, below_sequence: int) -> int:
+    def cut_history(self, replica: int, below_sequence: int, *, deletes: bool = True) -> int:
         """Raise the history floor."""
-        return self._cut(HISTORY, replica, below_sequence)
+        return self._cut(HISTORY, replica, below_sequence, deletes)
+
+    @abstractmethod
+    def read_held(
+        self, replica: int, first: int, last: int, *, limit_bytes: int
+    ) -> list[LogRecord]:
+        """Return the verified batches with any of some sequences, whatever the floors."""
+
+    @property
+    @abstractmethod
+    def _covered_ordinal(self) -> int:
+        """The ordinal up to which every whole checkpoint covers the log."""
+
+    def _lower_floors(self) -> dict[int, int]:
+        """Return, by replica, the lowest sequence that either log serves."""
+        history = self.history_floors()
+        return {replica: min(floor, history[replica]) for replica, floor in self.floors().items()}
 
     @abstractmethod
     def _floors(self, which: int) -> dict[int, int]: ...
@@ -136,7 +177,7 @@ class StoreEngine(ABC):
     ) -> list[LogRecord]: ...
 
     @abstractmethod
-    def _cut(self, which: int, replica: int, below: int) -> int: ...
+    def _cut(self, which: int, replica: int, below: int, deletes: bool) -> int: ...
 
     @property
     def needs_tidying(self) -> bool:

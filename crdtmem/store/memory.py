@@ -45,6 +45,7 @@ from crdtmem.store.open_transaction import (
     dense_run,
     exact_position,
     require_covered,
+    up_to_bytes,
 )
 from crdtmem.store.streams.table import EventTable
 from crdtmem.store.verify import RecordCheck, no_progress
@@ -178,6 +179,8 @@ class MemoryStore(StoreEngine):
         disk, pending = self.disk, self._pending
         markers = [record for page in pending.marker_pages() for record in page]
         disk.records.extend(pending.records + markers)
+        disk.insert(pending.inserted)
+        disk.floors.update(pending.floors)
         for change in pending.events:
             change(disk.events)
         disk.features |= pending.features or frozenset()
@@ -246,17 +249,28 @@ class MemoryStore(StoreEngine):
     ) -> list[LogRecord]:
         self._require_usable()
         last = MAX_SEQUENCE if through is None else through
-        return dense_run(
-            (
-                _verified(record, self.url)
-                for record in self.disk.batches(replica)
-                if record.last_sequence >= from_sequence and record.first_sequence <= last
-            ),
-            replica,
-            from_sequence,
-            floor=self.disk.floors.get(replica, (0, 0))[which],
-            limit_bytes=limit_bytes,
-        )
+        floor = self.disk.floors.get(replica, (0, 0))[which]
+        batches = self._batches(replica, from_sequence, last)
+        return dense_run(batches, replica, from_sequence, floor=floor, limit_bytes=limit_bytes)
+
+    def _batches(self, replica: int, first: int, last: int) -> Iterator[LogRecord]:
+        for record in self.disk.batches(replica):
+            if record.first_sequence > last:
+                return
+            if record.last_sequence >= first:
+                yield _verified(record, self.url)
+
+    def read_held(
+        self, replica: int, first: int, last: int, *, limit_bytes: int
+    ) -> list[LogRecord]:
+        """Return the verified batches with any of some sequences, whatever the floors."""
+        self._require_usable()
+        return up_to_bytes(self._batches(replica, first, last), limit_bytes)
+
+    def ordinal_before(self, ordinal: int) -> int:
+        """Return the ordinal of the last record before an ordinal."""
+        self._require_usable()
+        return self.disk.ordinal_before(ordinal)
 
     def replay(self, *, after_ordinal: int) -> Iterator[LogRecord]:
         """Yield every record after an ordinal, verified."""
@@ -338,8 +352,19 @@ class MemoryStore(StoreEngine):
             lambda: iter(newest.summaries),
         )
 
-    def _cut(self, which: int, replica: int, below: int) -> int:
-        """Raise a floor to a batch boundary, and delete the batches below both floors."""
+    @property
+    def _covered_ordinal(self) -> int:
+        return self.disk.covered()
+
+    def discard(self, ordinals: Sequence[int]) -> None:
+        """Delete some records."""
+        self._require_writable()
+        require_covered(ordinals, self.disk.covered())
+        gone = set(ordinals)
+        self.disk.records = [record for record in self.disk.records if record.ordinal not in gone]
+
+    def _cut(self, which: int, replica: int, below: int, deletes: bool) -> int:
+        """Raise a floor to a batch boundary, and maybe delete the batches below both floors."""
         self._require_writable()
         covered = self.disk.covered()
         batches = list(self.disk.batches(replica))
@@ -354,7 +379,8 @@ class MemoryStore(StoreEngine):
         raised = (wanted, floors[1]) if which == SYNC else (floors[0], wanted)
         if raised != floors:
             self.disk.floors[replica] = raised
-        self.disk.delete_batches(replica, min(raised))
+        if deletes:
+            self.disk.delete_batches(replica, min(raised))
         return wanted
 
     def rewrite(self, contents: Mapping[int, bytes]) -> None:
@@ -377,7 +403,7 @@ class MemoryStore(StoreEngine):
         """Check every record and checkpoint."""
         self._require_usable()
         check = RecordCheck(previous_of)
-        total = len(self.disk.records)
+        check.floors, total = self._lower_floors(), len(self.disk.records)
         report_progress = progress or no_progress
         check.feed(
             ((record, _sound(record)) for record in self.disk.records), report_progress, total

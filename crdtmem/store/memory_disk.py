@@ -10,7 +10,7 @@ The module reads neither a clock nor a random source, so equal calls give equal 
 from __future__ import annotations
 
 import sqlite3
-from bisect import bisect_right
+from bisect import bisect_right, insort
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field, replace
@@ -171,6 +171,16 @@ class MemoryDisk:
             index = self._index_after(ordinal - 1)
             if index < len(self.records) and self.records[index].ordinal == ordinal:
                 yield self.records[index]
+
+    def ordinal_before(self, ordinal: int) -> int:
+        """Return the ordinal of the last record before an ordinal, or 0."""
+        count = self._index_after(ordinal - 1)
+        return self.records[count - 1].ordinal if count else 0
+
+    def insert(self, records: Iterable[LogRecord]) -> None:
+        """Put records among the others, by their ordinals."""
+        for record in records:
+            insort(self.records, record, key=lambda one: one.ordinal)
 
     def batches(self, replica: int) -> Iterator[LogRecord]:
         """Yield the batches of one replica."""

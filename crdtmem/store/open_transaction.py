@@ -75,8 +75,10 @@ class PendingWrites:
         "claims_identity",
         "events",
         "features",
+        "floors",
         "has_all_features",
         "heads",
+        "inserted",
         "last_ordinal",
         "markers",
         "metadata",
@@ -87,6 +89,9 @@ class PendingWrites:
         self.heads = dict(heads)
         self.last_ordinal = last_ordinal
         self.records: list[LogRecord] = []
+        # Batches at reserved ordinals, and the new floors of their replicas.
+        self.inserted: list[LogRecord] = []
+        self.floors: dict[int, tuple[int, int]] = {}
         # Markers that are not read yet, with their time of arrival.
         self.markers: list[tuple[Iterable[bytes], int]] = []
         self.metadata: dict[str, bytes | None] = {}
@@ -102,7 +107,7 @@ class PendingWrites:
     @property
     def _has_more_than_records(self) -> bool:
         return self.features is not None or bool(
-            self.metadata or self.events or self.claims_identity or self.markers
+            self.metadata or self.events or self.claims_identity or self.markers or self.inserted
         )
 
     @property
@@ -191,6 +196,8 @@ class PendingWrites:
         """Begin the next transaction after this one became durable."""
         self.records = []
         self.markers = []
+        if self.inserted:
+            self.inserted, self.floors = [], {}
         self.metadata = {}
         self.events = []
         self.claims_identity = self.has_all_features = False
@@ -214,7 +221,7 @@ def require_covered(ordinals: Iterable[int], covered: int) -> None:
     beyond = max(ordinals, default=0)
     if beyond > covered:
         raise InvalidValue(
-            f"record {beyond} cannot be rewritten: whole checkpoints cover the log up to {covered}",
+            f"record {beyond} cannot be changed: whole checkpoints cover the log up to {covered}",
             hint="write a checkpoint first",
         )
 
@@ -253,6 +260,17 @@ def dense_run(
         if taken_bytes >= limit_bytes:
             break
     return run
+
+
+def up_to_bytes(records: Iterable[LogRecord], limit_bytes: int) -> list[LogRecord]:
+    """Return the first of some records, through the one with which they hold ``limit_bytes``."""
+    taken: list[LogRecord] = []
+    for record in records:
+        taken.append(record)
+        limit_bytes -= len(record.data)
+        if limit_bytes <= 0:
+            break
+    return taken
 
 
 def _gap(replica: int, wanted: int, resume: int) -> HistoryGap:

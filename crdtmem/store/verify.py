@@ -8,7 +8,7 @@ decode. The module is pure, and all engines use it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.store.base import (
@@ -36,6 +36,8 @@ class RecordCheck:
 
     def __init__(self, previous_of: PreviousOf | None) -> None:
         self._previous_of = previous_of
+        self.floors: Mapping[int, int] = {}
+        """The lower floor of each replica; below it, any batch may have been deleted."""
         self._latest: dict[int, LogRecord] = {}
         self._marker_ordinal = 0
         self._last_ordinal = 0
@@ -91,7 +93,8 @@ class RecordCheck:
             self.report(f"{name} overlaps the one before, which ends at {before.last_sequence}")
         elif record.first_sequence > before.last_sequence + 1:
             # A snapshot marker between the two batches explains the gap.
-            if self._marker_ordinal < before.ordinal:
+            is_served = before.last_sequence >= self.floors.get(record.replica, 0)
+            if is_served and self._marker_ordinal < before.ordinal:
                 self.report(f"{name} follows {before.last_sequence}: a gap with no snapshot")
         elif self._previous_of is not None:
             self._check_chain(name, record, before, self._previous_of)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import field, fields
+from enum import IntEnum
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from crdtmem.crdt.batch import SpaceName
@@ -519,6 +520,99 @@ class EventsPart(Message):
         return cls(number(gap), tuple(rows), ended, stuck)
 
 
+# ------------------------------------------------------------------ history
+
+
+@hashable_dataclass(slots=True)
+class HistoryRequest(Message):
+    """Requests the batches that ``through`` covers and ``after`` does not, in the order of a log.
+
+    With ``kept_from``, it requests those that are kept from before the beginning of the history,
+    from that position on. The receiver has to have finished the erasures that ``erasures`` covers.
+    ``redactions`` is the hash of the last ``HistoryPart.redactions`` from the receiver.
+    """
+
+    CODE: ClassVar[int] = 74
+
+    serial: int
+    after: VersionVector
+    through: VersionVector
+    erasures: VersionVector
+    kept_from: int
+    redactions: bytes
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields, the vectors as flat lists."""
+        vectors = self.after.flat(), self.through.flat(), self.erasures.flat()
+        return self.serial, *vectors, self.kept_from, self.redactions
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        serial, after, through, erasures, kept_from, redactions = parts
+        check(number(kept_from) < 1 << 63, "a position")
+        vectors = vector_in(after), vector_in(through), vector_in(erasures)
+        check(all(last < (1 << 63) - 1 for one in vectors for last in one.values()), "a sequence")
+        return cls(number(serial), *vectors, kept_from, byte_string(redactions))
+
+
+class HistoryAnswer(IntEnum):
+    """What a ``HistoryPart`` says."""
+
+    BATCHES = 0
+    """It has the next batches; none if the sender lacks them itself."""
+    BUSY = 1
+    """The sender has an erasure or a cut to finish first."""
+    BEGINS_LATER = 2
+    """The sender has only the batches after ``begins``."""
+    KEPT = 3
+    """It has batches from before ``begins``; more are at ``position``, unless that is 0."""
+    REDACTIONS = 4
+    """It has only ``redactions``; the request has to be repeated with their hash."""
+
+
+@hashable_dataclass(slots=True)
+class HistoryPart(Message):
+    """Answers ``HistoryRequest``. Each batch comes with its time of arrival at the sender.
+
+    ``begins`` is vector, order and time of the beginning of the sender's history. Kept batches fit
+    together only as long as ``edition`` stays the same. ``redactions`` has the vector up to which
+    the sender has redacted each space.
+    """
+
+    CODE: ClassVar[int] = 75
+
+    serial: int
+    answer: int
+    batches: tuple[tuple[int, bytes], ...] = ()
+    begins: tuple[VersionVector, int, int] | None = None
+    position: int = 0
+    edition: bytes = b""
+    redactions: tuple[tuple[SpaceName, VersionVector], ...] = ()
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields, the vectors as flat lists."""
+        begins = None if self.begins is None else (self.begins[0].flat(), *self.begins[1:])
+        redactions = [(space, vector.flat()) for space, vector in self.redactions]
+        rest = self.batches, begins, self.position, self.edition, redactions
+        return self.serial, int(self.answer), *rest
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        serial, answer, batches, begins, position, edition, redactions = parts
+        timed = tuple([(number(at_us), byte_string(data)) for at_us, data in array(batches)])
+        if begins is not None:
+            vector, order, at_us = array(begins)
+            begins = vector_in(vector), number(order), number(at_us)
+        spaces = tuple([
+            (tuple(map(text, array(space))), vector_in(vector))
+            for space, vector in array(redactions)
+        ])  # fmt: skip
+        rest = timed, begins, number(position), byte_string(edition), spaces
+        return cls(number(serial), number(answer), *rest)
+
+
 # ------------------------------------------------------------------ connections
 
 
@@ -903,5 +997,6 @@ class Prune(Message):
 BULK: Final = frozenset({
     Batches, Gap, SnapshotOffer, SnapshotChunk, SnapshotBatches, SnapshotEnd, ReconcileOnly,
     ReconcileOffer, ReconcileRanges, RepairFound, RepairSettle, RepairEntries, EventsPart,
+    HistoryPart,
 })  # fmt: skip
 """The messages of the bulk lane: data, and what has to stay in order with it."""

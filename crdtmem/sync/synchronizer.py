@@ -26,7 +26,7 @@ from crdtmem.crdt.features import PACED_CONNECTIONS
 from crdtmem.crdt.streams.event import EventGap, EventPage
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError, MalformedFrame, RemoteError
-from crdtmem.replica.effects import Disconnect, Effect
+from crdtmem.replica.effects import Disconnect, Effect, FillHistory, ReadHistory
 from crdtmem.sync.acknowledgements import NEVER_US, Acknowledger, ConnectionProbes
 from crdtmem.sync.anti_entropy import Repair, fingerprint_of
 from crdtmem.sync.broadcast_tree import BroadcastTree
@@ -56,6 +56,8 @@ from crdtmem.sync.messages import (
     Gap,
     Hears,
     Hello,
+    HistoryPart,
+    HistoryRequest,
     Hurry,
     Message,
     Piece,
@@ -174,6 +176,8 @@ class Sync:
             RepairEntries: self.repair.entries,
             EventsRequest: self.events.requested,
             EventsPart: self.events.received,
+            HistoryRequest: lambda session, request, _: [ReadHistory(session.peer, request)],
+            HistoryPart: lambda session, part, _: [FillHistory(session.peer, part)],
         }
 
     # ------------------------------------------------------------------ connections

@@ -29,7 +29,8 @@ from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Operation, Options
 from crdtmem.runtime import history_expiry
-from crdtmem.runtime.checkpoints import Checkpointer, read_beginning
+from crdtmem.runtime.checkpoints import Checkpointer
+from crdtmem.runtime.history_cuts import read_beginning
 from crdtmem.store import LogRecord
 from crdtmem.store.base import KIND_BATCH
 from tests.support.kernel_node import SPACE, KernelNode, snapshot_of, transaction_of

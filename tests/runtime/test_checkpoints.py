@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.errors import HistoryGap
 from crdtmem.memory import Memory
-from crdtmem.runtime import checkpoints
+from crdtmem.runtime import history_cuts
 from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
 from crdtmem.runtime.checkpoints import Checkpointer
 
@@ -93,7 +93,7 @@ def test_history_of_a_small_idle_store_ends_only_at_a_deadline(tmp_path, monkeyp
 
 
 def test_history_ends_although_checkpoints_outnumber_the_stored_points(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints, "_HISTORY_POINTS", 6)
+    monkeypatch.setattr(history_cuts, "_HISTORY_POINTS", 6)
 
     async def story() -> None:
         async with await Memory.open(f"sqlite:///{tmp_path}/a.db", region="eu") as memory:

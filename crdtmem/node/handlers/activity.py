@@ -193,10 +193,13 @@ class _ActivityVerbs:
                 is_full = size >= _MOST_BYTES or begin - ordinal >= _MOST_BATCHES
                 yield ordinal, recent, is_full and ordinal == wanted[0]
             times = [one[0] for some in found.values() for one in some]
-            if not records or (times and max(times) < since_us):
+            if times and max(times) < since_us:
                 return
             # Large batches are read one by one, so that the last read passes the limit by little.
-            end, count = wanted[0] - 1, 1 if read > _MOST_BYTES // 4 else min(2 * count, _PER_READ)
+            end = await runtime.in_store(partial(runtime.store.ordinal_before, wanted[0]))
+            # Ordinals without a record do not count against the limit.
+            begin -= wanted[0] - 1 - end
+            count = 1 if read > _MOST_BYTES // 4 else min(2 * count, _PER_READ)
 
 
 def _rows(records: list[ActivityRecord]) -> list[dict[str, Any]]:

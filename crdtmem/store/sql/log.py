@@ -11,7 +11,8 @@ and at most some rows to delete again. A bad tail is quarantined, not deleted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -23,7 +24,7 @@ from crdtmem.store.base import (
     content_digest,
 )
 from crdtmem.store.columns import signed, unsigned
-from crdtmem.store.open_transaction import corrupt_record, dense_run, is_sound, seal_of
+from crdtmem.store.open_transaction import corrupt_record, dense_run, is_sound, seal_of, up_to_bytes
 from crdtmem.store.sql.database import (
     RECORD_COLUMNS,
     SqlDatabase,
@@ -88,23 +89,41 @@ class SqlLog:
         self, replica: int, from_sequence: int, *, which: int, limit_bytes: int, through: int | None
     ) -> list[LogRecord]:
         """See ``Store.read``."""
+        last = MAX_SEQUENCE if through is None else through
+        floor = self._floors.get(replica, (0, 0))[which]
+        with closing(self._batches(replica, from_sequence, last)) as batches:
+            return dense_run(batches, replica, from_sequence, floor=floor, limit_bytes=limit_bytes)
+
+    def held(self, replica: int, first: int, last: int, limit_bytes: int) -> list[LogRecord]:
+        """See ``Store.read_held``."""
+        # With this bound the search ends at the last batch, and not at the end of the replica's.
+        end = self._database.value(
+            "SELECT min(last_sequence) FROM log WHERE kind = 0 AND replica = ? "
+            "AND last_sequence >= ?",
+            (signed(replica), last),
+        )
+        with closing(self._batches(replica, first, last, end or last)) as batches:
+            return up_to_bytes(batches, limit_bytes)
+
+    def _batches(
+        self, replica: int, first: int, last: int, end: int = MAX_SEQUENCE
+    ) -> Generator[LogRecord, None, None]:
+        """Yield the verified batches with any of some sequences; none ends beyond ``end``."""
         cursor = self._database.connection.execute(
-            f"SELECT {RECORD_COLUMNS} FROM log "
-            "WHERE kind = 0 AND replica = ? AND last_sequence >= ? AND first_sequence <= ? "
-            "ORDER BY last_sequence",
-            (signed(replica), from_sequence, MAX_SEQUENCE if through is None else through),
+            f"SELECT {RECORD_COLUMNS} FROM log WHERE kind = 0 AND replica = ? "
+            "AND last_sequence BETWEEN ? AND ? AND first_sequence <= ? ORDER BY last_sequence",
+            (signed(replica), first, end, last),
         )
         try:
-            return dense_run(
-                self._verified(cursor, f"replica {replica:x}"),
-                replica,
-                from_sequence,
-                floor=self._floors.get(replica, (0, 0))[which],
-                limit_bytes=limit_bytes,
-            )
+            yield from self._verified(cursor, f"replica {replica:x}")
         finally:
             # An open cursor keeps a read transaction open, which blocks ``settle``.
             cursor.close()
+
+    def ordinal_before(self, ordinal: int) -> int:
+        """See ``Store.ordinal_before``."""
+        found = self._database.value("SELECT max(ordinal) FROM log WHERE ordinal < ?", (ordinal,))
+        return int(found or 0)
 
     def walk(self, after_ordinal: int) -> Iterator[tuple[LogRecord, bool]]:
         """Yield every record after an ordinal in arrival order, and whether it is sound."""
@@ -235,13 +254,8 @@ class SqlLog:
                 )
             yield
 
-    def cut(
-        self, replica: int, below: int, *, which: int, covered: int, settle: Callable[[], None]
-    ) -> int:
-        """Raise a floor as far as ``covered`` allows, and delete rows below both floors.
-
-        See ``Store.cut_sync_log``. ``settle`` is called between slices.
-        """
+    def cut(self, replica: int, below: int, *, which: int, covered: int) -> int:
+        """Raise a floor as far as ``covered`` allows; see ``Store.cut_sync_log``."""
         lowest = self._lowest(replica)
         floors = self._floors.get(replica, (lowest, lowest))
         if not lowest:
@@ -251,16 +265,31 @@ class SqlLog:
         raised = (wanted, floors[1]) if which == 0 else (floors[0], wanted)
         if raised != floors:
             with self._database.transaction(durable=False):
-                self._database.connection.execute(
-                    "INSERT INTO floor(replica, sync_floor, history_floor) VALUES (?, ?, ?) "
-                    "ON CONFLICT(replica) DO UPDATE SET "
-                    "sync_floor = excluded.sync_floor, history_floor = excluded.history_floor",
-                    (signed(replica), *raised),
-                )
+                self.put_floors(replica, raised)
             self._floors[replica] = raised
-        while self._delete_slice(replica, min(raised), covered):
-            settle()
         return wanted
+
+    def put_floors(self, replica: int, floors: tuple[int, int]) -> None:
+        """Write the floors of a replica, inside a transaction."""
+        self._database.connection.execute(
+            "INSERT INTO floor(replica, sync_floor, history_floor) VALUES (?, ?, ?) "
+            "ON CONFLICT(replica) DO UPDATE SET "
+            "sync_floor = excluded.sync_floor, history_floor = excluded.history_floor",
+            (signed(replica), *floors),
+        )
+
+    def delete_below_floors(self, replica: int, covered: int, settle: Callable[[], None]) -> None:
+        """Delete the batches of a replica below both floors; call ``settle`` between slices."""
+        while self._delete_slice(replica, min(self._floors.get(replica, (0, 0))), covered):
+            settle()
+
+    def discard(self, ordinals: Sequence[int]) -> None:
+        """Delete some records; see ``Store.discard``."""
+        with self._database.transaction(durable=False):
+            self.raise_ordinal_floor()
+            self._database.connection.executemany(
+                "DELETE FROM log WHERE ordinal = ?", [(ordinal,) for ordinal in ordinals]
+            )
 
     def _boundary(self, replica: int, below: int, covered: int) -> int:
         """Return the highest batch boundary at or below ``below`` among covered batches."""

@@ -85,11 +85,14 @@ class SqlStore(StoreEngine):
         revision = self._position.revision + bool(metadata)
         if metadata:
             metadata[REVISION] = b"%d" % revision
-        payload_bytes = sum(len(record.data) for record in pending.records)
+        records = pending.inserted + pending.records
+        payload_bytes = sum(len(record.data) for record in records)
         # A group commit may keep its statements in memory until its end.
         begin = database.transaction if pending.markers else database.group_commit
         with begin(payload_bytes=payload_bytes):
-            database.insert_records(pending.records)
+            database.insert_records(records)
+            for replica, floors in pending.floors.items():
+                self._log.put_floors(replica, floors)
             for page in pending.marker_pages():
                 database.insert_records(page)
                 database.note_payload(sum(len(record.data) for record in page))
@@ -100,6 +103,8 @@ class SqlStore(StoreEngine):
                 database.put_features(held)
         self._position = StorePosition(pending.last_ordinal, revision)
         self._state, database.held = state, held
+        if pending.floors:
+            self._log.load_floors()
 
     @property
     def features(self) -> frozenset[str]:
@@ -164,6 +169,18 @@ class SqlStore(StoreEngine):
             return self._log.read(
                 replica, from_sequence, which=which, limit_bytes=limit_bytes, through=through
             )
+
+    def read_held(
+        self, replica: int, first: int, last: int, *, limit_bytes: int
+    ) -> list[LogRecord]:
+        """Return the verified batches with any of some sequences, whatever the floors."""
+        with self._guard("reading the log"):
+            return self._log.held(replica, first, last, limit_bytes)
+
+    def ordinal_before(self, ordinal: int) -> int:
+        """Return the ordinal of the last record before an ordinal."""
+        with self._guard("reading the log"):
+            return self._log.ordinal_before(ordinal)
 
     def replay(self, *, after_ordinal: int) -> Iterator[LogRecord]:
         """Yield every record after an ordinal, verified."""
@@ -248,11 +265,24 @@ class SqlStore(StoreEngine):
                     self._checkpoints.discard_leftovers()
         return self._checkpoints.current
 
-    def _cut(self, which: int, replica: int, below: int) -> int:
+    @property
+    def _covered_ordinal(self) -> int:
+        return self._checkpoints.covered_ordinal
+
+    def _cut(self, which: int, replica: int, below: int, deletes: bool) -> int:
         self._require_writable()
         with self._guard("cutting the log"):
-            covered = self._checkpoints.covered_ordinal
-            return self._log.cut(replica, below, which=which, covered=covered, settle=self._settle)
+            floor = self._log.cut(replica, below, which=which, covered=self._covered_ordinal)
+            if deletes:
+                self._log.delete_below_floors(replica, self._covered_ordinal, self._settle)
+            return floor
+
+    def discard(self, ordinals: Sequence[int]) -> None:
+        """Delete some records."""
+        self._require_writable()
+        require_covered(ordinals, self._covered_ordinal)
+        with self._guard("cutting the log"):
+            self._log.discard(ordinals)
 
     def rewrite(self, contents: Mapping[int, bytes]) -> None:
         """Replace the data of some records, with new checksums."""
@@ -275,6 +305,7 @@ class SqlStore(StoreEngine):
         # Each part is checked even if another one failed.
         with self._reporting(check, "verifying the log"):
             total, quarantined, _ = self._log.counts()
+            check.floors = self._lower_floors()
             check.feed(self._log.walk(0), report_progress, total)
             report_progress(total, total)
         with self._reporting(check, "verifying checkpoints"):

@@ -1,0 +1,194 @@
+"""Answers a member's requests for history: see ``history_fetch``.
+
+An answer is a page of the log, in its order, so the batches are in causal order. They are sent as
+they are stored, also the redacted ones. The source keeps no state for a request, and reads in
+slices between commits. It answers ``BUSY`` until it has finished every erasure that either side
+knows, so an erased byte is never sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.version_vector import Beginning, VersionVector
+from crdtmem.engine import Engine
+from crdtmem.errors import CrdtmemError
+from crdtmem.replica.effects import Alarm, ReadHistory
+from crdtmem.runtime.compaction import read_compacted, read_slice
+from crdtmem.runtime.executor import Executor, InStore, Procedure
+from crdtmem.runtime.history_cuts import read_beginning
+from crdtmem.runtime.history_expiry import read_space_beginnings
+from crdtmem.store import LogRecord, Store
+from crdtmem.store.base import KIND_BATCH, content_digest
+from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
+
+_PAGE_BYTES: Final = 512 << 10
+_PAGE_SLICES: Final = 20
+_RECORD_BYTES: Final = 16
+"""What a batch takes in a message beside its data."""
+
+
+def redactions_hash(part: HistoryPart) -> bytes:
+    """Return the hash by which a request names the redactions of an earlier answer."""
+    return content_digest(pack(part.body()[-1])) if part.redactions else b""
+
+
+def has_erasure_due(executor: Executor) -> bool:
+    """Return whether the log of an executor may hold the bytes of an erased subject."""
+    checkpointer = executor.checkpointer
+    return executor.engine.eraser.has_work or checkpointer is None or checkpointer.has_to_scrub
+
+
+class HistorySource:
+    """Reads the history of one executor's store for its peers, one page for each at a time."""
+
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+        self._serving: set[Any] = set()
+        # The beginning for which checkpoints were written, so that the compaction can reach it.
+        self._hastened: VersionVector | None = None
+        self._is_hastening = False
+
+    def requested(self, effect: ReadHistory) -> None:
+        """Begin to answer a request, unless one of this peer is being answered."""
+        if effect.peer not in self._serving:
+            self._serving.add(effect.peer)
+            self._executor.start(self._serve(effect.peer, effect.request))
+
+    def _serve(self, peer: Any, request: HistoryRequest) -> Procedure[None]:
+        executor, engine = self._executor, self._executor.engine
+        try:
+            part = yield from self._answer(engine, request)
+        except CrdtmemError as error:
+            words = f"the history for a member cannot be read: {error}"
+            executor.alarm(Alarm("history", words, {"code": error.code}))
+            part = HistoryPart(request.serial, HistoryAnswer.BATCHES)
+        finally:
+            self._serving.discard(peer)
+        session = engine.sync.sessions.get(peer)
+        if session is not None and engine is executor.engine and not executor.closed:
+            executor.attempt(lambda: [session.send(part)])
+
+    def _answer(self, engine: Engine, request: HistoryRequest) -> Procedure[HistoryPart]:
+        """Return the answer to a request; ``BUSY`` if the log was rewritten during the read."""
+        executor, joined = self._executor, engine.state.vector
+        busy, edition = HistoryPart(request.serial, HistoryAnswer.BUSY), self._edition
+        if not joined.dominates(request.through):
+            return HistoryPart(request.serial, HistoryAnswer.BATCHES)
+        if has_erasure_due(executor) or not joined.dominates(request.erasures):
+            return busy
+        rewritten = executor.rewritten
+        part = yield from self._read(request, engine.replica.limits.batch_bytes)
+        redacted = yield InStore(partial(read_space_beginnings, executor.store))
+        if has_erasure_due(executor) or (edition, rewritten) != (self._edition, executor.rewritten):
+            return busy
+        told = HistoryPart(
+            request.serial, HistoryAnswer.REDACTIONS, redactions=(*redacted.items(),)
+        )
+        if not part.batches or redactions_hash(told) == request.redactions:
+            return replace(part, edition=edition)
+        fits = len(pack(told.body())) <= engine.replica.limits.batch_bytes
+        return told if fits else HistoryPart(request.serial, HistoryAnswer.BATCHES)
+
+    @property
+    def _edition(self) -> bytes:
+        """A value that changes with each step of a compaction, also across a restart."""
+        return pack((self._executor.store.boot.boot, self._executor.compaction_steps))
+
+    def _read(self, request: HistoryRequest, limit_bytes: int) -> Procedure[HistoryPart]:
+        store, through = self._executor.store, request.through
+        part, page = partial(HistoryPart, request.serial), _Page(min(limit_bytes, _PAGE_BYTES))
+        begins: Beginning = yield InStore(partial(read_beginning, store))
+        cut = begins.vector.meet(through)
+        if request.after.dominates(cut) and not request.kept_from:
+            starts = yield InStore(partial(_starts, store, request.after, through))
+            if any(starts):
+                choose = partial(_take_next, request.after.copy(), through)
+                yield from page.read(store, min(filter(None, starts)), choose)
+            return part(HistoryAnswer.BATCHES, (*page.batches,))
+        starts = yield InStore(partial(_starts, store, cut, through))
+        if not (starts and all(starts)):
+            return part(HistoryAnswer.BATCHES)
+        if not (yield InStore(partial(read_compacted, store))).vector.dominates(begins.vector):
+            return part(HistoryAnswer.BUSY if self._hasten(begins) else HistoryAnswer.BATCHES)
+        point = cut, begins.order, begins.at_us
+        if not request.kept_from:
+            return part(HistoryAnswer.BEGINS_LATER, begins=point)
+        yield from page.read(store, request.kept_from, partial(_take_kept, begins.vector, through))
+        return part(HistoryAnswer.KEPT, (*page.batches,), point, page.next_ordinal)
+
+    def _hasten(self, begins: Beginning) -> bool:
+        """Write the checkpoints that the compaction waits for, once; return whether they run."""
+        if self._hastened != begins.vector and not self._is_hastening:
+            self._hastened, self._is_hastening = begins.vector, True
+            self._executor.start(self._write_checkpoints())
+        return self._is_hastening
+
+    def _write_checkpoints(self) -> Procedure[None]:
+        checkpointer = self._executor.checkpointer
+        assert checkpointer is not None
+        try:
+            for _ in range(2):
+                yield from checkpointer.checkpoint_when_free()
+        except CrdtmemError as error:
+            self._hastened = None
+            words = f"a checkpoint failed and will be repeated: {error}"
+            self._executor.alarm(Alarm("checkpoint", words, {"code": error.code}))
+        finally:
+            self._is_hastening = False
+
+
+class _Page:
+    """The batches of an answer. A single batch may be larger than the limit."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        self._left_bytes = limit_bytes
+        self.batches: list[tuple[int, bytes]] = []
+        self.next_ordinal = 0
+        """Where the next page begins; 0 after the last one."""
+
+    def read(
+        self, store: Store, first: int, choose: Callable[[LogRecord], bool | None]
+    ) -> Procedure[None]:
+        """Add the batches from an ordinal on that ``choose`` accepts, until it returns ``None``."""
+        self.next_ordinal = first
+        for _ in range(_PAGE_SLICES):
+            records = yield InStore(partial(read_slice, store, self.next_ordinal - 1))
+            for record in records or (None,):
+                if record is None or record.kind != KIND_BATCH or (takes := choose(record)) is None:
+                    self.next_ordinal = 0
+                    return
+                if takes:
+                    self._left_bytes -= len(record.data) + _RECORD_BYTES
+                    if self._left_bytes < 0 and self.batches:
+                        return
+                    self.batches.append((record.arrived_at_us, record.data))
+                self.next_ordinal = record.ordinal + 1
+
+
+def _take_next(reached: VersionVector, through: VersionVector, record: LogRecord) -> bool:
+    """Return whether a batch continues a vector within ``through``, and add it to the vector."""
+    replica = record.replica
+    is_next = record.first_sequence == reached.get(replica, 0) + 1
+    if is_next and record.last_sequence <= through.get(replica, 0):
+        reached[replica] = record.last_sequence
+        return True
+    return False
+
+
+def _take_kept(begins: VersionVector, through: VersionVector, record: LogRecord) -> bool | None:
+    if record.last_sequence > begins.get(record.replica, 0):
+        return None
+    return record.last_sequence <= through.get(record.replica, 0)
+
+
+def _starts(store: Store, after: VersionVector, through: VersionVector) -> list[int]:
+    """Return the ordinal of each replica's next batch after a vector; 0 if the log lacks it."""
+    return [
+        next((one.ordinal for one in store.read_held(replica, first, first, limit_bytes=1)), 0)
+        for replica, (first, _) in through.beyond(after).items()
+    ]
