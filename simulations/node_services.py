@@ -60,6 +60,7 @@ class SimulatedRuntime:
         self.on_landed: Callable[[Any], None] | None = None
         self.on_idle: Callable[[], None] | None = None
         self.on_redacted: list[Callable[[int], None]] = []
+        self.on_history_changed = executor.on_history_changed
         self.closed = False
 
     @property
