@@ -34,6 +34,7 @@ from simulations.runner import Outcome, Run, run
 from simulations.shrink import shrink as shrink_plan
 from simulations.shrink import size_of
 from simulations.workloads import WORKLOADS
+from simulations.year.run import year
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -379,6 +380,7 @@ def report(output: Path | None, as_json: bool) -> None:
 
 
 main.add_command(desk)
+main.add_command(year)
 
 if __name__ == "__main__":
     main()

@@ -22,7 +22,8 @@ starts each ``Step`` at its time.
 ``update``     ``space``, ``key``, ``update`` (Base64): a document update made elsewhere.
 ``transfer``   ``space``, ``key``, ``amount``, ``to`` (a machine's number): rights of a bounded
                counter, to the replica that runs on that machine now.
-``policy``     ``space``, ``resolver``, ``version``, ``trust_ordered``.
+``policy``     ``space``, ``resolver``, ``version``, ``trust_ordered``, ``history_days``,
+               ``events_days``.
 ``remember``   a verb of ``space.facts`` on the fact called ``name``: see ``fact_agents``.
 ``consume``    takes the next ``count`` events of the stream ``key`` for the client's own group.
 ``share``      a turn of the client's consumer in a shared group: see ``group_steps``.
@@ -530,6 +531,8 @@ def policy_of(arguments: Mapping[str, Any]) -> Policy:
         arguments.get("resolver", "latest"),
         arguments.get("version", 1),
         arguments.get("trust_ordered", False),
+        history_days=arguments.get("history_days"),
+        events_days=arguments.get("events_days"),
     )
 
 

@@ -21,6 +21,7 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.replica.packer import OVERSHOOT_BYTES
 from crdtmem.replica.replica import Replica
 from crdtmem.runtime.executor import Executor
+from crdtmem.runtime.history_cuts import RETENTION_US
 from crdtmem.store.memory import MemoryStore
 from crdtmem.store.memory_disk import FaultPlan, MemoryDisk
 from crdtmem.sync.session import SyncConfig
@@ -149,8 +150,9 @@ class WorldConfig:
 
     ``sync_us`` is a disk's mean time for one fsync. ``linger_us`` is how long a commit waits for
     further writes. A checkpoint is written whenever the log has grown by ``checkpoint_bytes``; then
-    the sync log is cut to ``sync_log_bytes``. ``buffer_bytes`` limits the unsent bytes on one
-    stream. Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
+    the sync log is cut to ``sync_log_bytes``. ``retention_us`` and ``is_deadline`` are those of
+    ``HistoryCuts``. ``buffer_bytes`` limits the unsent bytes on one stream.
+    Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
     ``traffic_percent`` limits the bytes that a node may receive: see ``checkers.traffic``.
     """
@@ -159,6 +161,8 @@ class WorldConfig:
     linger_us: int = 0
     checkpoint_bytes: int = 1 << 16
     sync_log_bytes: int = 1 << 18
+    retention_us: int = RETENTION_US
+    is_deadline: bool = False
     buffer_bytes: int = 1 << 22
     unpacked_bytes: int | None = None
     packing_percent: int = 0

@@ -102,6 +102,15 @@ class Kernel:
                 event.function(*event.arguments)
         self.now_us = max(self.now_us, until_us)
 
+    def skip(self, time_us: int) -> None:
+        """Move the clock on without running anything; the events in between then run at once."""
+        self.now_us += time_us
+        due = [(max(at_us, self.now_us), event) for at_us, _, event in sorted(self._heap)]
+        self._heap.clear()
+        for at_us, event in due:
+            self._sequence += 1
+            self._heap.append((at_us, self._sequence, event))
+
     def _endless(self, event: Event) -> LivenessViolation:
         name = getattr(event.function, "__qualname__", repr(event.function))
         return LivenessViolation(

@@ -211,7 +211,11 @@ class Machine(Computer):
         executor.linger_us = config.linger_us
         executor.handlers.update({Send: self._send, Disconnect: self._disconnect})
         executor.checkpointer = checkpointer = Checkpointer(
-            executor, log_bytes=config.checkpoint_bytes, sync_log_bytes=config.sync_log_bytes
+            executor,
+            log_bytes=config.checkpoint_bytes,
+            sync_log_bytes=config.sync_log_bytes,
+            retention_us=config.retention_us,
+            is_deadline=config.is_deadline,
         )
         self.services = Services(executor)
         self.services.before_restart.append(self._drop_streams)

@@ -22,11 +22,18 @@ from collections.abc import Callable, Iterator, Mapping, Set
 from itertools import groupby
 from typing import Any, Final
 
-from crdtmem.crdt.batch import BATCH_VERSION, REDACTED_VERSION, SpaceName, hash_of
+from crdtmem.crdt.batch import (
+    BATCH_VERSION,
+    GENESIS_HASH,
+    REDACTED_VERSION,
+    SpaceName,
+    decode_batch,
+    hash_of,
+)
 from crdtmem.crdt.chosen_segments import delta_count
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import distances_of, pack_keys, unpack_keys, unpack_rows
-from crdtmem.crdt.datatypes import SHAPES
+from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.dot_bitmap import DotBitmap
@@ -75,6 +82,15 @@ def is_redacted(data: bytes) -> bool:
     """Return whether a batch of the log is redacted."""
     # A batch is an array of 12 elements, its version the first.
     return data[1] == REDACTED_VERSION
+
+
+def previous_hash_of(data: bytes) -> bytes | None:
+    """Return the hashes that a stored batch refers to: see ``Store.verify``."""
+    batch = decode_batch(data, known_fields=NESTED, from_log=True)
+    previous = batch.header.previous_hash
+    if is_redacted(data):
+        return previous + batch.hash
+    return None if previous == GENESIS_HASH else previous
 
 
 def redact_batch(

@@ -173,10 +173,7 @@ class LogIndexer:
 
     async def _keep_up(self) -> None:
         try:
-            await self.catch_up()
-            if self._may_trim:
-                self._may_trim = False
-                await self.attempt(self._trim)
+            await self.tidy()
         except CrdtmemError as error:
             self._warn(error)
         else:
@@ -186,6 +183,13 @@ class LogIndexer:
                 self._runtime.after(0, self._follow)
         finally:
             self._keeping_up = False
+
+    async def tidy(self) -> None:
+        """Catch up, and trim the index if the log was compacted. Raises ``StoreError``."""
+        await self.catch_up()
+        if self._may_trim:
+            self._may_trim = False
+            await self.attempt(self._trim)
 
     async def _trim(self) -> None:
         """Remove from the index what the compaction has removed from the log."""

@@ -100,7 +100,7 @@ class HistoryReader:
 
         The index also follows by itself; a call now and then makes the next read faster.
         """
-        await self._log.catch_up()
+        await self._log.tidy()
 
     # ------------------------------------------------------------------ gaps
 

@@ -92,7 +92,8 @@ class LiveDotsSurvey:
         is_named = self._may_name_followed(data)
         if is_named:
             self._join(decode_batch(data, known_fields=NESTED, from_log=True))
-        self.vector[replica] = last
+        # A kept batch lies before the beginning.
+        self.vector.join({replica: last})
         return is_named
 
     def _join(self, batch: Batch) -> None:

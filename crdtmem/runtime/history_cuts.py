@@ -124,7 +124,8 @@ def _note_cut(store: Store, log: str, point: Beginning) -> Beginning:
     cuts = _cuts(store)
     held = cuts.get(log)
     if held is None or not held.vector.dominates(point.vector):
-        cuts[log] = point
+        cuts[log] = point = point._replace(vector=point.vector.copy())
+        point.vector.join({} if held is None else held.vector)
         packed = [(name, cut.at_us, cut.order, cut.vector.flat()) for name, cut in cuts.items()]
         store.put_metadata({HISTORY_BEGINS: pack(packed)})
         store.sync()
@@ -145,10 +146,11 @@ def read_beginning(store: Store) -> Beginning:
     """Return the beginning of a store's history: the earlier cut of its two logs.
 
     Records below only one cut are still in the other log. If a log was never cut, the history is
-    complete. Both cuts are past vectors of this replica, so one of them dominates the other.
+    complete. One cut dominates the other, unless a member's beginning was taken over.
     """
     cuts = _cuts(store)
     if len(cuts) < 2:
         return Beginning(VersionVector(), 0, 0)
     one, other = cuts.values()
-    return one if other.vector.dominates(one.vector) else other
+    earlier = one if other.vector.dominates(one.vector) else other
+    return earlier._replace(vector=one.vector.meet(other.vector))

@@ -14,10 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.conflicts import open_conflicts
-from crdtmem.crdt.batch import GENESIS_HASH, SpaceName, decode_batch
-from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES
-from crdtmem.crdt.redaction import is_redacted
+from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame, StoreCorrupt
@@ -103,7 +102,7 @@ class _StoreVerbs:
         report = await _with_progress(
             request,
             lambda progress: runtime.in_store(
-                lambda: store.verify(previous_of=_previous_hash, progress=progress)
+                lambda: store.verify(previous_of=previous_hash_of, progress=progress)
             ),
         )
         return _verify_answer(report, await self._compare() if deep else [], deep=deep)
@@ -169,7 +168,7 @@ def verify_closed(store: Store, *, deep: bool, progress: Progress) -> dict[str, 
         except (StoreCorrupt, MalformedFrame) as error:
             differences.append(f"the store leads to no state: {error.message}")
     # Runs last, so that it detects a writer that came during any of the checks.
-    report = store.verify(previous_of=_previous_hash, progress=progress)
+    report = store.verify(previous_of=previous_hash_of, progress=progress)
     return _verify_answer(report, differences, deep=deep)
 
 
@@ -189,15 +188,6 @@ def _verify_answer(report: VerifyReport, differences: list[str], *, deep: bool) 
         "quarantined": report.quarantined,
         "deep": deep,
     }
-
-
-def _previous_hash(data: bytes) -> bytes | None:
-    """Return the hashes that a stored batch refers to: see ``Store.verify``."""
-    batch = decode_batch(data, known_fields=NESTED, from_log=True)
-    previous = batch.header.previous_hash
-    if is_redacted(data):
-        return previous + batch.hash
-    return None if previous == GENESIS_HASH else previous
 
 
 async def _with_progress(request: VerbRequest, start: Callable[[Progress], Awaitable[Any]]) -> Any:
