@@ -7,7 +7,8 @@ without work are skipped, as if all machines were suspended. The run fails unles
 - ``past``: every member reads every recorded moment within the retention as it was, and has no gap.
 - ``expiry``: no disk has a text that was overwritten before the retention, or that was erased.
 - ``store``: every store passes its verification.
-- ``level``: disks and tables are no larger in the last third than in the one before.
+- ``level``: disks and tables are no larger in the last third than in the one before, apart from
+  the records that each replica id leaves of itself and of each erasure.
 
 ``cluster`` has the nodes and their accidents, ``past`` the first three checks, and ``run`` the
 calendar, the last check and the command.

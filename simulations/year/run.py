@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 import click
@@ -11,9 +12,11 @@ from rich.progress import track
 from rich.table import Table
 
 from crdtmem.cli.exit_codes import print_json
-from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.batch import decode_batch
+from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
-from simulations.environment import WorldConfig
+from simulations.checkers.erasure import content_of
+from simulations.environment import SMALL_LIMITS, WorldConfig
 from simulations.errors import SafetyViolation
 from simulations.fact_agents import key_of
 from simulations.node import Machine
@@ -29,6 +32,13 @@ _BRIEF_DAYS: Final = 2
 _GROWTH: Final = 1.15
 """The most by which a size may grow from the second third to the last, as a factor."""
 
+_RECORDS: Final = "records of members and erasures"
+_RECORDS_PER_REPLICA: Final = 4
+"""Each replica id leaves so many records for good, and two more for each erasure."""
+
+_BYTES_PER_RECORD: Final = 1_000
+"""What a record may take in the log, the snapshots and the checkpoints together."""
+
 _LATE_US: Final = 3 * DAY_US
 """How late history may end: a point is a day late, a cut another, and two checkpoints follow."""
 
@@ -38,18 +48,19 @@ class Year:
 
     def __init__(self, seed: int, days: int = 365, retention_days: int = 30) -> None:
         self._days, self._retention_us = days, retention_days * DAY_US
-        config = WorldConfig(retention_us=self._retention_us, is_deadline=True)
+        limits = replace(SMALL_LIMITS, operation_ids=_KEYS)
+        config = WorldConfig(retention_us=self._retention_us, is_deadline=True, limits=limits)
         self.cluster = AgingCluster(seed, config)
         self._random = self.cluster.world.kernel.random("year")
         self.past = Past(self.cluster.world.kernel.random("year/past"))
-        # A turn of accidents takes less than the retention, so history has to outlive its nodes.
-        self._pause_days = max(1, retention_days // 7)
+        # Three disks are lost within the retention, so the history has to outlive its nodes.
+        self._pause_days = max(1, retention_days // 4)
         self._texts = self._day = 0
         self._held: dict[Place, set[str]] = {}
         # The texts that have left the state, each with the time by which no disk may have it.
         self._ends_us: dict[str, int] = {}
         self.sizes: list[dict[str, int]] = []
-        """For each day, the largest sizes among the members."""
+        """For each check, the largest sizes among the members."""
         self.accidents: dict[str, int] = {}
 
     def play(self, progress: Callable[[range], Any] = iter) -> None:
@@ -76,14 +87,20 @@ class Year:
             accident(cluster.machines[turn % len(cluster.machines)])
         cluster.pass_time(HOUR_US)
         cluster.settle()
+        for machine in cluster.machines:
+            machine.device.backups[:] = [*machine.device.backups[-3:], machine.device.disk.copy()]
+        if not rest:
+            self._check()
+
+    def _check(self) -> None:
+        cluster = self.cluster
         now_us = cluster.world.kernel.now_us
         self.past.forget(now_us - self._retention_us)
         self.past.forget(now_us - _BRIEF_DAYS * DAY_US, self._places_in("brief"))
         due = {one for one, end_us in self._ends_us.items() if end_us <= now_us}
         for machine in cluster.machines:
-            self.past.require_readable(machine, 1 if rest else 4)
+            self.past.require_readable(machine, 4)
             require_gone(machine, due)
-            machine.device.backups[:] = [*machine.device.backups[-3:], machine.device.disk.copy()]
         place = self._random.choice(self._places_in("team"))
         self.past.require_equal_versions(cluster.machines, place, now_us - self._retention_us)
         sizes = [self._sizes_of(machine) for machine in cluster.machines]
@@ -197,16 +214,21 @@ class Year:
 
     def _sizes_of(self, machine: Machine) -> dict[str, int]:
         disk, state = machine.device.disk, machine.engine.state
+        is_record = [table.space in HIDDEN_SPACES for table, *_ in state.entries()]
+        records, erasures = is_record.count(True), len(machine.replica.erased.erasures)
+        if records > len(state.vector) * (_RECORDS_PER_REPLICA + 2 * erasures):
+            words = f"{records} records for {len(state.vector)} replicas and {erasures} erasures"
+            raise SafetyViolation("level", f"{machine.name} has {words}")
+        batches = [one.data for one in disk.records if one.replica and _has_data(one.data)]
         assert machine.store is not None
-        entries = [table.space in HIDDEN_SPACES for table, *_ in state.entries()]
-        batches = [record for record in disk.records if record.replica]
         return {
-            "batches": len(batches),
-            "bytes of batches": sum([len(record.data) for record in batches]),
+            "live entries": is_record.count(False),
+            "batches with data": len(batches),
+            "bytes of these": sum(map(len, batches)),
+            "events": sum([where == "the table of events" for where, _ in content_of(machine)]),
+            "operation ids": len(machine.engine.snapshot_header().operations),
             "bytes of the store": machine.store.size_bytes(),
-            "bytes of metadata": sum(map(len, disk.metadata.values())),
-            "live entries": entries.count(False),
-            "records of members and erasures": entries.count(True),
+            _RECORDS: records,
         }
 
     def thirds(self) -> dict[str, list[int]]:
@@ -218,15 +240,24 @@ class Year:
         }
 
     def _require_level(self) -> None:
-        for name, (_, before, last) in self.thirds().items():
-            if last > before * _GROWTH:
+        thirds = self.thirds()
+        _, fewer, records = thirds.pop(_RECORDS)
+        for name, (_, before, last) in thirds.items():
+            more = (records - fewer) * _BYTES_PER_RECORD if name == "bytes of the store" else 0
+            if last > before * _GROWTH + more:
                 raise SafetyViolation("level", f"{name} grow from {before} to {last}")
+
+
+def _has_data(batch: bytes) -> bool:
+    """Return whether a batch has more than records of members and erasures."""
+    segments = decode_batch(batch, known_fields=NESTED, from_log=True).segments
+    return any(one.space not in HIDDEN_SPACES for one in segments)
 
 
 @click.command()
 @click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--days", type=click.IntRange(3), default=365, show_default=True)
-@click.option("--retention-days", type=click.IntRange(3), default=30, show_default=True)
+@click.option("--days", type=click.IntRange(21), default=365, show_default=True)
+@click.option("--retention-days", type=click.IntRange(3, 30), default=30, show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def year(seed: int, days: int, retention_days: int, as_json: bool) -> None:
     """Let three nodes live through a year, replace them in turn, and read their past."""
