@@ -108,14 +108,17 @@ class HistoryFetch:
                 executor.alarm(Alarm("history", words, {"code": error.code}))
                 self._is_due, has_worked = True, False
                 yield Pause(_ABSENT_US)
-            if self._has_news and not has_worked:
-                # The index of the log reads the fetched part only now, since it has to go back.
-                self._has_news = False
-                for notify in executor.on_history_changed:
-                    notify()
+            if not has_worked:
+                self._tell_news()
             if self._is_due and not has_worked:
                 yield Pause(_SECOND_US)
         self._is_running = False
+
+    def _tell_news(self) -> None:
+        """Let the index read what was fetched: not after each page, since it has to go back."""
+        has_news, self._has_news = self._has_news, False
+        for notify in self._executor.on_history_changed if has_news else ():
+            notify()
 
     def _work(self) -> Procedure[bool]:
         """Ask one source for one hole; return ``False`` if none is due."""
@@ -261,6 +264,8 @@ class HistoryFetch:
         if hole is not None:
             self.fetched_bytes += size
             self._has_news = True
+            if not hole.lacking:
+                self._tell_news()
         joined, self._joined = self._joined, executor.engine.state.vector.copy()
         rest_us = 0 if joined == self._joined else min(_REST * busy_us, 10 * _SECOND_US)
         yield Pause(max(rest_us, size * _SECOND_US // self._bytes_per_s))

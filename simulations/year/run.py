@@ -32,6 +32,9 @@ _BRIEF_DAYS: Final = 2
 _GROWTH: Final = 1.15
 """The most by which a size may grow from the second third to the last, as a factor."""
 
+_NOISE: Final = 10
+"""By how much a small count may differ beside that."""
+
 _RECORDS: Final = "records of members and erasures"
 _RECORDS_PER_REPLICA: Final = 4
 """Each replica id leaves so many records for good, and two more for each erasure."""
@@ -244,7 +247,7 @@ class Year:
         _, fewer, records = thirds.pop(_RECORDS)
         for name, (_, before, last) in thirds.items():
             more = (records - fewer) * _BYTES_PER_RECORD if name == "bytes of the store" else 0
-            if last > before * _GROWTH + more:
+            if last > before * _GROWTH + _NOISE + more:
                 raise SafetyViolation("level", f"{name} grow from {before} to {last}")
 
 

@@ -34,6 +34,12 @@ What stays
   and a filter on a tag keeps it out of a prompt.
 - After a guest has filled a trusted fact with verdicts: the trusted author can replace that fact.
 
+The past
+--------
+
+- After a node was away during an erasure, was restored, or has started on an empty disk: it reads
+  every earlier moment as the model of that time has it, and no node refuses an undo.
+
 Shards
 ------
 

@@ -104,7 +104,7 @@ class Product:
         """The machine on which a coding agent writes its session."""
         self.away = ""
         self.has_gaps = False
-        """Whether a node may lack history: after an erasure or a restore."""
+        """Whether a node may lack history: only after a split, since nodes fetch their gaps."""
         self._doors: dict[tuple[type[Door], str, str | None], Door] = {}
         self._unmarked: set[str] = set()
 

@@ -161,7 +161,6 @@ def erase(step: Step) -> None:
         step.expect(len(found["places"]), 2)
     step.cluster.analyze()
     identity = step.write(MEMORY.erase(person, reason="asked by mail", **found), role="operator")
-    product.has_gaps = True
     for model in (step.model, *(moment.model for moment in product.moments)):
         model.erase(person)
     adopt_files(step, lambda _, write: write.person == person)

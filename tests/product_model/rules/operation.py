@@ -18,7 +18,7 @@ from tests.product_model.doors.mcp import STREAM
 from tests.product_model.doors.python import Socket
 from tests.product_model.model import Write
 from tests.product_model.product import Key
-from tests.product_model.rules.across import check_disks, check_everything
+from tests.product_model.rules.across import check_disks, check_everything, look_back, undo
 from tests.product_model.rules.console import open_page
 from tests.product_model.rules.facts import add_fact, ask_everywhere, facts_of
 from tests.product_model.step import AUTHORS, SHOP, Step, costly_rule, rule
@@ -98,7 +98,7 @@ def inspect_node(step: Step) -> None:
 
 
 def _start(step: Step, region: str, **changed: Any) -> None:
-    """Start a node, and wait until it has fetched the events that a snapshot does not bring."""
+    """Start a node, and wait until it has the events and the history that a snapshot lacks."""
 
     def has_all_streams() -> bool:
         # Searches and exports need every stream, also those of bridges, sessions and copies.
@@ -110,6 +110,8 @@ def _start(step: Step, region: str, **changed: Any) -> None:
 
     step.cluster.start(region, **changed)
     wait_until(has_all_streams, "end of the fetching of older events")
+    histories = step.cluster.nodes[region].memory.histories
+    wait_until(lambda: not step.cluster.run(histories.gaps), "end of the fetching of history")
     for space in step.model.streams:
         read = MEMORY.space(*space).stream(STREAM).read()
         wait_until(lambda read=read: not step.product.embedded(read, region).lacking, "events")
@@ -186,21 +188,34 @@ def back_up(step: Step) -> None:
 @costly_rule
 def restore(step: Step) -> None:
     """Lose the disk of a node, start it from its backup, and evict its former replica."""
+    _lose_disk(step, has_backup=True)
+
+
+@costly_rule
+def replace_node(step: Step) -> None:
+    """Lose the disk of a node, and start it empty: it then knows the past as the others do."""
+    _lose_disk(step, has_backup=False)
+    look_back(step)
+    undo(step)
+
+
+def _lose_disk(step: Step, *, has_backup: bool) -> None:
     product, cluster = step.product, step.cluster
     bring_back(step)
-    if not product.backups:
+    if has_backup and not product.backups:
         back_up(step)
-    region = step.one_of(*sorted(product.backups))
+    region = step.one_of(*sorted(product.backups if has_backup else cluster.nodes))
     former, store = cluster.nodes[region].memory.replica_id, cluster.store(region)
     product.close_doors()
     cluster.settle()
     cluster.stop(region)
     # The backup of a store on PostgreSQL is a file of SQLite, from which the node goes on.
     if cluster.schemas.pop(region, None) is None:
-        _move_store(store, product.folder / "lost")
-    run_command("restore", product.backups[region], store)
+        _move_store(store, product.folder / f"lost-{len(product.step_times_us)}")
+    if has_backup:
+        run_command("restore", product.backups[region], store)
     _start(step, region)
-    product.has_gaps, step.key = True, None
+    step.key = None
     step.region = step.one_of(*sorted(cluster.nodes.keys() - {region}))
     step.write(MEMORY.call("evict", (former, False)))
     _await_eviction(step, former)
