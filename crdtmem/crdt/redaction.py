@@ -11,7 +11,7 @@ superseded one that stays becomes a plain removal at its place: reads of the pas
 their place, and would show the older entry again.
 
 A redacted batch keeps dots, transactions, orders, dependencies and region, and names the hash of
-the original, so that the chain of hashes stays intact. It never leaves the store: only
+the original, so that the chain of hashes stays intact. No replica joins it from a peer: only
 ``decode_batch(from_log=True)`` accepts it. Joining the redacted log, up to where the entries were
 dead, gives the same state as the original log.
 """

@@ -229,7 +229,7 @@ class Year:
             "batches with data": len(batches),
             "bytes of these": sum(map(len, batches)),
             "events": sum([where == "the table of events" for where, _ in content_of(machine)]),
-            "operation ids": len(machine.engine.snapshot_header().operations),
+            "operation ids": len([*machine.engine.snapshot_header().operations]),
             "bytes of the store": machine.store.size_bytes(),
             _RECORDS: records,
         }

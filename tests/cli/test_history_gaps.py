@@ -1,4 +1,4 @@
-"""Nodes that were away during an erasure, or joined after it, refer to the one that was present."""
+"""Nodes with a gap that they do not fill refer to the node that was present."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
+_NO_FETCH = "--set=history.fetch=false"
 _HOLDER = r"a member that holds the history: present/\S+;"
 
 
@@ -53,7 +54,7 @@ def _holders(node: NodeProcess) -> list[str]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("gaps")
-    present, away = make_cluster(folder, ("present", "away"), "--http=127.0.0.1:0")
+    present, away = make_cluster(folder, ("present", "away"), "--http=127.0.0.1:0", _NO_FETCH)
     (folder / "new").mkdir()
     with present, away, connect_sync(present.url, timeout_ms=30_000) as memory:
         _count(memory, "k")
@@ -73,7 +74,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         wait_until(lambda: memory.receipt(erasure)["acknowledgements"], "erased bytes")
         joins = f"--join={present.ready['listen']}"
         away.start()
-        with NodeProcess(folder / "new", "--region=new", joins) as new:
+        with NodeProcess(folder / "new", "--region=new", joins, _NO_FETCH) as new:
             for node in (away, new):
                 assert _counted(node, "k", memory.joined()) == 6_006
             for node in (away, new):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
@@ -187,6 +188,62 @@ def test_heads_and_ordinals_remain_after_records_are_cut(place: Place) -> None:
     assert spans(store.read(A, 101, limit_bytes=1)) == [(101, 110)]
 
 
+def _with_hole(place: Place) -> tuple[Store, list[LogRecord]]:
+    """Return a store with a hole between 1..10 and 31..40 of A, and the batches that it lacks."""
+    store = place.open()
+    put(store, batch(A, 1, 10))
+    first = store.reserve(1_000)
+    store.append_marker(b"snapshot", arrived_at_us=NOW_US)
+    put(store, batch(A, 31, 40))
+    lacking = batch(A, 11, 20), batch(B, 1, 5), batch(A, 21, 30)
+    return store, [
+        replace(one, ordinal=at, arrived_at_us=7) for at, one in enumerate(lacking, first)
+    ]
+
+
+def test_batches_are_inserted_at_reserved_ordinals_for_the_history_only(place: Place) -> None:
+    store, lacking = _with_hole(place)
+    with pytest.raises(InvalidValue, match="checkpoint"):
+        store.insert(lacking, is_history=True)
+    checkpoint(store)
+    store.insert(lacking, is_history=True)
+    store.sync()
+    with pytest.raises(InvalidValue, match="has some of"):
+        store.insert([replace(batch(A, 25, 26), ordinal=9)], is_history=True)
+    with pytest.raises(InvalidValue, match="is not after"):
+        put(store, batch(B, 5, 6))
+    store = place.again()
+    assert not store.boot.cut_records
+    assert store.verify().sound
+    assert [one.ordinal for one in store.replay(after_ordinal=0)] == [1, 2, 3, 4, 1_002, 1_003]
+    assert store.read_ordinals([2, 3, 4]) == lacking
+    assert (store.ordinal_before(1_002), store.ordinal_before(1)) == (4, 0)
+    assert len(store.read_history(A, 1, limit_bytes=1 << 20)) == 4
+    assert store.floors() == {A: 31, B: 6}
+
+
+def test_batches_below_both_floors_may_be_kept_with_gaps_between_them(place: Place) -> None:
+    store = place.open()
+    fill(store)
+    with pytest.raises(InvalidValue, match="checkpoint"):
+        store.discard([2])
+    checkpoint(store)
+    for cut in (store.cut_sync_log, store.cut_history):
+        assert cut(A, 51, deletes=False) == 51
+    store.discard([2, 5])
+    store.sync()
+    store = place.again()
+    assert store.verify().sound
+    assert spans(store.read_held(A, 5, 55, limit_bytes=1 << 20)) == [
+        (1, 10), (21, 30), (31, 40), (51, 60),
+    ]  # fmt: skip
+    assert store.read_held(A, 12, 19, limit_bytes=1) == []
+    with pytest.raises(HistoryGap):
+        store.read_history(A, 1, limit_bytes=1)
+    store.discard([7])
+    assert "a gap with no snapshot" in store.verify().problems[0]
+
+
 def test_marker_is_cut_with_the_last_batch_before_it(place: Place) -> None:
     store = place.open()
     fill(store, batches=1)
@@ -325,7 +382,7 @@ def test_quarantined_tail_ends_continuity_of_the_store(place: Place) -> None:
     store.claim_identity()
     fill(store)
     store = place.again()
-    assert store.boot.continuous
+    assert not store.boot.cut_records
     assert store.quarantine_after(8, "the replica could not decode it") == 2
     assert "could not decode" in store.boot.reason
     assert store.heads() == {A: 80}
@@ -441,7 +498,7 @@ def test_diverted_batches_can_be_replaced_by_another_history(place: Place) -> No
     other = LogRecord.of(A, 31, 33, b"another history")
     put(store, other)
     store = place.again()
-    assert store.boot.continuous, "nothing was lost: no identity is owed"
+    assert not store.boot.cut_records, "nothing was lost: no identity is owed"
     assert [r.data for r in store.read(A, 31, limit_bytes=10**9)] == [b"another history"]
     assert [r.ordinal for r in store.replay(after_ordinal=0)] == [1, 2, 3, 6, 7, 8]
     assert len(list(store.quarantined())) == 2

@@ -18,7 +18,17 @@ import zstandard
 
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.replica.effects import Alarm, Disconnect, Persist, ReadEvents, ReadLog, Reply, Send
+from crdtmem.replica.effects import (
+    Alarm,
+    Disconnect,
+    FillHistory,
+    Persist,
+    ReadEvents,
+    ReadHistory,
+    ReadLog,
+    Reply,
+    Send,
+)
 from crdtmem.sync.framing import HEADER_BYTES, MESSAGES, encode_frame
 from crdtmem.sync.messages import (
     Credit,
@@ -26,6 +36,8 @@ from crdtmem.sync.messages import (
     EventsRequest,
     Evicted,
     Gap,
+    HistoryPart,
+    HistoryRequest,
     Piece,
     Ping,
     Prune,
@@ -37,7 +49,7 @@ from crdtmem.sync.messages import (
 from tests.sync.damage import forget_in_store, lose, pair, touch
 from tests.sync.host import CONFIG, Cluster, SyncNode
 
-ALLOWED = (Send, Disconnect, ReadLog, ReadEvents, Alarm, Persist, Reply)
+ALLOWED = (Send, Disconnect, ReadLog, ReadEvents, ReadHistory, FillHistory, Alarm, Persist, Reply)
 
 
 @cache
@@ -81,6 +93,9 @@ def corpus() -> tuple[bytes, ...]:
             Credit(1_000),
             EventsRequest(1, ("s",), "calls", VersionVector(), VersionVector({1: 9})),
             EventsPart(1, ((1, 7, b"event"),), True, False),
+            HistoryRequest(1, VersionVector(), VersionVector({1: 9}), VersionVector(), 0, b""),
+            HistoryPart(1, 3, ((5, b"batch"),), (VersionVector({1: 4}), 7, 8), 2, b"edition"),
+            HistoryPart(2, 4, redactions=((("s",), VersionVector({1: 3})),)),
             Gap(1, 500),
             Piece(0, 0, encode_frame(Gap(1, 500))),
             Piece(7, 50, zstandard.compress(bytes(50))),
