@@ -382,7 +382,7 @@ def test_quarantined_tail_ends_continuity_of_the_store(place: Place) -> None:
     store.claim_identity()
     fill(store)
     store = place.again()
-    assert not store.boot.cut_records
+    assert store.boot.continuous
     assert store.quarantine_after(8, "the replica could not decode it") == 2
     assert "could not decode" in store.boot.reason
     assert store.heads() == {A: 80}
@@ -498,7 +498,7 @@ def test_diverted_batches_can_be_replaced_by_another_history(place: Place) -> No
     other = LogRecord.of(A, 31, 33, b"another history")
     put(store, other)
     store = place.again()
-    assert not store.boot.cut_records, "nothing was lost: no identity is owed"
+    assert store.boot.continuous, "nothing was lost: no identity is owed"
     assert [r.data for r in store.read(A, 31, limit_bytes=10**9)] == [b"another history"]
     assert [r.ordinal for r in store.replay(after_ordinal=0)] == [1, 2, 3, 6, 7, 8]
     assert len(list(store.quarantined())) == 2
