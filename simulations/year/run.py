@@ -223,12 +223,14 @@ class Year:
             words = f"{records} records for {len(state.vector)} replicas and {erasures} erasures"
             raise SafetyViolation("level", f"{machine.name} has {words}")
         batches = [one.data for one in disk.records if one.replica and _has_data(one.data)]
+        # An empty row stands for the last cut event of a replica.
+        events = [data for where, data in content_of(machine) if where == "the table of events"]
         assert machine.store is not None
         return {
             "live entries": is_record.count(False),
             "batches with data": len(batches),
             "bytes of these": sum(map(len, batches)),
-            "events": sum([where == "the table of events" for where, _ in content_of(machine)]),
+            "events": len([*filter(None, events)]),
             "operation ids": len([*machine.engine.snapshot_header().operations]),
             "bytes of the store": machine.store.size_bytes(),
             _RECORDS: records,

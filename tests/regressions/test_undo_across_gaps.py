@@ -163,8 +163,9 @@ def test_undo_across_a_cut_by_retention_warns_and_keeps_the_counts_of_others(
         await memory.session(author="agent").space("s").counter("reset").reset()
         await _count(memory)
         undone = await memory.undo(author="agent", since=began)
-        assert {one.key: one.left for one in undone} == {"k": {}, "reset": {GAP_REASON: (None,)}}
+        assert {one.key: one.left for one in undone} == {"k": {}, "reset": {}}
         assert await counter.get() == 3_006
+        assert await memory.space("s").counter("reset").get() == 7
         assert CUT in caplog.text
         await memory.close()
 

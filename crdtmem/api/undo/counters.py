@@ -76,6 +76,8 @@ class CounterHistory:
         # The versions whose predecessors are missing, and whether the gap may be a recent one.
         self._after_gap: list[Version] = []
         self._is_recent = False
+        # The versions from before the beginning of the history, which are known only as a base.
+        self._kept: set[str] = set()
 
     def add(self, version: Version, missing: Sequence[Sequence[int]]) -> None:
         """Add the next version. ``missing`` are the deltas that the history no longer holds."""
@@ -86,7 +88,9 @@ class CounterHistory:
         gone = [self._live.pop(dot) for dot in version.superseded or () if dot in self._live]
         self._replaced.update(one.dot for one in gone if one.superseded is None)
         is_own = self._undos.note(version) or version.author == self._writes.author
-        by = version if is_own else None
+        if version.superseded is not None and missing and is_missing(version.dot, missing):
+            self._kept.add(version.dot)
+        by = version if is_own and version.dot not in self._kept else None
         if by is None and any(map(_is_total, gone)) and _resets(version):
             self._extend_reset_to_cleared_totals(version)
         if version.removed:
@@ -196,7 +200,10 @@ class CounterHistory:
                 self._undos.forget(version)
             elif mark.since_us <= end_us and (self._is_recent or mark.since_us < writes.since_us):
                 return False
-        return not any(writes.include(one) or self._undos.wrote(one) for one in self._after_gap)
+        doubted = [
+            one for one in self._after_gap if one.dot in self._live or one.dot not in self._kept
+        ]
+        return not any(writes.include(one) or self._undos.wrote(one) for one in doubted)
 
     def _is_new(self, version: Version) -> bool:
         """Return whether a version is one of the writes, and was not taken back before."""
