@@ -123,10 +123,10 @@ def test_undo_lists_what_the_history_no_longer_holds() -> None:
         undone = await memory.undo(author="agent", since=since)
         assert {one.key: (one.undone, one.left) for one in undone} == {
             "old": ((), {GAP_REASON: (None,)}),
-            "later": ((), {GAP_REASON: (None,)}),
+            "later": ((None,), {}),
             "new": ((None,), {}),
         }
-        assert await ada.get_many(["old", "later", "new"]) == [2, 2, None]
+        assert await ada.get_many(["old", "later", "new"]) == [2, 1, None]
         await memory.close()
 
     asyncio.run(run())
