@@ -352,7 +352,7 @@ class Engine:
             for segment in batch.segments:
                 if segment.space[-1] in deciders:
                     deciders[segment.space[-1]].note(segment)
-                    self.task_index.note(segment, self.state)
+                    self.task_index.note(segment, self.state, now_us)
                     is_requested = True
                 if segment.datatype in HOLDING_BUDGETS:
                     self.reclaimer.index.note(segment)

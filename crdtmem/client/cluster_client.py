@@ -39,7 +39,7 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.features import CLAIMS_FOR_PERSONS
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
-from crdtmem.crdt.policy import TASK_HANDOVER
+from crdtmem.crdt.policy import TASK_HANDOVER, TASK_RETENTION
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.verdicts import VERDICTS
@@ -382,6 +382,7 @@ _CHECKED_BY_CLIENTS: Final = {
     FACTS_PER_USER: ("0.4.0", "facts_per_user"),
     VERDICTS: ("0.4.0", "verdicts"),
     TASK_HANDOVER: ("0.5.0", "task_handover"),
+    TASK_RETENTION: ("0.5.0", "tasks_hours"),
     CLAIMS_FOR_PERSONS: ("0.5.0", "claims for one person"),
 }
 """The features whose writes an earlier node would take and misread, with their release and name."""

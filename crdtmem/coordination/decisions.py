@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.shelved_entries import block_of
 from crdtmem.crdt.table import State
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import REGISTER, Epoch, replica_text
@@ -79,7 +80,9 @@ class Decider(ABC):
         """Look at all registers again: after a start, a snapshot or an eviction."""
         self._clear()
         for space in state.index.spaces(REGISTER, self.label):
-            keys = sorted(state.tables[space, REGISTER].slots)
+            slots = state.tables[space, REGISTER].slots
+            # Nothing is left to decide about an entry on the shelf.
+            keys = sorted([key for key, slot in slots.items() if block_of(slot) is None])
             self._changed.update({(space, key): None for key in keys})
 
     def note(self, segment: Segment) -> None:

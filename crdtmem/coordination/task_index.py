@@ -2,8 +2,11 @@
 
 The index of a space is built when it is first read, so a queue that nobody inspects costs nothing.
 From then on each write notes its key, and the next read looks only at the noted keys, and at tasks
-that have come due or expired since. An index with more noted keys than its space has keys is
-dropped, since building it anew is cheaper.
+that have come due or expired since. Beyond a thousand noted keys, writes look at the
+oldest. An index that holds far more keys than its space is dropped, and built anew.
+
+Ended tasks are by far the most. Each takes two references to its key: in the list of its state, and
+in that of the period in which it expires. It gets an exact deadline only once that period begins.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict, SortedList
 
 from crdtmem.coordination.decisions import live_entries
 from crdtmem.coordination.task_queues import Deadlines
@@ -23,10 +26,11 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.table import State
 from crdtmem.replica.subjects.erased import ErasedSubjects
-from crdtmem.replica.tasks import STATES, TASK_PREFIX, Record, latest_task, scheduled
+from crdtmem.replica.tasks import ENDED, STATES, TASK_PREFIX, Record, latest_task, scheduled
 
 _SLICE: Final = 100
 _FEW: Final = 1_000
+_PERIOD_US: Final = 600_000_000
 
 
 def waiting_since_us(task: Record, entries: list[Entry]) -> int:
@@ -46,11 +50,27 @@ class _SpaceIndex:
         self.due: Any = SortedList()
         # The tasks that come due or expire.
         self.deadlines = Deadlines()
+        # Of the tasks that have not ended: the state, and since when one is due.
         self._rows: dict[str, tuple[str, int | None]] = {}
+        # By the begin of a period: ended tasks that expire in it, or were removed since.
+        self._expiring: Any = SortedDict()
+        self.expiring_count = 0
 
     def note(self, keys: Iterable[str]) -> None:
         """Note keys as changed; those of requests are left out."""
-        self.noted.update([(key, None) for key in keys if key.startswith(TASK_PREFIX)])
+        for key in keys:
+            if key.startswith(TASK_PREFIX):
+                # The text of the latest write is the one that a shelved entry keeps too.
+                self.noted.pop(key, None)
+                self.noted[key] = None
+
+    def note_reached(self, now_us: int) -> None:
+        """Note the keys whose deadline has come, or whose period has begun."""
+        self.note([key for _, key in self.deadlines.take_reached(now_us)])
+        while self._expiring and self._expiring.peekitem(0)[0] <= now_us:
+            keys = self._expiring.popitem(0)[1]
+            self.expiring_count -= len(keys)
+            self.note(keys)
 
     def update(self, space: SpaceName, key: str, entries: list[Entry], now_us: int) -> None:
         """Index a key by its live entries."""
@@ -59,7 +79,10 @@ class _SpaceIndex:
             self.by_state[state].remove(key)
             if since_us is not None:
                 self.due.remove((since_us, key))
-            self.deadlines.discard((space, key))
+        else:
+            for state in ENDED:
+                self.by_state[state].discard(key)
+        self.deadlines.discard((space, key))
         task = latest_task([entry[1] for entry in entries])
         if task is None:
             return
@@ -69,10 +92,15 @@ class _SpaceIndex:
         elif task["state"] == "waiting":
             since_us = waiting_since_us(task, entries)
             self.due.add((since_us, key))
-        self._rows[key] = task["state"], since_us
+        if task["state"] not in ENDED:
+            self._rows[key] = task["state"], since_us
         self.by_state[task["state"]].add(key)
-        if any(times):
-            self.deadlines.set((space, key), min(filter(None, times)))
+        at_us = min(filter(None, times), default=0)
+        if key not in self._rows and (begin_us := at_us - at_us % _PERIOD_US) > now_us:
+            self._expiring.setdefault(begin_us, []).append(key)
+            self.expiring_count += 1
+        elif at_us:
+            self.deadlines.set((space, key), at_us)
 
 
 class TaskIndex:
@@ -86,15 +114,22 @@ class TaskIndex:
         """Drop all indexes, after the state was replaced."""
         self._spaces.clear()
 
-    def note(self, segment: Segment, state: State) -> None:
+    def note(self, segment: Segment, state: State, now_us: int) -> None:
         """Note the keys of a published segment as changed."""
         index = self._spaces.get(segment.space)
         if index is None or segment.datatype != REGISTER:
             return
         index.note((segment.keys,) if type(segment.keys) is str else segment.keys)
         table = state.find(segment.space, REGISTER)
-        if table is None or not table.slots or len(index.noted) > 2 * len(table.slots) + _FEW:
+        held = max(len(index.noted), index.expiring_count)
+        if table is None or not table.slots or held > 2 * len(table.slots) + _FEW:
             del self._spaces[segment.space]
+        elif len(index.noted) > _FEW:
+            # A noted key takes more memory than an ended task, and the next read may never come.
+            for _ in range(min(len(index.noted) - _FEW, 2 * segment.count)):
+                key, _ = index.noted.popitem(last=False)
+                entries = live_entries(state, (segment.space, key), self._erased, now_us)
+                index.update(segment.space, key, entries, now_us)
 
     def counts(
         self, state: State, space: SpaceName, now_us: int
@@ -136,7 +171,7 @@ class TaskIndex:
             del index.unnoted[-_FEW:]
             if index.unnoted:
                 yield
-        index.note([key for _, key in index.deadlines.take_reached(now_us)])
+        index.note_reached(now_us)
         for looked in range(len(index.noted)):
             if not index.noted:
                 break
@@ -146,4 +181,7 @@ class TaskIndex:
             )
             if looked % _SLICE == _SLICE - 1:
                 yield
+        if not index.noted:
+            # An emptied dictionary keeps its size.
+            index.noted.clear()
         return index

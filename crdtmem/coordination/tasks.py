@@ -56,6 +56,7 @@ from crdtmem.replica.tasks import (
     BY_KEY,
     CANCELLED,
     GIVEN_NAME,
+    LATEST_US,
     REQUEST_PREFIX,
     SPACE_LABEL,
     TASK_PREFIX,
@@ -81,8 +82,9 @@ from crdtmem.replica.tasks import (
 MAX_REQUESTS: Final = 10_000
 """The most requests that wait at one replica; further ones are refused."""
 
-_KEPT_US: Final = 7 * 24 * 3_600_000_000
-"""How long a finished or cancelled task can be read."""
+_HOUR_US: Final = 3_600_000_000
+_KEPT_HOURS: Final = 7 * 24
+"""How long a finished or cancelled task can be read, unless the policy sets ``tasks_hours``."""
 
 _ANSWERED_US: Final = 600_000_000
 """How long an answer can be read."""
@@ -507,6 +509,11 @@ class TaskHome(Decider):
         read = [(place[0], request["task"])] if request["do"] != "claim" and not tasks else []
         return self._prepare_decision(state, {place: answered, **(tasks or {})}, *read)
 
+    def _kept_until_us(self, space: SpaceName) -> int:
+        """Return the expiry of a task that ends now; it is replicated, so all members agree."""
+        hours = self._policy_of(space[:-1]).tasks_hours or _KEPT_HOURS
+        return min(self._now_us + hours * _HOUR_US, LATEST_US)
+
     def _prepare_decision(
         self, state: State, written: dict[SpaceKey, Record | None], *read: SpaceKey
     ) -> PreparedDecision:
@@ -523,7 +530,7 @@ class TaskHome(Decider):
                 expires_at_us = None
             elif place[1].startswith(TASK_PREFIX):
                 is_over = value["state"] in ("done", "cancelled")
-                expires_at_us = self._now_us + _KEPT_US if is_over else None
+                expires_at_us = self._kept_until_us(place[0]) if is_over else None
             elif "answer" in value:
                 expires_at_us = self._now_us + _ANSWERED_US
             if place[1].startswith(REQUEST_PREFIX):

@@ -22,11 +22,12 @@ from types import NoneType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import unpack, unpack_element, unpack_without
+from crdtmem.crdt.codec import encoded_members, unpack, unpack_element, unpack_without
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
+    Entry,
     Field,
     Slot,
     Stamp,
@@ -161,6 +162,18 @@ def build_entries(columns: Columns, values: Iterable[Any]) -> Content:
     slots: list[Any] = entries if counts is None else list(map(as_slot, _groups(entries, counts)))
     names = None if fields is None else list(_fields_in(fields))
     return Content(space, datatype, keys, names, slots, stamps, len(entries))
+
+
+def encoded_values(data: bytes) -> list[bytes]:
+    """Return the values of a valid chunk, each still encoded."""
+    return encoded_members(data, _VALUES_AT)
+
+
+def entry_at(columns: Columns, values: list[bytes], at: int) -> Entry:
+    """Return one entry of a valid chunk, given its columns and its ``encoded_values``."""
+    row = columns.rows[columns.column if isinstance(columns.column, int) else columns.column[at]]
+    (stamp,) = _stamps(columns.origins, (row,))
+    return stamp.replica << SEQUENCE_BITS | columns.sequences[at], unpack(values[at]), stamp
 
 
 def _parsed(shapes: Mapping[int, Shape], data: bytes) -> tuple[Columns, tuple[Any, ...]]:

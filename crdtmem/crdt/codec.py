@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
+from itertools import pairwise
 from typing import Any, Final
 
 import msgpack
@@ -140,6 +141,19 @@ def unpack_without(data: bytes, skipped: int) -> list[Any]:
         return before + [reader.unpack() for _ in range(skipped + 1, count)]
     except UNDECODABLE as error:
         raise _undecodable(error) from error
+
+
+def encoded_members(data: bytes, index: int) -> list[bytes]:
+    """Return the members of the array that is one element of a valid array, each still encoded."""
+    reader = _reader(data)
+    reader.read_array_header()
+    for _ in range(index):
+        reader.skip()
+    count, ends = reader.read_array_header(), [reader.tell()]
+    for _ in range(count):
+        reader.skip()
+        ends.append(reader.tell())
+    return [data[start:end] for start, end in pairwise(ends)]
 
 
 def unpack_element(data: bytes, index: int) -> Any:

@@ -203,11 +203,12 @@ FieldSlots: TypeAlias = Mapping[Field, Slot]
 
 def as_siblings(slot: Slot | None) -> tuple[Entry, ...]:
     """Return the entries of a slot as a tuple, in dot order."""
+    if type(slot) is tuple:
+        return (slot,)  # type: ignore[return-value]
     if slot is None:
         return EMPTY
-    if type(slot) is Siblings:
-        return slot
-    return (slot,)  # type: ignore[return-value]
+    # Any other slot is an entry on the shelf: see ``shelved_entries``.
+    return slot if type(slot) is Siblings else (tuple(slot),)
 
 
 def as_slot(entries: list[Entry]) -> Slot:

@@ -25,6 +25,7 @@ from crdtmem.crdt.policy import (
     SETTING_FEATURES,
     SYSTEM_SPACE,
     TASK_HANDOVER,
+    TASK_RETENTION,
     Policy,
     policy_space,
 )
@@ -117,6 +118,8 @@ def _features_of_policy(key: str, value: Any) -> set[str]:
     if policy_space(key) is None or type(value) is not dict:
         return set()
     settings = {feature for name, feature in SETTING_FEATURES.items() if value.get(name) == feature}
+    if value.get("tasks_hours") is not None:
+        settings.add(TASK_RETENTION)
     try:
         named = Policy.from_value(value).resolvers()
     except InvalidValue:
@@ -205,6 +208,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.5.0",
         "lets other API keys change a claim where the policy allows it",
         _policies(TASK_HANDOVER),
+    ),
+    TASK_RETENTION: Feature(
+        "0.5.0", "keeps finished tasks as long as the policy says", _policies(TASK_RETENTION)
     ),
     WORKER_NAMES: Feature(
         "0.5.0",

@@ -29,9 +29,13 @@ from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import EMPTY, Entry, Field, Siblings, Slot, as_siblings, as_slot
 from crdtmem.crdt.pack_tables import is_worth_packing, packed_of
 from crdtmem.crdt.packing import estimated_bytes
+from crdtmem.crdt.shelved_entries import ShelvedEntry
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.crdt.version_vector import VersionVector
+
+_SINGLE: Final = (tuple, ShelvedEntry)
+"""The types of a slot with one entry."""
 
 _MANY: Final = 20_000
 SLICE_PLACES: Final = 4_000
@@ -261,7 +265,7 @@ def _merge_names(
         removed: list[int] = []
         for name, their_slot in part:
             my_slot = mine.get(name)
-            if type(my_slot) is tuple and my_slot[0] == their_slot[0]:
+            if my_slot and type(my_slot) in _SINGLE and my_slot[0] == their_slot[0]:
                 continue
             slot = _join_slots(my_slot, their_slot, local.vector, their_vector, added, removed)
             if slot is not None:
@@ -313,13 +317,13 @@ def _join_slots(
 ) -> Slot | None:
     """Return the joined slot, ``EMPTY`` if nothing is left, or ``None`` if nothing changes."""
     dot: int
-    if mine is None and type(theirs) is tuple:
+    if mine is None and theirs and type(theirs) in _SINGLE:
         dot = theirs[0]  # type: ignore[assignment]
         if my_vector.covers(dot):
             return None
         added.append(dot)
         return theirs
-    if theirs is None and type(mine) is tuple:
+    if theirs is None and mine and type(mine) in _SINGLE:
         dot = mine[0]  # type: ignore[assignment]
         if not their_vector.covers(dot):
             return None

@@ -40,7 +40,16 @@ from crdtmem.crdt.packed import (
 from crdtmem.crdt.packing import TABLE_BYTES, estimated_bytes
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
-from crdtmem.crdt.snapshot import ENTRIES_PER_CHUNK, encode_table, load_chunk
+from crdtmem.crdt.shelved_entries import (
+    BLOCK_ENTRIES,
+    LEAST_ENTRIES,
+    Block,
+    ShelvedEntry,
+    kind_of_settled,
+    may_shelve,
+)
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.snapshot import ENTRIES_PER_CHUNK, encode_places, encode_table, load_chunk
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.subjects import SUBJECTS
@@ -142,6 +151,35 @@ def packed_from(chunks: Iterable[bytes], shelf: Shelf | None) -> Packed:
     return parts[0]
 
 
+def least_shelved(state: State) -> int:
+    """Return how many entries are worth a block: one, if the state packs all that it can."""
+    return LEAST_ENTRIES if state.packing.allowance_bytes else 1
+
+
+def shelve(state: State, table: Table, keys: Iterable[str]) -> list[str]:
+    """Shelve the settled entries of some keys; return the keys of those too few for a block."""
+    if state.packing.allowance_bytes is None:
+        return []
+    slots, by_kind = table.view().slots, dict[str, list[str]]()
+    for key in dict.fromkeys(keys):
+        if kind := kind_of_settled(table.space, key, slots.get(key)):
+            by_kind.setdefault(kind, []).append(key)
+    left: list[str] = []
+    for some in chain(*[sliced(settled, BLOCK_ENTRIES) for settled in by_kind.values()]):
+        if len(some) < least_shelved(state):
+            left += some
+            continue
+        for data in list(encode_places(table, [(key, None) for key in some])):
+            columns = columns_of(data)
+            held, some = some[: len(columns.keys)], some[len(columns.keys) :]
+            # A key is inserted anew, so that the table shares its text with the block, and so that
+            # a walk through the table reads each block once.
+            packed = _summed(columns, data, state.packing.shelf)
+            block = Block(packed, held, [slots.pop(key) for key in held])
+            slots.update({key: ShelvedEntry(block, at) for at, key in enumerate(held)})
+    return left
+
+
 def place_packed(state: State, space: SpaceName, datatype: int, packed: Packed) -> None:
     """Make packed content that of a table, and update all that ``load_chunk`` would."""
     table = _adopt(state, space, datatype, packed)
@@ -167,7 +205,10 @@ def load_packed(state: State, data: bytes, *, check: bool = True) -> int:
         return load_chunk(state, data)
     if shared_keys is None:
         load_chunk(state, data)
-        state.packing.grow(state.table(columns.space, columns.datatype), weight_bytes)
+        table = state.table(columns.space, columns.datatype)
+        state.packing.grow(table, weight_bytes)
+        if may_shelve(table.space, table.datatype):
+            shelve(state, table, columns.keys)
         return entries
     before = state.table(columns.space, columns.datatype).packed
     whole = part if before is None else before.joined(part, shared_keys)

@@ -8,7 +8,7 @@ all siblings and reports that. Each node shortens the history by its own clock.
 A policy with ``below`` counts for the spaces below its own, too. Nodes of 0.1.0 do not read this
 setting, so it is stored only once every member has announced ``POLICIES_BELOW``. Likewise
 ``facts_per_user`` needs ``FACTS_PER_USER`` (see ``crdt.user_spaces``), and ``task_handover`` needs
-``TASK_HANDOVER``.
+``TASK_HANDOVER``, and ``tasks_hours`` needs ``TASK_RETENTION``.
 """
 
 from __future__ import annotations
@@ -48,13 +48,19 @@ TASK_HANDOVER: Final = "task-handover"
 SWITCH_FEATURES: Final = {"facts_per_user": FACTS_PER_USER, "task_handover": TASK_HANDOVER}
 """The settings that are off by default, and are refused until all members have their feature."""
 
+TASK_RETENTION: Final = "task-retention"
+"""The feature of policies that say how long finished tasks are kept."""
+
+GATED_SETTINGS: Final = {**SWITCH_FEATURES, "tasks_hours": TASK_RETENTION}
+"""The settings that are refused until all members have their feature."""
+
 SETTING_FEATURES: Final = {"below": POLICIES_BELOW, **SWITCH_FEATURES}
 """The settings that are stored as the name of their feature while they are on."""
 
 _KEY_PREFIX: Final = "policy:"
 LIMITS: Final = {
     "quota_keys": 0, "quota_entries": 0, "history_days": 1,
-    "events_days": 1, "events_count": 1, "events_mib": 1, "half_life_days": 1,
+    "events_days": 1, "events_count": 1, "events_mib": 1, "half_life_days": 1, "tasks_hours": 1,
 }  # fmt: skip
 """The least value of each limit."""
 OPTIONAL: Final = (*LIMITS, "events_keep")
@@ -74,6 +80,7 @@ MEANINGS: Final = {
     "below": "whether it counts for the spaces below that have no policy of their own",
     "facts_per_user": "whether each user's new facts are stored in a space of their own",
     "task_handover": "whether an API key may extend, finish or release a task that another claimed",
+    "tasks_hours": "hours for which done and cancelled tasks are kept, instead of a week",
 }
 
 
@@ -103,7 +110,8 @@ class Policy:
     more than half, unless it has the tag ``pinned``. With ``facts_per_user``, the new facts of each
     user are stored in a space of their own below this one, which takes little memory while the user
     is away. Calls, answers and quotas stay the same. With ``task_handover``, every API key that may
-    write to the space may extend, finish or release a task that another key has claimed.
+    write to the space may extend, finish or release a task that another key has claimed. A task
+    that is done or cancelled is kept for the ``tasks_hours`` of that moment; ``None`` is a week.
     """
 
     resolver: str
@@ -121,6 +129,7 @@ class Policy:
     events_keep: str | None
     facts_per_user: bool
     task_handover: bool
+    tasks_hours: int | None
 
     def __init__(
         self,
@@ -139,6 +148,7 @@ class Policy:
         events_keep: str | None = None,
         facts_per_user: bool = False,
         task_handover: bool = False,
+        tasks_hours: int | None = None,
     ) -> None:
         given = {**locals(), "predicates": _rows(predicates)}
         for name in self.__slots__:
@@ -246,13 +256,12 @@ class Policy:
                 "a policy names a resolver, its version, and whether trust orders",
                 hint="write one with space.set_policy",
             )
-        keys, entries, days, *events = (value.get(name) for name in OPTIONAL)
         rows, below = _predicates(value), value.get("below") in (True, POLICIES_BELOW)
-        switches = [
-            value.get(name) == on or value.get(name, False) for name, on in SWITCH_FEATURES.items()
-        ]
-        later: list[Any] = [*events, *switches]
-        return cls(resolver, version, trust_ordered, keys, entries, rows, days, below, *later)
+        given = {name: value.get(name) for name in OPTIONAL}
+        for name, on in SWITCH_FEATURES.items():
+            given[name] = value.get(name) == on or value.get(name, False)
+        named: dict[str, Any] = {**given, "predicates": rows, "below": below}
+        return cls(resolver, version, trust_ordered, **named)
 
 
 def _rows(

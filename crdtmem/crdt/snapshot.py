@@ -41,6 +41,7 @@ from crdtmem.crdt.entries import (
     unpack_dot,
 )
 from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.shelved_entries import may_shelve, unshelved
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import VersionVector
@@ -242,6 +243,8 @@ def encode_places(table: Table, places: list[SlotName]) -> Iterator[bytes]:
         slots = [held.get(key, NO_METADATA).get(name) for key, name in places]
     else:
         slots = [held.get(key) for key, _ in places]
+        if may_shelve(table.space, table.datatype):
+            slots = unshelved(slots)
     if None in slots:
         places = [place for place, slot in zip(places, slots, strict=True) if slot is not None]
         slots = [slot for slot in slots if slot is not None]

@@ -119,6 +119,13 @@ class Table:
         """Use the table, so that it is unpacked; return its slots."""
         return self.slots
 
+    def shrink(self) -> None:
+        """Give the unpacked slots their least size; in place, as readers refer to it."""
+        slots = _SLOTS.__get__(self)
+        held = dict(slots.items())
+        slots.clear()
+        slots.update(held)
+
     def watch(self) -> None:
         """Report the next use of ``slots`` to the ``Packing``."""
         self.__class__ = _WatchedTable
@@ -293,10 +300,7 @@ class State:
         for table in self.packing.unpacked():
             slots = _SLOTS.__get__(table)
             if getsizeof(slots) > _LEAST_ROOM + _ROOM_PER_KEY * len(slots):
-                held = dict(slots)
-                # In place, since readers refer to this dictionary.
-                slots.clear()
-                slots.update(held)
+                table.shrink()
 
     def find(self, space: SpaceName, datatype: int) -> Table | None:
         """Return the table if it exists."""

@@ -16,6 +16,12 @@ from crdtmem.crdt.batch import SpaceName
 TASKS_LABEL: Final = "tasks"
 """The last label of the spaces that hold tasks."""
 
+TASK_PREFIX: Final = "task/"
+REQUEST_PREFIX: Final = "request/"
+
+ENDED: Final = ("failed", "done", "cancelled")
+"""The states that a task leaves only on request."""
+
 RIGHTS_LABEL: Final = "rights"
 """The last label of the space that holds the requests for rights of the counters above it."""
 

@@ -13,12 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import compress, repeat
 from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakSet
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chunks import build_entries, columns_and_values, keys_of
 from crdtmem.crdt.entries import Field, Metadata, Slot
-from crdtmem.crdt.pack_tables import packed_from
+from crdtmem.crdt.pack_tables import packed_from, shelve
 from crdtmem.crdt.packed import Packed
+from crdtmem.crdt.shelved_entries import Block, block_of, blocks_in, may_shelve, unshelved
 from crdtmem.crdt.slices import SLICE, finish, sliced, sorted_in_slices
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State, Table
@@ -252,9 +254,35 @@ def change_stamps(
             yield
 
 
+def _change_settled(
+    state: State, table: Table, sieve: Sieve, change: Callable[[Table, Places], bool]
+) -> Iterator[None]:
+    """Change a table with shelved entries. Its blocks also lose the entries that were removed."""
+    done: WeakSet[Block] = WeakSet()
+    for places in place_slices(table):
+        change(table, [place for place in places if block_of(place[2]) is None])
+        slots = table.view().slots
+        for block in blocks_in([slot for _, _, slot in places]):
+            if block in done:
+                continue
+            done.add(block)
+            keys = block.held_keys(slots)
+            is_stale = len(keys) < len(block.keys)
+            if is_stale or any(sieve(table, block.packed)):
+                entries = unshelved([slots[key] for key in keys])
+                if change(table, list(zip(keys, repeat(None), entries))) or is_stale:
+                    slots.update(zip(keys, entries, strict=True))
+                    shelve(state, table, keys)
+                    done.update(blocks_in(map(slots.get, keys)))
+        yield
+
+
 def _change_stamps_of(
     state: State, table: Table, sieve: Sieve, change: Callable[[Table, Places], bool]
 ) -> Generator[None, None, None]:
+    if may_shelve(table.space, table.datatype) and table.packed is None:
+        yield from _change_settled(state, table, sieve, change)
+        return
     for places in place_slices(table):
         change(table, places)
         yield

@@ -21,8 +21,8 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import (
     AUDIT_SPACE,
     ERASURES_SPACE,
+    GATED_SETTINGS,
     POLICIES_BELOW,
-    SWITCH_FEATURES,
     SYSTEM_SPACE,
     Policy,
     policy_key,
@@ -379,9 +379,7 @@ def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
             policy = Policy.from_value(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}
-            needed |= {
-                feature for name, feature in SWITCH_FEATURES.items() if getattr(policy, name)
-            }
+            needed |= {feature for name, feature in GATED_SETTINGS.items() if getattr(policy, name)}
             require_features(epoch, needed)
             if not epoch.lacking([BY_TRUST]):
                 policy = policy.reading_by_trust()

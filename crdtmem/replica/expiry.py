@@ -10,20 +10,23 @@ removals by two heirs at once do no harm. Where there are other replicas, the re
 ``GRACE_US``, because a prolongation may be on its way: see ``crdt.prolonging``.
 
 A packed table has one item in the queue for all its entries, at their earliest expiry. Only then is
-it read, through a view, and only a removal unpacks it.
+it read, through a view, and only a removal unpacks it. Likewise a block of shelved entries has one
+item, which yields its entries one after the other.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterator
+from array import array
+from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, Field, Slot, as_siblings
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
 from crdtmem.crdt.prolonging import prolonged
+from crdtmem.crdt.shelved_entries import Block, ShelvedEntry, block_of, blocks_in, may_shelve
 from crdtmem.crdt.table import State, Table
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.transaction import Operation, Transaction
@@ -40,6 +43,9 @@ _QUEUED_PART: Final = 16
 _WHOLE_TABLE: Final = 0
 """The dot of an item that stands for all entries of a table from its time on."""
 
+_BLOCK: Final = 1
+"""The dot of an item for shelved entries; it has their ``_Rest`` in place of a field."""
+
 GRACE_US: Final = 2_000_000
 """How long after its expiry an entry is removed where other replicas may prolong it."""
 
@@ -48,6 +54,18 @@ _LOOK_AGAIN_US: Final = 3_600_000_000
 
 _Item = tuple[int, int, SpaceName, int, str, Any]
 _time_and_dot: Final = itemgetter(0, 1)
+
+
+class _Rest(NamedTuple):
+    """The keys of a block's entries by their expiry, and the first that is not due yet."""
+
+    times: Sequence[int]
+    keys: Sequence[str]
+    at: int
+
+    def item(self, space: SpaceName, datatype: int) -> _Item:
+        """Return the item for these entries."""
+        return self.times[self.at], _BLOCK, space, datatype, "", self
 
 
 class ExpiryQueue:
@@ -65,6 +83,8 @@ class ExpiryQueue:
         # The time of each table's item; other items for that table are outdated.
         self._tables: dict[tuple[SpaceName, int], int] = {}
         self._origins: set[int] = set()
+        # Marks the blocks that have an item.
+        self._token = object()
 
     def __len__(self) -> int:
         return len(self._heap) + len(self._unswept)
@@ -90,13 +110,53 @@ class ExpiryQueue:
             if dot == _WHOLE_TABLE:
                 if self._tables.get((space, datatype)) == at_us:
                     heapq.heappush(self._heap, item)
+            elif dot == _BLOCK:
+                if table is not None and not table.view().slots.keys().isdisjoint(item[5].keys):
+                    heapq.heappush(self._heap, item)
             elif table is not None and table.packed is not None:
                 self._origins.add(dot >> SEQUENCE_BITS)
                 if table.packed.expires_us is not None:
                     self._add_table(table, min(at_us, table.packed.expires_us))
-            elif table is not None and _is_held(item, table.view()):
-                heapq.heappush(self._heap, item)
+            elif table is not None:
+                self._keep_if_held(item, table.view())
         self._sweep_at = max(_LEAST_SWEPT, 2 * len(self._heap))
+
+    def _keep_if_held(self, item: _Item, table: Table) -> None:
+        """Queue the item of a live entry again, or in its place one for the entry's block."""
+        slot: Any = table.slots.get(item[4])
+        if type(slot) is ShelvedEntry and slot.block.expiries[slot.at] == item[0]:
+            if (origin := item[1] >> SEQUENCE_BITS) in self._origins:
+                if slot.block.queued_in is not self._token:
+                    self._add_block(table, slot.block, self._origins)
+                return
+            self._origins.add(origin)
+            self._token = object()
+        if _is_held(item, table):
+            heapq.heappush(self._heap, item)
+
+    def _add_block(self, table: Table, block: Block, origins: Collection[int]) -> None:
+        """Queue one item for the entries with an expiry that some replicas have in a block."""
+        if self._origins.issubset(origins):
+            block.queued_in = self._token
+        times, keys = block.expiries, block.keys
+        own = [at for at in range(len(keys)) if times[at] and block.replica(at) in origins]
+        own.sort(key=times.__getitem__)
+        if own != list(range(len(keys))):
+            times, keys = array("Q", [times[at] for at in own]), tuple([keys[at] for at in own])
+        if own:
+            heapq.heappush(self._heap, _Rest(times, keys, 0).item(table.space, table.datatype))
+
+    def _next_of_block(self, item: _Item, table: Table) -> _Item | None:
+        """Queue the rest of a block's item; return the item of its first entry, if that is live."""
+        at_us, _, space, datatype, _, rest = item
+        if rest.at + 1 < len(rest.keys):
+            heapq.heappush(self._heap, rest._replace(at=rest.at + 1).item(space, datatype))
+        key = rest.keys[rest.at]
+        for dot, _, stamp in as_siblings(table.slot(key)):
+            ends_us = stamp.expires_at_us
+            if ends_us is not None and max(1, ends_us) == at_us and stamp.replica in self._origins:
+                return at_us, dot, space, datatype, key, None
+        return None
 
     def _heap_expiring_first(self) -> list[_Item]:
         """Return ``_heap`` or ``_unswept``, whichever holds the item that expires first."""
@@ -132,6 +192,7 @@ class ExpiryQueue:
         For a recovery: entries from a checkpoint are in the state, but come in no segment.
         """
         self._heap, self._unswept, self._tables, self._origins = [], [], {}, set()
+        self._token = object()
         self.inherit(state, (replica,))
 
     def inherit(self, state: State, origins: Collection[int]) -> None:
@@ -140,7 +201,10 @@ class ExpiryQueue:
         for table in state.tables.values():
             packed = table.packed
             if packed is None:
-                self._heap += _expiring(table.view(), origins)
+                self._heap += _expiring(view := table.view(), origins)
+                if may_shelve(table.space, table.datatype):
+                    for block in blocks_in(view.slots.values()):
+                        self._add_block(table, block, origins)
             elif packed.expires_us is not None:
                 if any(dot >> SEQUENCE_BITS in origins for dot in packed.highest):
                     self._add_table(table, packed.expires_us)
@@ -184,7 +248,12 @@ class ExpiryQueue:
             view = views[table]
             if dot == _WHOLE_TABLE:
                 self._queue_entries(view, now_us)
-            elif _is_held(item, view):
+                continue
+            if dot == _BLOCK:
+                if (first := self._next_of_block(item, view)) is None or first[1] in seen:
+                    continue
+                _, dot, _, _, key, field = item = first
+            if _is_held(item, view):
                 seen.add(dot)
                 reader = SpaceReader(now_us, policy_of(space)).of_key(view.slots.get(key))
                 later_us = _later_us(dot, view.slot(key, field), reader, grace_us)
@@ -217,6 +286,6 @@ def _later_us(dot: int, slot: Slot | None, reader: SpaceReader, grace_us: int) -
 
 def _expiring(table: Table, origins: Collection[int]) -> Iterator[_Item]:
     for key, field, slot in table.places():
-        for dot, _, stamp in as_siblings(slot):
+        for dot, _, stamp in () if block_of(slot) else as_siblings(slot):
             if stamp.expires_at_us is not None and stamp.replica in origins:
                 yield stamp.expires_at_us, dot, table.space, table.datatype, key, field

@@ -35,6 +35,7 @@ from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.shard_map import SHARDS
+from crdtmem.crdt.shelved_entries import SHELVING_LABELS, may_shelve
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import Overlay, Table
@@ -64,6 +65,7 @@ from crdtmem.replica.long_updates import is_large
 from crdtmem.replica.packer import Packer
 from crdtmem.replica.reader import ReadSide
 from crdtmem.replica.shard import Shard
+from crdtmem.replica.shelver import Shelver
 from crdtmem.replica.staging.apply_operation import (
     STAGED_AT_ONCE,
     carry_out_all,
@@ -142,6 +144,7 @@ class Replica(ReadSide):
         self.operations = KnownOperations(self.erased.secrets, limits.operation_ids)
         self._dependencies_sent: VersionVector = VersionVector()
         self.packer = Packer(self.state)
+        self._shelver = Shelver(self.state)
         self.state.packing.on_pack.append(self.log_orders.drop)
         self.shard: Shard | None = None
         """What the replica's shard owns; ``None`` in a memory without shards."""
@@ -665,6 +668,7 @@ class Replica(ReadSide):
         self.erased.recover(self.state)
         self.erased.late_arrivals += 1
         self.facts.users.note_installed(installation.state, installation.batches)
+        self._shelver.note_state()
         self.replaced()
 
     def _note_published(self, batch: Batch, *, recovering: bool = False) -> None:
@@ -701,6 +705,9 @@ class Replica(ReadSide):
                 self.state.prolonged |= PROLONGS in segment.stamp.metadata
                 if own:
                     self.expiry.note(segment, self.state)
+            if space[-1] in SHELVING_LABELS and table and may_shelve(space, segment.datatype):
+                keys = segment.keys
+                self._shelver.note(table, (keys,) if type(keys) is str else keys)
         if has_facts:
             self.facts.note(batch.segments)
 
@@ -843,6 +850,7 @@ class Replica(ReadSide):
 
     def recovered(self, metadata: Mapping[str, bytes]) -> None:
         """Finish a recovery: restore digests, policies, the clock, and the queues of upkeep."""
+        self._shelver.note_state()
         self.state.rebuild_derived()
         # Versions before 0.3.0 stored the clock apart from the batches.
         stamps = metadata.get("clock")

@@ -19,11 +19,13 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import REMOVED, Segment, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, DataType
+from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.entries import Entry, Field, as_siblings
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.prolonging import prolonged, spans_of_key
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_index import REQUEST_PREFIX, TASKS_LABEL
 
 _DELTAS: Final = 20_000
 """Most deltas whose superseded dots are remembered with their places."""
@@ -93,9 +95,11 @@ class SupersededDots:
         if not state.expiring and isinstance(kind, MapType) and are_lone(segment.fields or ()):
             # No upkeep replaces plain values of a map.
             return
+        is_of_tasks = segment.datatype == REGISTER and segment.space[-1] == TASKS_LABEL
         for dot, key, field, value, superseded in segment.deltas():
             place = table.slots.get(key)
-            if place is None:
+            # No write names the dot of a request about a task after that has expired.
+            if place is None or (is_of_tasks and key.startswith(REQUEST_PREFIX)):
                 continue
             held = as_siblings(place.get(field) if kind.nested else place)
             if value is REMOVED:

@@ -20,13 +20,13 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.entries import Stamp
 from crdtmem.crdt.features import FOR_PERSON, KEY_AUTHOR, NEEDS, TASK_SCHEDULING
 from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.table_index import ENDED as ENDED
+from crdtmem.crdt.table_index import REQUEST_PREFIX as REQUEST_PREFIX
+from crdtmem.crdt.table_index import TASK_PREFIX as TASK_PREFIX
 from crdtmem.crdt.table_index import TASKS_LABEL
 
 SPACE_LABEL: Final = TASKS_LABEL
 """The last label of the space that holds the tasks of the space above it."""
-
-TASK_PREFIX: Final = "task/"
-REQUEST_PREFIX: Final = "request/"
 
 BY_KEY: Final = "by_key"
 """Metadata of a request by an API key that is no admin's: its worker is the key's author."""
@@ -47,8 +47,6 @@ LATEST_US: Final = (1 << 52) - 1
 """The latest due time, in the year 2112."""
 
 STATES: Final = ("waiting", "claimed", "failed", "done", "cancelled")
-ENDED: Final = ("failed", "done", "cancelled")
-"""The states that a task leaves only on request."""
 
 OPERATOR_REQUESTS: Final = ("cancel", "remove", "retry")
 """The requests that concern a task whichever claim it is at; a home of 0.3.0 ignores them."""

@@ -38,7 +38,7 @@ from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
 from crdtmem.crdt.features import CLAIMS_FOR_PERSONS, FOR_PERSON
 from crdtmem.crdt.limits import Limits
-from crdtmem.crdt.policy import SWITCH_FEATURES, SYSTEM_SPACE
+from crdtmem.crdt.policy import GATED_SETTINGS, SYSTEM_SPACE
 from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.summary import is_unmarked_summary
@@ -415,7 +415,7 @@ def _features_of_register(operation: Operation) -> frozenset[str]:
     if type(value) is not dict:
         return _NO_FEATURES
     if operation.space == SYSTEM_SPACE:
-        return frozenset(feature for name, feature in SWITCH_FEATURES.items() if value.get(name))
+        return frozenset(feature for name, feature in GATED_SETTINGS.items() if value.get(name))
     return frozenset({CLAIMS_FOR_PERSONS}) if FOR_PERSON in value else _NO_FEATURES
 
 

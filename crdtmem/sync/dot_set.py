@@ -13,14 +13,14 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping
 from itertools import chain
 from operator import methodcaller
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.dot_hashes import dot_lanes
-from crdtmem.crdt.entries import SEQUENCE_MASK, Slot, as_siblings
+from crdtmem.crdt.entries import SEQUENCE_MASK, Siblings, Slot
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.table import State
@@ -215,7 +215,9 @@ class PinnedDots:
 def _sort(done: DotSet, slots: Iterable[Slot], packed: list[Packed]) -> Iterator[None]:
     unsorted: _Unsorted = {}
     for some in sliced(slots, STEP_DOTS):
-        dots = [entry[0] for slot in some for entry in as_siblings(slot)]
+        # Not ``as_siblings``, which would read the entries that lie on the shelf.
+        dots: list[Any] = [slot[0] for slot in some if type(slot) is not Siblings]
+        dots += [entry[0] for slot in some if type(slot) is Siblings for entry in slot]
         pairs = np.frombuffer(b"".join(map(_as_bytes, dots)), "<u8").astype(np.uint64)
         _distribute(unsorted, pairs[1::2], pairs[::2])
         yield

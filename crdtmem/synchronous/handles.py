@@ -1628,7 +1628,7 @@ class SyncTasks(Shell, Generic[R]):
         """
 
     def done(self, task: Task | str, result: Any = None, *, timeout_ms: int = 10000) -> None:
-        """Finish a task. It can be read with its ``result`` for a week.
+        """Finish a task. It can be read with its ``result``, by default for a week.
 
         Raises ``ConditionFailed`` if another worker has claimed it since: only that worker's result
         counts.
@@ -1669,7 +1669,7 @@ class SyncTasks(Shell, Generic[R]):
         """
 
     def cancel(self, task: Task | str, *, timeout_ms: int = 10000) -> None:
-        """Cancel a task: no worker gets it any more, and it can be read for a week.
+        """Cancel a task: no worker gets it any more, and by default it can be read for a week.
 
         A worker that holds it gets ``ConditionFailed`` from ``extend`` and ``done``. Raises
         ``ConditionFailed`` if the task is done. An API key without the role admin may cancel only

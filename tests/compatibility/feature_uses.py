@@ -133,6 +133,11 @@ USES = {
         lambda _, space: space.policy().task_handover,
         True,
     ),
+    "task-retention": Use(
+        lambda _, space: space.set_policy(_policy(tasks_hours=2)),
+        lambda _, space: space.policy().tasks_hours,
+        2,
+    ),
     "worker-names": Use(
         _write_named_worker, lambda _, space: [task.holder for task in space.tasks.list()], ["pool"]
     ),

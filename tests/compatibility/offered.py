@@ -82,7 +82,7 @@ Limits: operation_ids
 Memories: prompt text
 ModelExtractor: __call__ extract using version
 NewFact: contradicts repeats replaces text
-Policy: task_handover
+Policy: task_handover tasks_hours
 Recalled: degraded filtered trusted
 Recollection: turns
 Stream SyncStream: subscribe

@@ -59,8 +59,9 @@ def test_claims_and_rules_are_those_of_0_4_0_while_a_member_runs_it(tmp_path: Pa
             await there.wait_for(await here.joined())
             for memory in (here, there):
                 team = memory.space("team")
-                with pytest.raises(ConditionFailed, match=r"before 0\.5\.0|not every member"):
-                    await team.set_policy(Policy(task_handover=True))
+                for policy in (Policy(task_handover=True), Policy(tasks_hours=1)):
+                    with pytest.raises(ConditionFailed, match=r"before 0\.5\.0|not every member"):
+                        await team.set_policy(policy)
                 with pytest.raises(ConditionFailed, match=r"before 0\.5\.0|not every member"):
                     await claim_for_person(team.tasks, "mira", kinds=(), for_ms=9, timeout_ms=9)
                 calls = team.stream("calls")

@@ -140,9 +140,9 @@ class TaskCounts:
     failed: int
     """The tasks that have used up their ``max_claims``."""
     done: int
-    """The tasks that were finished within the last week."""
+    """The tasks that were finished, for a week or the policy's ``tasks_hours``."""
     cancelled: int
-    """The tasks that were cancelled within the last week."""
+    """The tasks that were cancelled, for as long as those that were finished."""
     oldest_ms: int
     """The longest that a due task has waited since it was added, came due or was given back."""
 
@@ -373,7 +373,7 @@ class Tasks(Generic[R]):
         return int((await self._change("extend", task, timeout_ms, for_ms=for_ms))["until_us"])
 
     async def done(self, task: Task | str, result: Any = None, *, timeout_ms: int = 10_000) -> None:
-        """Finish a task. It can be read with its ``result`` for a week.
+        """Finish a task. It can be read with its ``result``, by default for a week.
 
         Raises ``ConditionFailed`` if another worker has claimed it since: only that worker's result
         counts.
@@ -436,7 +436,7 @@ class Tasks(Generic[R]):
         await self._change("release", task, timeout_ms, error=text, held=is_held)
 
     async def cancel(self, task: Task | str, *, timeout_ms: int = 10_000) -> None:
-        """Cancel a task: no worker gets it any more, and it can be read for a week.
+        """Cancel a task: no worker gets it any more, and by default it can be read for a week.
 
         A worker that holds it gets ``ConditionFailed`` from ``extend`` and ``done``. Raises
         ``ConditionFailed`` if the task is done. An API key without the role admin may cancel only

@@ -9,11 +9,13 @@ A packed table has no marks of places. It has one mark as a whole for each subje
 until a search finds it unpacked. A table with many subjects is *crowded*: it has no mark, and every
 search looks at its summary, or at the stamps in its chunks.
 
+Shelved entries have no marks either: every search looks at the summaries of their blocks.
+
 An erasure names its subject by a keyed hash. So the first erasure with a secret hashes all names
 once, and later names are hashed as they come.
 
 Invariant: once ``catch_up`` has ended, each published entry with a subject has a mark, or lies in a
-crowded table. After a snapshot or a repair, that takes one walk through the state.
+crowded table or in a block. After a snapshot or a repair, that takes one walk through the state.
 """
 
 from __future__ import annotations
@@ -22,12 +24,14 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
 from itertools import islice, repeat
 from typing import Final, TypeAlias
+from weakref import WeakKeyDictionary
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import Field, FieldSlots, Metadata, as_siblings
 from crdtmem.crdt.packed import Packed
+from crdtmem.crdt.shelved_entries import Block, block_of
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
@@ -69,6 +73,8 @@ class SubjectIndex:
         self._by_place: dict[Table, dict[str, None]] = {}
         self._as_whole: dict[Table, tuple[str, ...]] = {}
         self._crowded: dict[Table, None] = {}
+        # The tables with shelved entries that have no marks.
+        self._with_blocks: dict[Table, None] = {}
         # The tables that ``catch_up`` has to mark.
         self._unmarked: dict[Table, None] = {}
         # By secret and hash: the names that have marks.
@@ -156,7 +162,7 @@ class SubjectIndex:
     def forget(self) -> None:
         """Drop all marks, after the state was replaced; the next search makes them again."""
         self._marks, self._hashed, self._size = {}, {}, 0
-        self._by_place, self._as_whole, self._crowded = {}, {}, {}
+        self._by_place, self._as_whole, self._crowded, self._with_blocks = {}, {}, {}, {}
         self._unmarked = dict.fromkeys(self._state.tables.values())
         self._building, self._sweep = [], None
 
@@ -184,6 +190,10 @@ class SubjectIndex:
     def _mark_places(self, table: Table) -> Iterator[None]:
         for places in place_slices(table):
             for key, field, slot in places:
+                if (block := block_of(slot)) is not None:
+                    if SUBJECTS in block.packed.metadata_names:
+                        self._with_blocks[table] = None
+                    continue
                 for _, _, stamp in as_siblings(slot):
                     for name in _names_of(stamp.metadata) if SUBJECTS in stamp.metadata else ():
                         self._add(name, table, ((key, field) if table.nested else key,))
@@ -210,8 +220,10 @@ class SubjectIndex:
 
     def _check(self, name: str, table: Table, content: Table, mark: _Mark) -> bool:
         """Return whether a marked place holds an entry about a subject; if not, drop the mark."""
-        entries = as_siblings(content.slot(*_place_of(mark)))
-        if any(name in _names_of(stamp.metadata) for _, _, stamp in entries):
+        slot = content.slot(*_place_of(mark))
+        if block_of(slot) is not None:
+            self._with_blocks[table] = None
+        elif any(name in _names_of(stamp.metadata) for _, _, stamp in as_siblings(slot)):
             return True
         held = self._marks.get(name, {}).get(table, {})
         if mark in held:
@@ -292,6 +304,8 @@ class SubjectIndex:
                 self._mark_anew(table)
             if number % TABLES_PER_SLICE == 0:
                 yield
+        for table in list(self._with_blocks):
+            yield from _copy_shelved(found, table, is_sought, sieve)
         for table in [one for one in found.tables.values() if one.datatype == FactType.code]:
             for keys in sliced(list(table.slots)):
                 for key in keys:
@@ -344,6 +358,26 @@ def _copy_about(
             stamps = [stamp for _, _, stamp in as_siblings(slot) if SUBJECTS in stamp.metadata]
             if any(is_named(name) for stamp in stamps for name in _names_of(stamp.metadata)):
                 _copy(found, content, key, field)
+        yield
+
+
+def _copy_shelved(
+    found: State, table: Table, is_sought: Callable[[str], bool], sieve: Sieve
+) -> Iterator[None]:
+    """Do the same for a table with blocks, of which it reads only those that pass a sieve."""
+    passed: WeakKeyDictionary[Block, bool] = WeakKeyDictionary()
+    for keys in sliced(list(table.view().slots)):
+        slots = table.view().slots
+        for key in keys:
+            # An entry that is not shelved may have been so when its mark was dropped.
+            if (block := block_of(slots.get(key))) is not None:
+                if (may_match := passed.get(block)) is None:
+                    may_match = passed[block] = any(sieve(table, block.packed))
+                if not may_match:
+                    continue
+            for _, _, stamp in as_siblings(slots.get(key)):
+                if any(map(is_sought, _names_of(stamp.metadata))):
+                    _copy(found, table, key, None)
         yield
 
 

@@ -5,7 +5,7 @@ lists positions under a checksum of each name: readers check the events that the
 added as they are inserted. Those that the table held before are read by the first search.
 
 The positions of deleted events stay in the index. Once they may be half of it, it is rebuilt.
-It takes nine bytes for each subject of an event, however many different subjects there are.
+It takes eleven bytes for each subject of an event, however many different subjects there are.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _LEAST_DELETED: Final = 100_000
 """The index is never rebuilt for fewer deleted events than this."""
 
 _MARK_BYTES: Final = 3
-_POSITION_BYTES: Final = 6
+_POSITION_BYTES: Final = 8
 _ENTRY_BYTES: Final = _MARK_BYTES + _POSITION_BYTES
 
 

@@ -298,6 +298,7 @@ def set_policy(step: Step) -> None:
         "events_count": step.one_of(None, 10_000),
         "facts_per_user": step.one_of(True, True, False),
         "task_handover": step.one_of(False, False, True),
+        "tasks_hours": step.one_of(None, 24),
     }
     step.write(step.space.set_policy(Policy(**fields)), role="admin")
     step.model.policies[step.labels], step.product.has_new_policy = fields, True
