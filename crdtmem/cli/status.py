@@ -16,7 +16,7 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted, receiving_text, size_text
+from crdtmem.crdt.counted import counted, growth_text, kinds_text, receiving_text, size_text
 from crdtmem.errors import MalformedFrame, StoreLocked
 
 _QUEUES: Final = {
@@ -43,7 +43,7 @@ _TASK_COUNTS: Final = ("waiting", "delayed", "claimed", "failed")
 )
 @node_options
 def status_command(check: bool, brief: bool, as_json: bool, **where: Any) -> None:
-    """Show a node's identity, digest, members and their lag, peers, queues, tasks and alarms."""
+    """Show a node's identity, digest, sizes, members and their lag, peers, tasks and alarms."""
     if check:
         _check(request(where, "health"), as_json=as_json)
         return
@@ -163,6 +163,11 @@ def _rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield "clients", _clients_text(status["clients"], status["admission"])
     memory, limit = (status["admission"][f"memory_bytes{end}"] for end in ("", "_limit"))
     yield "memory", size_text(memory) + ("" if limit is None else f" of {size_text(limit)}")
+    # A node before 0.5.0 has no footprint.
+    if footprint := status.get("footprint"):
+        yield "in memory", kinds_text(footprint["memory"])
+        yield "on disk", kinds_text(footprint["disk"])
+        yield "disk", growth_text(footprint)
     yield "tables", _packing_text(status.get("packing"))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 
 def counted(count: int, noun: str) -> str:
@@ -35,3 +36,21 @@ def receiving_text(progress: Mapping[str, int]) -> str:
         f"{size_text(progress['bytes'])} received at {size_text(progress['bytes_per_s'])}/s, "
         f"{counted(progress['changes'], 'change')} to go"
     )
+
+
+def kinds_text(sizes: Mapping[str, int]) -> str:
+    """Return the sizes of a status's ``footprint`` that are not 0, the largest first."""
+    held = sorted([(-size, kind) for kind, size in sizes.items() if size])
+    return ", ".join(f"{kind.replace('_', ' ')} {size_text(-size)}" for size, kind in held)
+
+
+def growth_text(footprint: Mapping[str, Any]) -> str:
+    """Return how fast a disk fills, and when it is full; nothing if neither is known."""
+    rate, days = footprint["growth_bytes_per_day"], footprint["days_until_full"]
+    free = footprint["free_bytes"]
+    words = [] if free is None else [f"{size_text(free)} free"]
+    if rate is not None:
+        words.append(f"the data grows by {size_text(rate)} a day" if rate > 0 else "no growth")
+    if days is not None:
+        words.append(f"full in {days:,.{1 if days < 10 else 0}f} days at this rate")
+    return ", ".join(words)

@@ -129,18 +129,16 @@ class Node:
         ring, self.ring_is_new = load_or_create_ring(settings)
         self.peers = PeerConnections(settings, memory.runtime, ring)
         self.meshing = MeshMember(settings, memory.runtime, self.peers, ring, key)
-        self.admission = AdmissionControl(settings.admission.bounds(_allowed_memory_bytes()))
-        memory.admission = self.admission
+        bounds = settings.admission.bounds(_allowed_memory_bytes())
+        self.admission = memory.admission = AdmissionControl(bounds)
         self._model = use_configured_model(memory.recall_indexer, settings.recall)
-        memory.recall_indexer.require_room = self.admission.require_room
-        memory.search_service.resize_cache(settings.recall.cache_bytes)
-        # Without its path, which differs between machines.
-        self.meshing.model = memory.recall_indexer.chosen_model.rpartition("/")[2][:64]
+        self._set_up_recall()
         self._log_sealing()
         memory.services.before_restart.append(self.peers.pause)
         memory.services.after_restart.append(self.peers.resume)
         memory.services.after_restart.append(self.meshing.restart)
-        self.audit = Audit(memory, f"{settings.region}/{settings.node_name}")
+        name = f"{settings.region}/{settings.node_name}"
+        self.audit = Audit(memory, name, settings.audit.records)
         reads = DailyReads(self.audit.note_read)
         self.gate = Gate(memory, reads, settings.http.admin_key_file)
         self.gate.cancel_claims_of_ended_keys()
@@ -186,6 +184,16 @@ class Node:
         memory.services.after_restart.append(self.service.end_connections)
         self.faces: list[Face] = []
         memory.engine.replica.on_shard.append(self._shard_changed)
+
+    def _set_up_recall(self) -> None:
+        """Give recall the node's bounds on memory, and tell the mesh its model."""
+        indexer, settings = self.memory.recall_indexer, self.settings.recall
+        indexer.require_room = self.admission.require_room
+        self.memory.search_service.resize_cache(settings.cache_bytes)
+        if settings.index_bytes != "auto":
+            indexer.limit_indexes(settings.index_bytes)
+        # Without its path, which differs between machines.
+        self.meshing.model = indexer.chosen_model.rpartition("/")[2][:64]
 
     @classmethod
     async def start(

@@ -252,6 +252,11 @@ class RecallSettings(Section):
     """Memory for cached answers. A change of a space's facts invalidates all of its answers, so a
     larger cache helps where many questions come between two writes; 0 caches none."""
 
+    index_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    """Most memory for the open indexes of small spaces, and as much again for those of spaces with
+    1,000 facts or more; beyond it, those that were searched longest ago are closed. auto: a quarter
+    and a half of admission.memory_bytes, which also limit a higher value."""
+
     @model_validator(mode="after")
     def _check_service(self) -> RecallSettings:
         if self.url and not (self.model and self.dimensions):
@@ -700,6 +705,15 @@ class HistorySettings(Section):
     """Most bytes of history that this node fetches per second."""
 
 
+class AuditSettings(Section):
+    """The audit log. The policy of the space crdtmem/audit says for how long records are kept."""
+
+    records: Annotated[int, Field(ge=1, le=1_000_000)] = 5_000
+    """Most records of reads that this node keeps in the audit log, and most records of everything
+    else. Every member holds them, at about 250 bytes of memory each. Nodes may differ. After it is
+    lowered, the records beyond it stay until they are outdated."""
+
+
 class ClockSettings(Section):
     """When a clock raises an alarm. Causality never depends on clocks."""
 
@@ -853,6 +867,7 @@ class Settings(Section):
     memory: MemorySettings = MemorySettings()
     sync_log: SyncLogSettings = SyncLogSettings()
     history: HistorySettings = HistorySettings()
+    audit: AuditSettings = AuditSettings()
     clock: ClockSettings = ClockSettings()
     reconnect: ReconnectSettings = ReconnectSettings()
     streams: FlowControlSettings = FlowControlSettings()

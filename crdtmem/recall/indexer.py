@@ -173,6 +173,10 @@ class RecallIndexer:
         """The estimated memory of the open indexes."""
         return self._indexes.size_bytes
 
+    def limit_indexes(self, most_bytes: int) -> None:
+        """Limit the memory of the small open indexes, and that of the large ones."""
+        self._indexes.limit(most_bytes)
+
     async def close(self) -> None:
         """Save and close all indexes. Idempotent."""
         was_closed, self._closed = self._closed, True

@@ -5,9 +5,9 @@ that takes seconds to open, nor the reverse. Within each, the index that was use
 closed first. An index that is only *visited*, by a question to everybody or by an erasure, counts
 as the oldest: it stays while there is room, and never displaces another.
 
-The allowances are shares of the memory limit. While the process is near that limit they shrink, so
-that indexes, which can be built again, give way before writes are refused. Memory and time are
-inputs here. A small index is also closed once it and its table are idle.
+The allowances are shares of the memory limit, or less by a setting. While the process is near that
+limit they shrink, so that indexes, which can be built again, give way before writes are refused.
+Memory and time are inputs here. A small index is also closed once it and its table are idle.
 
 Invariant: an index that a question holds is not chosen, unless ``_HELD_FACTOR`` times the allowed
 number of large indexes are open.
@@ -75,6 +75,11 @@ class OpenIndexes:
         # The spaces whose indexes are to be closed, unless they are held after a time.
         self._idle: list[SpaceName] = []
         self._idle_before_us = 0
+        self._most_bytes: int | None = None
+
+    def limit(self, most_bytes: int) -> None:
+        """Set a bound for each of the two allowances."""
+        self._most_bytes = self._small.allowance_bytes = self._large.allowance_bytes = most_bytes
 
     def __len__(self) -> int:
         return len(self._small) + len(self._large)
@@ -154,6 +159,8 @@ class OpenIndexes:
         # Small indexes give way first, because they are built again within milliseconds.
         for pool, share in ((self._small, _SMALL_SHARE), (self._large, _LARGE_SHARE)):
             wanted_bytes = max(pool.size_bytes + free_bytes, least_bytes)
+            if self._most_bytes is not None:
+                wanted_bytes = min(wanted_bytes, self._most_bytes)
             pool.allowance_bytes = min(wanted_bytes, limit_bytes // share)
             free_bytes += max(pool.size_bytes - pool.allowance_bytes, 0)
 

@@ -29,6 +29,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.pack_tables import is_worth_packing, may_be_packed, pack_table
 from crdtmem.crdt.packing import ENTRY_BYTES, TABLE_BYTES
+from crdtmem.crdt.shelved_entries import block_of
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 
@@ -52,6 +53,8 @@ _OVERDUE_PART: Final = 16
 _VISIT_BYTES: Final = 16 << 10
 """Weighing a table, or passing it over, takes about as long as packing so much."""
 
+_SHELVED_BYTES: Final = 250
+_COUNTED_KEYS: Final = 20_000
 _SAMPLED_SLOTS: Final = 32
 _SAMPLED_MEMBERS: Final = 16
 _KEY_BYTES: Final = 250
@@ -248,27 +251,41 @@ class Packer:
 
 
 def weight_of(table: Table) -> int:
+    """Return the approximate memory of an unpacked table, or less if it is too large to pack."""
+    held = table.view().slots
+    count = len(held)
+    if table.nested and ENTRY_BYTES * count <= TABLE_BYTES:
+        count = sum(map(len, held.values()))
+    return ENTRY_BYTES * count if ENTRY_BYTES * count > TABLE_BYTES else sampled_weight(table)
+
+
+def sampled_weight(table: Table) -> int:
     """Return the approximate memory of an unpacked table; values are weighed by a sample."""
     held = table.view().slots
-    if ENTRY_BYTES * len(held) > TABLE_BYTES or not held:
-        return ENTRY_BYTES * len(held)
     slots: Iterable[Slot] = held.values()
     count, keys_bytes = len(held), 0
     if table.nested:
-        count, keys_bytes = sum(map(len, held.values())), _KEY_BYTES * len(held)
-        if ENTRY_BYTES * count > TABLE_BYTES:
-            return ENTRY_BYTES * count
-        slots = chain.from_iterable(map(dict.values, held.values()))
-    sample = _sample(slots, count, _SAMPLED_SLOTS)
-    sampled_bytes = sum(
+        keys: Collection[Any] = (
+            held.values() if count <= _COUNTED_KEYS else _sample(slots, count, _COUNTED_KEYS)
+        )
+        count, keys_bytes = sum(map(len, keys)), _KEY_BYTES * len(held)
+        sample = _sample(chain.from_iterable(map(dict.values, keys)), count, _SAMPLED_SLOTS)
+        count = count * len(held) // max(1, len(keys))
+    else:
+        sample = _sample(slots, count, _SAMPLED_SLOTS)
+    return keys_bytes + sum(map(_slot_bytes, sample)) * count // max(1, len(sample))
+
+
+def _slot_bytes(slot: Slot) -> int:
+    if block_of(slot) is not None:
+        return _SHELVED_BYTES
+    return sum(
         [
             ENTRY_BYTES + _value_bytes(value) + (_value_bytes(named) if named else 0)
-            for slot in sample
             for _, value, stamp in as_siblings(slot)
             for named in (stamp.metadata,)
         ]
     )
-    return keys_bytes + sampled_bytes * count // max(1, len(sample))
 
 
 def _sample(items: Iterable[Any], count: int, most: int) -> list[Any]:

@@ -484,5 +484,11 @@ class Store(Protocol):
     def size_bytes(self) -> int:
         """Return the bytes that the store occupies on its device."""
 
+    def sizes(self) -> dict[str, int]:
+        """Return these bytes by kind, at a cost that does not grow with the store.
+
+        All engines have ``history``, ``checkpoints`` and ``events``; the division is an estimate.
+        """
+
     def close(self) -> None:
         """Discard the open transaction, record a clean end, and release the lock. Idempotent."""

@@ -428,9 +428,14 @@ class MemoryStore(StoreEngine):
 
     def size_bytes(self) -> int:
         """Return the bytes of data held."""
+        return sum(self.sizes().values())
+
+    def sizes(self) -> dict[str, int]:
+        """Return the bytes of data held by kind; events are counted only within their batches."""
         self._require_usable()
         chunks = sum(len(chunk) for saved in self.disk.checkpoints for chunk in saved.chunks)
-        return chunks + sum(len(record.data) for record in self.disk.records)
+        records = sum(len(record.data) for record in self.disk.records)
+        return {"history": records, "checkpoints": chunks, "events": 0}
 
     def close(self) -> None:
         """Close the store, and record a clean end unless it is broken."""

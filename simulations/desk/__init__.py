@@ -79,8 +79,8 @@ Each check holds if:
 - ``digests``: all nodes have the same context and digest.
 - ``memory``: the resident memory of one node, which is never restarted, does not keep rising.
 
-Memory is judged after a warm-up of 12 minutes and 15,000 writes. The watched node has smaller
-tables and caches, so that they are full by then; at their usual sizes they grow for hours. It also
+Memory is judged after a warm-up of 12 minutes and 15,000 writes. The watched node has the usual
+bounds, which take hours to fill, so what its bounded tables and caches hold is subtracted. It
 returns free pages to the system every two seconds. The rest of the run, at least ten minutes, is
 cut into quarters, and 2 KB are subtracted for each record that crdtmem keeps for itself, such as
 those of the audit log, since accidents add to them. Memory keeps rising if each quarter's median is

@@ -1,9 +1,10 @@
 """Judges whether a node's memory keeps rising while its data has a steady size.
 
-A node fills up by design at first: it keeps answers about tasks for ten minutes, the desk keeps
-facts as long, and caches fill (see ``watched_node``). The time after this warm-up is cut into
-quarters. Memory keeps rising if each quarter's median is above the one before, by more than noise
-in all. Accidents add records of crdtmem's own, such as the audit log; their share is subtracted.
+A node fills up by design at first: it keeps answers about tasks for ten minutes, and the desk keeps
+facts as long. The time after this warm-up is cut into quarters. Memory keeps rising if each
+quarter's median is above the one before, by more than noise in all. Two shares are subtracted: the
+bounded tables and caches, which take hours to fill (see ``watched_node``), and the records of
+crdtmem's own that accidents add.
 """
 
 from __future__ import annotations
@@ -14,6 +15,9 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from simulations.desk.app import REMEMBERED_S
+
+BOUNDED_BYTES: Final = "bounded_bytes"
+"""The field that the watched node adds to the ``footprint`` of its status."""
 
 _WARM_S: Final = REMEMBERED_S + 120
 _WARM_WRITES: Final = 15_000
@@ -28,6 +32,7 @@ class Sample(NamedTuple):
     """One measurement of a node, ``at_s`` into the run, after ``writes`` acknowledged writes.
 
     ``keys`` counts the desk's data, and ``records`` the keys in crdtmem's own spaces.
+    ``bounded_bytes`` is the part of the memory that its bounded tables and caches take.
     """
 
     at_s: float
@@ -35,6 +40,7 @@ class Sample(NamedTuple):
     keys: int
     records: int
     memory_bytes: int
+    bounded_bytes: int = 0
 
 
 class Trend(NamedTuple):
@@ -47,8 +53,8 @@ class Trend(NamedTuple):
     reason: str
 
 
-def _without_records(sample: Sample) -> int:
-    return sample.memory_bytes - _BYTES_PER_RECORD * sample.records
+def _unexplained(sample: Sample) -> int:
+    return sample.memory_bytes - sample.bounded_bytes - _BYTES_PER_RECORD * sample.records
 
 
 def trend(samples: Sequence[Sample]) -> Trend:
@@ -59,7 +65,7 @@ def trend(samples: Sequence[Sample]) -> Trend:
         needed += f", and {_LEAST_S // 60} minutes more"
         return Trend("not judged", f"the run is too short: it takes {needed}")
     quarters = [warm[len(warm) * at // 4 : len(warm) * (at + 1) // 4] for at in range(4)]
-    sizes = [median(map(_without_records, quarter)) for quarter in quarters]
+    sizes = [median(map(_unexplained, quarter)) for quarter in quarters]
     keys = [median(one.keys for one in quarter) for quarter in quarters]
     reason = (
         f"{', '.join(f'{size / (1 << 20):.1f}' for size in sizes)} MiB "

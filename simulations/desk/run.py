@@ -43,7 +43,7 @@ from simulations.desk.holdings import (
 )
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Accident, Ledger
-from simulations.desk.memory_trend import Sample, trend
+from simulations.desk.memory_trend import BOUNDED_BYTES, Sample, trend
 from simulations.desk.regions import PATIENCE_S, Regions
 from simulations.desk.shards import Shards
 from simulations.desk.staff import Staff
@@ -304,7 +304,8 @@ class DeskRun:
             writes -= sum(step.name in _WRITES for step in ledger.failed)
             size = status["admission"]["memory_bytes"]
             keys, records = status["keys"] - status["system_keys"], status["system_keys"]
-            self._samples.append(Sample(round(self._now_s), writes, keys, records, size))
+            bounded = status["footprint"][BOUNDED_BYTES]
+            self._samples.append(Sample(round(self._now_s), writes, keys, records, size, bounded))
             if look % 6 == 0:
                 self._say(
                     f"{len(ledger.steps['ticket']):,} tickets, {len(ledger.open_tickets)} open, "

@@ -1,40 +1,104 @@
-"""Runs the node whose memory the desk watches: an ordinary node with smaller caches and tables.
+"""Runs the node whose memory the desk watches: an ordinary one that weighs its bounded tables.
 
-A node remembers its latest writes in bounded tables, such as the ids of 100,000 operations. The
-desk would take hours to fill them, and meanwhile a leak could hide behind their growth. Caches that
-fill and empty in turn would hide one too. At the sizes here all are full after the warm-up.
+A node remembers its latest writes in bounded tables and caches, such as the ids of 100,000
+operations. The desk would take hours to fill them, and meanwhile a leak could hide behind their
+growth. So the status of this node says how much memory they take, and the desk subtracts that. A
+table that is missing from ``BOUNDED`` counts as a leak.
 """
 
 from __future__ import annotations
 
+import _sqlite3
+import ctypes
+import gc
 import sys
 import threading
 import time
-from typing import Final
+from collections.abc import Callable
+from functools import wraps
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final
+from weakref import WeakSet
 
 from crdtmem.cli.demo import child
-from crdtmem.history import checksummed_rows, recent_excerpts
-from crdtmem.recall.embedders import static
-from crdtmem.replica import superseded_dots
-from crdtmem.replica.facts import index as fact_index
-from crdtmem.runtime import allocator, shared_changes
-from crdtmem.store.sqlite import database as sqlite_database
-from crdtmem.store.streams import archive
+from crdtmem.history.log_index import LogIndex
+from crdtmem.node.footprint import Footprint
+from crdtmem.recall import terms
+from crdtmem.recall.embedders.static import StaticEmbedder
+from crdtmem.replica.facts.index import _Updates
+from crdtmem.replica.id_window import IdWindow
+from crdtmem.replica.superseded_dots import SupersededDots
+from crdtmem.runtime import allocator
+from crdtmem.runtime.shared_changes import SharedChanges
+from crdtmem.store.streams.archive import Archive
+from simulations.desk.memory_trend import BOUNDED_BYTES
 
-SMALLER: Final = (
-    (archive, "_SLICES_KEPT", 2),
-    (checksummed_rows, "_CACHE_KIB", 512),
-    (fact_index, "_UPDATES_KEPT", 200),
-    (recent_excerpts, "DELTAS_KEPT", 5_000),
-    (shared_changes, "_BYTES_KEPT", 1 << 20),
-    (sqlite_database, "_CACHE_KIB", 1_024),
-    (static, "_CACHED_WORDS", 2_000),
-    (superseded_dots, "_DELTAS", 2_000),
-    (superseded_dots, "_REPLACED", 500),
-)
-"""Each module with the name of a bound, and its value in this node."""
+BOUNDED: Final[dict[type, tuple[str, ...]]] = {
+    Archive: ("_cached_slice", "_cached_outline"),
+    IdWindow: ("_records", "_hashes", "_previous", "_latest"),
+    LogIndex: ("_write_counts",),
+    SharedChanges: ("_batches", "_pieces"),
+    StaticEmbedder: ("_tokens",),
+    SupersededDots: ("_segments", "_successors", "_replaced"),
+    _Updates: ("_latest",),
+}
+"""Each class with the attributes that have a bound."""
 
+_SAMPLED: Final = 400
+_SHARED: Final = (type, ModuleType, FunctionType, MethodType)
 _GIVE_BACK_S: Final = 2.0
+
+
+def weight(held: object, seen: set[int]) -> float:
+    """Return the memory of an object with all that it holds; of many parts, by a sample."""
+    if id(held) in seen or isinstance(held, _SHARED):
+        return 0
+    seen.add(id(held))
+    parts = gc.get_referents(held)
+    if type(held) is dict and len(parts) == len(held):
+        # Keys that are all texts are not among the referents.
+        parts += list(held)
+    # The step is odd, since keys and values alternate.
+    sample = parts[:: len(parts) // _SAMPLED | 1]
+    scale = len(parts) / len(sample) if sample else 0
+    return -(-sys.getsizeof(held) // 16) * 16 + scale * sum([weight(one, seen) for one in sample])
+
+
+def _sqlite_bytes() -> int:
+    """Return the memory of SQLite: nearly all of it is the page caches of its connections."""
+    used = ctypes.CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_memory_used
+    used.restype = ctypes.c_int64
+    return int(used())
+
+
+def _note_instances(kind: Any, instances: WeakSet[Any]) -> None:
+    initialize = kind.__init__
+
+    @wraps(initialize)
+    def noting(self: Any, *arguments: Any, **named: Any) -> None:
+        initialize(self, *arguments, **named)
+        instances.add(self)
+
+    kind.__init__ = noting
+
+
+def watch_bounded() -> Callable[[], int]:
+    """Return a function that weighs the bounded tables of all objects that are made from now on."""
+    instances: dict[type, WeakSet[Any]] = {kind: WeakSet() for kind in BOUNDED}
+    for kind, held in instances.items():
+        _note_instances(kind, held)
+
+    def weigh() -> int:
+        tables = [
+            getattr(one, name)
+            for kind, held in instances.items()
+            for one in list(held)
+            for name in BOUNDED[kind]
+        ]
+        seen: set[int] = set()
+        return int(sum([weight(one, seen) for one in (*tables, terms._SPACED)])) + _sqlite_bytes()
+
+    return weigh
 
 
 def _give_back() -> None:
@@ -47,9 +111,13 @@ def _give_back() -> None:
         allocator.give_back()
 
 
-if __name__ == "__main__":
+def main() -> int:
+    """Run the node, with ``BOUNDED_BYTES`` in the footprint of its status."""
     threading.Thread(target=_give_back, daemon=True).start()
-    for module, name, bound in SMALLER:
-        assert getattr(module, name) > bound
-        setattr(module, name, bound)
-    sys.exit(child.main(sys.argv[1:]))
+    weigh, as_value = watch_bounded(), Footprint.as_value
+    Footprint.as_value = lambda self: {**as_value(self), BOUNDED_BYTES: weigh()}  # type: ignore[method-assign]
+    return child.main(sys.argv[1:])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

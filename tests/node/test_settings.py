@@ -300,7 +300,7 @@ def test_setting_names_end_in_their_unit() -> None:
             assert name.endswith(
                 (
                     *("_bytes", "_ms", "_days", "deltas", "siblings", "_per_peer", "members"),
-                    *("connections", "transactions", "waiters", "_ids"),
+                    *("connections", "transactions", "waiters", "_ids", "records"),
                     *("operations", "streams", "_per_client", "dimensions"),
                     *("_facts", "calls_per_hour", "_bytes_per_s"),
                 )

@@ -60,6 +60,8 @@ later erasures, undos and restores.
 - After every claim: its task was waiting and due, and no due task of the same home has a higher
   priority.
 - After every change of a task: ``list`` and ``counts`` equal the model.
+- After a task has ended: it expires as the policy ``tasks_hours`` says. On the node that packs
+  after every commit it lies on the shelf, through all erasures, undos and restores.
 - After a failure of a task: the pause doubles up to its limit, and a failure that is reported twice
   revives no task.
 - After an ``add`` with a key, at each node: there is one task.

@@ -167,6 +167,21 @@ def test_small_indexes_are_closed_by_bytes_and_give_way_when_memory_is_scarce() 
     with_memory(fresh_url(), body)
 
 
+def test_indexes_stay_within_their_setting_although_memory_is_free() -> None:
+    async def body(memory: Memory) -> None:
+        recall = memory.recall_indexer
+        recall.use(blind())
+        users = await _users(memory, 6)
+        await users[0].recall("soup?")
+        recall.limit_indexes(2 * recall.size_bytes)
+        recall.note_memory(0, 1 << 30)
+        for facts in users:
+            await facts.recall("Bruno?")
+        assert await _open(memory) == ["u4", "u5"]
+
+    with_memory(fresh_url(), body)
+
+
 def test_concurrent_questions_beyond_allowance_get_whole_answers() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())

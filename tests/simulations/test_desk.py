@@ -479,6 +479,10 @@ def samples(minutes: int, mib: Callable[[int], float], keys: int = 0) -> list[Sa
     ]
 
 
+def bounded(given: list[Sample], mib: Callable[[int], float]) -> list[Sample]:
+    return [one._replace(bounded_bytes=int(mib(at) * 2**20)) for at, one in enumerate(given)]
+
+
 @pytest.mark.parametrize(
     ("given", "verdict"),
     [
@@ -488,6 +492,8 @@ def samples(minutes: int, mib: Callable[[int], float], keys: int = 0) -> list[Sa
         (samples(20, lambda at: 200 + at), "not judged"),
         (samples(60, lambda at: 200 + at, keys=100), "data grows"),
         ([], "not judged"),
+        (bounded(samples(60, lambda at: 200 + at), lambda at: at), "steady"),
+        (bounded(samples(60, lambda at: 200 + at), lambda at: at / 2), "rising"),
     ],
 )
 def test_trend_judges_memory_only_after_warm_up(given: list[Sample], verdict: str) -> None:

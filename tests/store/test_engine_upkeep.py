@@ -469,6 +469,7 @@ def test_closed_store_refuses_every_call(place: Place) -> None:
         store.verify,
         store.last_ordinal,
         store.size_bytes,
+        store.sizes,
         lambda: store.read(A, 1, limit_bytes=1),
         lambda: list(store.replay(after_ordinal=0)),
     ):
@@ -481,6 +482,8 @@ def test_store_size_grows_with_content(place: Place) -> None:
     assert store.size_bytes() < 1 << 20
     put(store, batch(A, 1, 1, size=1 << 20))
     assert store.size_bytes() >= 1 << 20
+    sizes = store.sizes()
+    assert sizes["history"] >= 1 << 20 > sizes["checkpoints"] + sizes["events"]
 
 
 # -- setting one replica's batches aside ---------------------------------------------

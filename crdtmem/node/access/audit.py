@@ -1,7 +1,7 @@
 """The audit log: records reads by API keys, exports, changed policies, and commands to the cluster.
 
 The records lie in a space of their own, which is replicated to every node. Clients cannot write to
-it, and only keys of operators can read it. Each node writes two rings of ``RING`` records, one of
+it, and only keys of operators can read it. Each node writes two rings of ``audit.records``, one of
 them for reads: so the log is bounded, no two nodes write the same key, and reads displace no other
 record. ``audit_retention`` deletes old ones.
 
@@ -34,8 +34,8 @@ from crdtmem.wall_clock import now_us
 if TYPE_CHECKING:
     from crdtmem.node.handlers.request import Handler, VerbRequest
 
-RING: Final = 5_000
-"""Most records that one node keeps of reads, and of everything else."""
+MOST_LISTED: Final = 5_000
+"""The most records that one request lists."""
 
 _READ: Final = "read"
 _DONE: Final = "done"
@@ -208,7 +208,8 @@ def _result_of(error: BaseException) -> str:
 class Audit:
     """Writes the records of one node, and reads those of all nodes."""
 
-    def __init__(self, memory: Memory, node_name: str) -> None:
+    def __init__(self, memory: Memory, node_name: str, ring_records: int) -> None:
+        self._ring_records = ring_records
         self._memory = memory
         self._node_name = node_name
         self.retention = AuditRetention(memory)
@@ -282,7 +283,7 @@ class Audit:
         if action == _READ:
             ring += f"{_READ}:"
         last = self._positions.get(ring)
-        position = ((self._latest(ring) if last is None else last) + 1) % RING
+        position = ((self._latest(ring) if last is None else last) + 1) % self._ring_records
         self._positions[ring] = position
         return f"{ring}{position:04d}"
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.api.wire.values import require
-from crdtmem.node.access.audit import RING, Audit
+from crdtmem.node.access.audit import MOST_LISTED, Audit
 from crdtmem.node.access.gate import Gate, invalid_key_error
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.tokens import named_id
@@ -77,7 +77,7 @@ class _AccessVerbs:
         return {**records.shown(record), "descendants": list(map(records.shown, found))}
 
     def audit(self, request: VerbRequest, limit: int, action: str) -> None:
-        require(0 < limit <= RING, "the limit of the audit log")
+        require(0 < limit <= MOST_LISTED, "the limit of the audit log")
         request.set_result(self._audit.latest(limit, action))
 
     def record(self, request: VerbRequest, action: str, details: str, result: str) -> None:

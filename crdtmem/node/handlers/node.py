@@ -87,7 +87,7 @@ async def node_status(
         "cluster": settings.cluster,
         "version": __version__,
         "uptime_s": round((elapsed_us() - node.started_at_us) / 1e6, 3),
-        **await memory_status(node.memory, grant, brief=brief),
+        **await memory_status(node.memory, grant, brief=brief, footprint=node.health.footprint),
         "peers": node.peers.status(),
         "mesh": mesh_status(node),
         **node.health.as_value(),

@@ -21,6 +21,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame, StoreCorrupt
 from crdtmem.node.access.grant import Grant, may_see
+from crdtmem.node.footprint import Footprint
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.task_counts import counts_by_space, worst_queues
 from crdtmem.replica.paging import in_parts
@@ -215,13 +216,20 @@ async def _with_progress(request: VerbRequest, start: Callable[[Progress], Await
 
 
 async def memory_status(
-    memory: Memory, grant: Grant | None = None, *, brief: bool = False
+    memory: Memory,
+    grant: Grant | None = None,
+    *,
+    brief: bool = False,
+    footprint: Footprint | None = None,
 ) -> dict[str, Any]:
     """Return the part of ``crdtmem status --json`` that holds for every store, also without a node.
 
     Entries per space are limited to the spaces that ``grant`` covers. A ``brief`` status takes no
-    longer with more spaces: it has no ``digests``, and only the fullest ``quotas``.
+    longer with more spaces: it has no ``digests``, and only the fullest ``quotas``. A node passes
+    the ``footprint`` that it has watched, which also knows the growth.
     """
+    footprint = footprint or Footprint(memory)
+    await footprint.measure()
     tasks = await counts_by_space(memory) or {}
     conflicts = await memory.turns.run(_count_conflicts(memory.engine.replica, grant))
     runtime, engine = memory.runtime, memory.engine
@@ -255,10 +263,9 @@ async def memory_status(
         "store": {
             "url": runtime.store.url,
             "path": runtime.store.where,
-            "size_bytes": None
-            if runtime.broken is not None
-            else await runtime.in_store(runtime.store.size_bytes),
+            "size_bytes": None if runtime.broken is not None else footprint.store_bytes,
         },
+        "footprint": footprint.as_value(),
     }
 
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
 _STATES: Final = ("alive", "suspect", "dead", "left", "unknown")
+_DAY_S: Final = 86_400
 _DIGEST_BITS: Final = 48
 _PEER_GAUGES: Final = (
     ("replication_lag_seconds", "lag_us", 1e6,
@@ -85,6 +86,7 @@ class _NodeCollector(Collector):
         yield from self._unlabelled_metrics()
         yield from self._index_metrics()
         yield from _packing_metrics(packing_status(self._node.memory.engine.state))
+        yield from _footprint_metrics(self._node.health.footprint.as_value())
         if self.tasks is not None:
             yield from _task_metrics(self.tasks)
 
@@ -212,7 +214,7 @@ class _NodeCollector(Collector):
             ("memory_bytes", "Memory of the process.", admission["memory_bytes"]),
             ("memory_limit_bytes", "Memory at which writes are refused.",
              admission["memory_bytes_limit"]),
-            ("store_bytes", "Size of the store.", health.store_bytes),
+            ("store_bytes", "Size of the store.", health.footprint.store_bytes),
             ("disk_total_bytes", "Disk of the store.", disk and disk.total),
             ("disk_free_bytes", "Free space on the disk of the store.", disk and disk.free),
             ("checkpoint_bytes", "Size of the last checkpoint.", checkpointer.due.state_bytes),
@@ -282,6 +284,23 @@ def _packing_metrics(status: dict[str, Any]) -> Iterator[Metric]:
         "crdtmem_shelf_failures",
         "Chunks that stayed in memory, because the disk of the shelf was full or failed.",
         [({}, status["shelf_failures"])],
+    )
+
+
+def _footprint_metrics(footprint: dict[str, Any]) -> Iterator[Metric]:
+    for where, text in (("disk", "The node's data on disk"), ("memory", "Memory of the process")):
+        kinds = [({"kind": kind}, size) for kind, size in footprint[where].items()]
+        yield _gauge(f"crdtmem_{where}_held_bytes", f"{text}, by kind; estimated.", kinds)
+    rate, days = footprint["growth_bytes_per_day"], footprint["days_until_full"]
+    yield _gauge(
+        "crdtmem_disk_growth_bytes_per_second",
+        "Growth of the node's data on disk within the last day.",
+        [] if rate is None else [({}, rate / _DAY_S)],
+    )
+    yield _gauge(
+        "crdtmem_disk_until_full_seconds",
+        "Time until the disk of the store is full at that rate; none if the data does not grow.",
+        [] if days is None else [({}, days * _DAY_S)],
     )
 
 

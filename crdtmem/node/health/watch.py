@@ -16,6 +16,7 @@ from crdtmem.crdt.counted import receiving_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
 from crdtmem.memory import Memory
+from crdtmem.node.footprint import Footprint
 from crdtmem.node.health.alarms import CRITICAL, AlarmBoard, Finding
 from crdtmem.node.health.lag_clock import LagClock
 from crdtmem.node.health.links import LinkWatch
@@ -91,7 +92,7 @@ class HealthWatch:
         self.links = links
         self._progress_due_us = 0
         self.disk: DiskUsage | None = None
-        self.store_bytes: int | None = None
+        self.footprint = Footprint(memory)
         # The lifetime of the certificate in use; its file may hold a newer one that failed to load.
         self.certificate: CertificateLifetime | None = None
         self.backup_us: int | None = None
@@ -120,17 +121,17 @@ class HealthWatch:
             await asyncio.sleep(_CHECK_S)
 
     async def _measure(self) -> None:
-        runtime = self._memory.runtime
         if self._folder is not None:
             # On a network file system this may block for long.
             self.disk = await asyncio.to_thread(measure_disk, self._folder)
-        if runtime.broken is None and runtime.defect is None:
-            try:
-                self.store_bytes = await runtime.in_store(runtime.store.size_bytes)
-            except StoreError as error:
-                if error.details.get("taken_over"):
-                    runtime.stop_for(error)
-                _log.warning("the size of the store cannot be measured: %s", error)
+            self.footprint.free_bytes = None if self.disk is None else self.disk.free
+        try:
+            await self.footprint.measure()
+            self.footprint.note_growth()
+        except StoreError as error:
+            if error.details.get("taken_over"):
+                self._memory.runtime.stop_for(error)
+            _log.warning("the size of the store cannot be measured: %s", error)
 
     def check(self) -> None:
         """Check the node now, and log the alarms that are raised, cleared or of a new severity."""

@@ -339,16 +339,20 @@ class PostgresDatabase(SqlDatabase):
         """Insert one record into the log, durably: the statement is a transaction by itself."""
         self.connection.execute(INSERT, row_of(record))
 
-    def size_bytes(self) -> int:
-        """Return the bytes of the tables and their indexes."""
-        return int(
-            self.value(
-                "SELECT sum(pg_total_relation_size(pg_class.oid)) FROM pg_class "
-                "JOIN pg_namespace ON pg_namespace.oid = relnamespace "
-                "WHERE nspname = ? AND relkind = 'r'",
-                (self.schema,),
-            )
-        )
+    def sizes(self) -> dict[str, int]:
+        """Return the bytes of the tables and their indexes, by kind."""
+        sizes = {"history": 0, "checkpoints": 0, "events": 0}
+        for table, size in self.rows(
+            "SELECT relname, pg_total_relation_size(pg_class.oid) FROM pg_class "
+            "JOIN pg_namespace ON pg_namespace.oid = relnamespace "
+            "WHERE nspname = ? AND relkind = 'r'",
+            (self.schema,),
+        ):
+            if table.startswith(("event", "stream")):
+                sizes["events"] += size or 0
+            else:
+                sizes["checkpoints" if table in ("checkpoint", "chunk") else "history"] += size or 0
+        return sizes
 
     def close(self) -> None:
         """End the session, which releases the lock."""

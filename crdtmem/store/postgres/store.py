@@ -240,12 +240,16 @@ class PostgresStore(SqlStore):
         """Write a copy as a file of SQLite, as of now."""
         self._require_usable()
         fill = partial(copy_tables, self._database, progress=progress or no_progress)
-        write_backup(Path(path), fill, self._database.size_bytes)
+        write_backup(Path(path), fill, self.size_bytes)
 
     def size_bytes(self) -> int:
         """Return the bytes of the tables on the server."""
+        return sum(self.sizes().values())
+
+    def sizes(self) -> dict[str, int]:
+        """Return the bytes of the tables by kind, with the rows that await a vacuum."""
         with self._guard("measuring"):
-            return self._database.size_bytes()
+            return self._database.sizes()
 
     def close(self) -> None:
         """Close the store, and record a clean end unless it is broken."""

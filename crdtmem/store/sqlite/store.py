@@ -35,6 +35,7 @@ from crdtmem.store.sqlite.recovery import (
     prepare_files,
 )
 from crdtmem.store.sqlite.remains import can_find_gaps, rewrite_long_rows
+from crdtmem.store.sqlite.sizes import SqliteSizes
 from crdtmem.store.verify import RecordCheck
 
 _PAGES_PER_STEP = 512  # 2 MiB: about a millisecond between two calls of `progress`
@@ -55,6 +56,7 @@ class SqliteStore(SqlStore):
         super().__init__(url, read_only=read_only)
         # SQLite keeps its WAL beside the real file, not beside a link to it, and a relative
         # path must name the same file after the process changed its directory.
+        self._sizes = SqliteSizes()
         self.path = path = path.resolve()
         self.where = str(path)
         require_no_folder(path)
@@ -229,6 +231,13 @@ class SqliteStore(SqlStore):
             mark = self.path.with_name(self.path.name + "-mark")
             files = (self.path, wal_path(self.path), mark)
             return sum(file.stat().st_size for file in files if file.exists())
+
+    def sizes(self) -> dict[str, int]:
+        """Return the bytes by kind. ``write_ahead_log`` is what the files take beyond the pages."""
+        total = self.size_bytes()
+        with self._guard("measuring"):
+            pages = self._sizes.measure(self._database)
+        return {**pages, "write_ahead_log": max(0, total - sum(pages.values()))}
 
     def close(self) -> None:
         """Close the store, and record a clean end unless it is broken."""

@@ -350,6 +350,11 @@ class EventTable:
         )
         return {row[0]: _checked(unpack(space), name, row) for space, name, *row in rows}
 
+    @property
+    def subjects_bytes(self) -> int:
+        """The memory of the index of subjects."""
+        return self._subjects.size_bytes
+
     def positions_about(self, name: str) -> list[int] | None:
         """Return the positions that may hold events of a subject: see ``subjects``.
 

@@ -132,11 +132,7 @@ def test_details_tell_the_spaces_of_a_key_and_the_changed_key_of_the_ring(
     assert "secret" not in found
 
 
-def test_many_reads_displace_no_other_record(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(audit, "RING", 3)
-
+def test_many_reads_displace_no_other_record(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"]) as owner:
             made = await make_key(owner, "read")
@@ -151,7 +147,7 @@ def test_many_reads_displace_no_other_record(
             assert await records(owner, 3) == ["space s4", "space s3", "space s2"]
             assert len(await records(owner, 1, "create key")) == 1
 
-    run(tmp_path, scene)
+    run(tmp_path, scene, audit__records=3)
 
 
 def test_policy_of_today_says_how_long_earlier_records_are_kept(

@@ -85,6 +85,10 @@ def inspect_node(step: Step) -> None:
     for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
     step.write(MEMORY.call("checkpoint", ()))
+    status = step.read(MEMORY.call("status", ()), view=outline)
+    disk, memory = status["footprint"]["disk"], status["footprint"]["memory"]
+    assert min(disk["history"], memory["tables"], memory["other"]) > 0, status["footprint"]
+    assert sum(disk.values()) >= status["store"]["size_bytes"], status["footprint"]
     step.write(within(MEMORY.events("member_changes", ()), items(IT, 1)))
     step.write(MEMORY.call("rescue", (None,)))
     step.refused(MEMORY.call("rejoin", ()), "condition_failed")

@@ -7,6 +7,8 @@ from typing import Any
 
 from crdtmem import Policy
 from crdtmem import Task as Claimed
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import as_siblings
 from tests.product_model.calls import CLASS, IT, MEMORY, within
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.doors.mcp import Mcp
@@ -213,6 +215,16 @@ def take_claim_of_another_worker(step: Step) -> None:
     check_tasks(step, SHOP)
 
 
+def _check_expiry(step: Step, name: str) -> None:
+    """A task that is done now expires after the hours of its space's policy."""
+    done_us = step.read(step.space.tasks.get(name)).until_us
+    hours = step.model.policy(step.labels).get("tasks_hours") or 7 * 24
+    state = step.cluster.nodes[step.region].memory.engine.state
+    table = state.table((*step.labels, "tasks"), REGISTER)
+    ends = [stamp.expires_at_us for _, _, stamp in as_siblings(table.slot(f"task/{name}"))]
+    step.expect(ends, [done_us + hours * HOUR_MS * 1_000])
+
+
 @rule
 def work_on_task(step: Step) -> None:
     """Extend a claim, write under its guard, and then finish the task or give it back."""
@@ -233,6 +245,7 @@ def work_on_task(step: Step) -> None:
         result = step.text("result", task.person)
         step.write(tasks.done(held, result=result))
         task.state, task.result = "done", result
+        _check_expiry(step, name)
     else:
         step.write(tasks.release(held, **({"error": "no answer"} if task.number == 1 else {})))
         task.state = "waiting"

@@ -8,7 +8,7 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.errors import ConfigError, UnknownName
-from crdtmem.node.access.audit import RING
+from crdtmem.node.access.audit import MOST_LISTED
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.visit import (
     ROWS,
@@ -83,7 +83,7 @@ async def _keys(visit: Visit) -> web.StreamResponse:
 @_of_node
 async def _audit(visit: Visit) -> web.StreamResponse:
     """Return a page of the audit log, the newest record first."""
-    records = await visit.call("audit", RING, "")
+    records = await visit.call("audit", MOST_LISTED, "")
     shown = _page_of(visit, records, "action", "details", "author", "key", "node", "result")
     return await visit.reply("audit", **shown)
 

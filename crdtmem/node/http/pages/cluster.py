@@ -13,6 +13,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from crdtmem.api.recall_notes import ranking_notes
+from crdtmem.crdt.counted import growth_text
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
@@ -50,7 +51,9 @@ async def _overview(visit: Visit) -> web.StreamResponse:
 
 async def _cluster(visit: Visit) -> web.StreamResponse:
     """Return the page of the cluster as this node sees it."""
-    state = cluster_state(await visit.call("members"), await visit.call("health"))
+    node = visit.exchange.face.node
+    members, health = await visit.call("members"), await visit.call("health")
+    state = cluster_state(members, health, node.health.footprint.as_value())
     try:
         conflicts, more = await listed_conflicts(visit, None, None, _CONFLICTS)
     except NotCaughtUp:
@@ -58,16 +61,19 @@ async def _cluster(visit: Visit) -> web.StreamResponse:
         conflicts = more = None
     return await visit.reply(
         "cluster", script="live", section="cluster", conflicts=conflicts, more=more,
-        name=visit.exchange.face.node.settings.cluster, **state,
+        name=node.settings.cluster, **state,
     )  # fmt: skip
 
 
 def cluster_state(
-    members: Sequence[Mapping[str, Any]], health: Mapping[str, Any]
+    members: Sequence[Mapping[str, Any]],
+    health: Mapping[str, Any],
+    footprint: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return the values of the template ``cluster_parts``, from the answers of two verbs.
 
     ``members`` is empty if the visitor may not list them, or if a store has no node.
+    ``footprint`` is that of this node's status.
     """
     regions = regions_of(members)
     shown = [row for row in members if row["member"] or row["state"] != "left"]
@@ -77,6 +83,8 @@ def cluster_state(
         "verdict": _verdict(members, regions, health),
         "alarms": health["alarms"],
         "notes": ranking_notes(members),
+        "footprint": footprint,
+        "growth": "" if footprint is None else growth_text(footprint),
         "map": cluster_map(regions) if regions else None,
         "members": [
             {

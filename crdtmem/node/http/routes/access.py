@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import BaseModel, ConfigDict, Field
 
-from crdtmem.node.access.audit import RING
+from crdtmem.node.access.audit import MOST_LISTED
 from crdtmem.node.access.grant import KINDS
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, Labels
@@ -66,7 +66,7 @@ class AuditQuery(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    limit: int = Field(100, ge=1, le=RING, description="The most records to return.")
+    limit: int = Field(100, ge=1, le=MOST_LISTED, description="The most records to return.")
     action: str = Field("", description="Return only records of this action, such as `evict`.")
 
 
