@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from crdtmem.api.history_text import history_notes
 from crdtmem.api.recall_notes import language_notes, ranking_notes
 from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
@@ -52,6 +53,7 @@ CHECKS: Final = MappingProxyType({
     "links": ("cut_off", "writes_missing"),
     "budgets": ("budget_stranded",),
     "erasures": ("erasure_pending",),
+    "history": ("history_at_risk", "history_lost"),
     "judge": ("judge",),
     "learning": ("learning",),
     "embedding": ("embedding",),
@@ -126,6 +128,7 @@ def _examine(
         except Forbidden:
             return health, None
         notes.extend(ranking_notes(members))
+        notes.extend(history_notes(members[0].get("history")))
         if "receiving" in health:
             notes.append(f"the node is catching up: {receiving_text(health['receiving'])}")
         try:

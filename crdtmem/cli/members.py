@@ -11,6 +11,7 @@ import click
 from rich.live import Live
 from rich.table import Table
 
+from crdtmem.api.history_text import period_text
 from crdtmem.cli.base import ask, node_address, node_options, request, request_with_wait
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json
@@ -192,6 +193,9 @@ def leave_command(forced: bool, as_json: bool, **where: Any) -> None:
     write to the node first. The node still counts as a member, and in every majority, until
     `crdtmem evict` is run on another node. If it is started again, it continues as a member.
 
+    The command does not wait for members that fetch history. It names the history that only this
+    node holds, which is lost with its disk; `crdtmem status` shows that beforehand.
+
     The node's rights of budgets go to another member. With --force they stay, and are stranded by
     the eviction: see `crdtmem budgets`.
 
@@ -211,7 +215,14 @@ def leave_command(forced: bool, as_json: bool, **where: Any) -> None:
     named = zip(outcome.get("names") or outcome["holders"], outcome["holders"], strict=True)
     holders = ", ".join(name or replica for name, replica in named) or "no other member"
     node = one_line(outcome["node"])
-    click.echo(f"{node} has left; all that it held is held by {one_line(holders)}")
+    if lost := outcome.get("history_lost"):
+        click.echo(f"{node} has left; its present data is held by {one_line(holders)}")
+        click.echo(
+            f"no other member that answers holds the history of {period_text(lost)}: keep the "
+            "node's store, or start it again until `crdtmem status` shows no scarce history"
+        )
+    else:
+        click.echo(f"{node} has left; all that it held is held by {one_line(holders)}")
     for line in undone:
         click.echo(one_line(line))
     click.echo(f"if it is not to come back, run on a node that stays: crdtmem evict {node}")

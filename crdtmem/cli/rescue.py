@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import click
 
+from crdtmem.api.history_text import period_text
 from crdtmem.cli.base import ask, node_options, request
 from crdtmem.cli.exit_codes import EXIT_FOUND, json_text, print_json, print_result
 from crdtmem.cli.keys import show_valid_keys, valid_keys_created_by
@@ -57,6 +58,8 @@ def evict_command(
     it continues under a new id, and its writes that no other member had are quarantined in its own
     store: see `crdtmem rescue`. With --json there is no confirmation.
 
+    The command first names the history that only NODE holds, which the cluster loses with it.
+
     With --exclude it does not continue: all members refuse connections with that node, under any
     later id too, and it gets no more keys of the cluster.
 
@@ -64,25 +67,15 @@ def evict_command(
     crdtmem evict eu-west/node-2
     """
 
-    async def look(client: Client) -> dict[str, Any]:
-        rows: list[dict[str, Any]] = await client.call("members", ())
-        if _is_replica(node) and all(row["replica"] != node.lower() for row in rows):
-            # The node refuses an unknown replica with the reason.
-            return {"replica": node.lower(), "node": ""}
-        if exclude:
-            # The name means the running member, not the one that it has replaced.
-            return find_member([row for row in rows if not row.get("replaced_by")], node)
-        found = find_member(rows, node)
-        if found.get("replaces") and is_alive(found) and not _is_replica(node):
-            raise click.BadParameter(
-                f"{node!r} is alive. It has replaced {', '.join(found['replaces'])}, which is no "
-                f"longer a member; to evict the running one, name its id, {found['replica']}",
-                param_hint="NODE",
-            )
-        return found
-
-    row = ask(look, **where)
+    row = ask(lambda client: _find_victim(client, node, exclude=exclude), **where)
     number = int(row["replica"], 16)
+    lost = (row.get("history") or {}).get("only_copy")
+    if lost and not as_json:
+        click.echo(
+            f"The cluster loses the history of {period_text(lost)}: no other member that answers "
+            "holds it. To keep it, let this member run until one with history.fetch has it.",
+            err=True,
+        )
     if not (yes or as_json):
         _explain(row, forced=forced)
         try:
@@ -105,12 +98,31 @@ def evict_command(
         excluded = {"excluded": True, "keys": [key["id"] for key in keys]} if exclude else {}
         is_final, awaited = outcome
         awaits = [one["replica"] for one in awaited]
-        said = {"final": is_final, "awaits": awaits}
+        said = {"final": is_final, "awaits": awaits, **({"history_lost": lost} if lost else {})}
         print_json({"proposed": f"{number:016x}", "forced": forced, **excluded, **said})
     else:
         words = _outcome_text(row["replica"], outcome)
         click.echo(f"{'excluded; eviction ' if exclude else ''}proposed; {one_line(words)}")
         show_valid_keys(name, keys)
+
+
+async def _find_victim(client: Client, node: str, *, exclude: bool) -> dict[str, Any]:
+    """Return the row of the member that NODE names. Raises ``click.BadParameter``."""
+    rows: list[dict[str, Any]] = await client.call("members", ())
+    if _is_replica(node) and all(row["replica"] != node.lower() for row in rows):
+        # The node refuses an unknown replica with the reason.
+        return {"replica": node.lower(), "node": ""}
+    if exclude:
+        # The name means the running member, not the one that it has replaced.
+        return find_member([row for row in rows if not row.get("replaced_by")], node)
+    found = find_member(rows, node)
+    if found.get("replaces") and is_alive(found) and not _is_replica(node):
+        raise click.BadParameter(
+            f"{node!r} is alive. It has replaced {', '.join(found['replaces'])}, which is no "
+            f"longer a member; to evict the running one, name its id, {found['replica']}",
+            param_hint="NODE",
+        )
+    return found
 
 
 async def _propose(

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import click
 
+from crdtmem.api.history_text import history_rows
 from crdtmem.cli.base import ask, named_store, node_options, request
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.tables import draw_table
@@ -158,6 +159,7 @@ def _rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     keys = str(status["keys"]) if own is None else f"{status['keys'] - own}, and {own} of crdtmem"
     yield "keys", keys
     yield "conflicts", str(status["conflicts"])
+    yield from history_rows(status.get("history"))
     yield "mesh", _mesh_text(status["mesh"])
     yield "queues", _queues_text(status["queues"])
     yield "clients", _clients_text(status["clients"], status["admission"])

@@ -44,6 +44,11 @@ class SnapshotGap(NamedTuple):
     until_us: int
     spans: tuple[Span, ...]
 
+    @property
+    def changes(self) -> int:
+        """The number of missing changes."""
+        return sum(last - first + 1 for _, first, last in self.spans)
+
     def overlaps(self, spans: Iterable[Sequence[int]]) -> bool:
         """Return whether the gap has any of these sequences."""
         own = {replica: (first, last) for replica, first, last in self.spans}

@@ -1,7 +1,14 @@
-"""Announces the gaps in this node's history to the other members.
+"""Follows which history this node holds, and announces it to the other members.
 
-A member that cannot answer a read of the past names another one that can, and must not name this
-node for a time that it lacks too: see ``history.gaps``. A node without gaps writes nothing.
+A member that cannot answer a read of the past names another one that can (``history.gaps``), and
+every member counts the holders of each part of the history (``history.holders``). Both go by two
+records in the system space: the gaps, which is all that 0.4.0 reads and writes, and a
+``HistoryRecord``.
+
+Writes are rare. A node with a whole history and default settings writes nothing, and neither does
+the only member of a cluster. A gap that opens or closes is announced at once, one that only shrinks
+every ten minutes, and the beginning once it has moved by a thirtieth of the retention. The records
+of evicted members are deleted.
 """
 
 from __future__ import annotations
@@ -9,53 +16,204 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.version_vector import Beginning
 from crdtmem.errors import CrdtmemError
-from crdtmem.history.gaps import GAPS_PREFIX, announced_gaps, record_of
-from crdtmem.membership.members import REGISTER, replica_text
-from crdtmem.memory import Memory
+from crdtmem.history.gaps import GAPS_PREFIX, SnapshotGap, record_of
+from crdtmem.membership.members import REGISTER, canonical, replica_text
 from crdtmem.node.access.key_records import commit_as_node
+from crdtmem.node.settings import HistorySettings
 from crdtmem.replica.transaction import Operation
+from crdtmem.wall_clock import elapsed_us
 
-_RETRY_S: Final = 10.0
-"""Seconds until the first check after a start, and until the next one after a failure."""
+if TYPE_CHECKING:
+    from crdtmem.engine import Engine
+    from crdtmem.memory import Memory
+    from crdtmem.runtime.history_fetch import HistoryFetch
 
-_MEMBERSHIP_CHECK_S: Final = 0.2
+HISTORY_PREFIX: Final = "history:"
+"""The prefix of the key of a member's ``HistoryRecord``; its replica id follows."""
+
+DAY_US: Final = 86_400_000_000
+
+_STALLED_US: Final = 600_000_000
+"""How long fetching may bring nothing before it counts as stalled."""
+
+_SHRINKING_US: Final = 600_000_000
+_STEPS_PER_RETENTION: Final = 30
+_CHECK_S: Final = 10.0
+_PAUSE_S: Final = 0.2
+_READ_S: Final = 1.0
 _log = logging.getLogger("crdtmem.node")
 
 
-async def announce_gaps(memory: Memory) -> None:
-    """Tell the other members which periods this node's history lacks. Runs until cancelled.
+class HistoryRecord(NamedTuple):
+    """What a member announces beside its gaps. The defaults hold for a member without a record."""
 
-    The gaps are announced after the start, after each installed snapshot, and after each change of
-    the replica id.
+    begins: tuple[int, ...] = ()
+    """The flat version vector up to which its history was cut."""
+    begins_us: int = 0
+    retention_days: int = 30
+    fetches: bool = True
+    stalled: bool = False
+    accepted_us: int = 0
+    """The setting ``history.accept_gaps_until``."""
+
+
+class Announcement(NamedTuple):
+    """The two records of a member; ``record`` is ``None`` if it has not written that one."""
+
+    gaps: list[SnapshotGap]
+    record: HistoryRecord | None
+
+
+def announcement_of(engine: Engine, replica: int) -> Announcement:
+    """Return what a member has announced. Fields that later versions add are ignored."""
+    gaps, fields = (_latest(engine, key) for key in _keys(replica))
+    known = {name: fields[name] for name in HistoryRecord._fields if name in (fields or ())}
+    return Announcement(
+        [SnapshotGap(*gap[:2]) for gap in gaps or ()],
+        None if fields is None else HistoryRecord(**known),
+    )
+
+
+def _keys(replica: int) -> tuple[str, str]:
+    return GAPS_PREFIX + replica_text(replica), HISTORY_PREFIX + replica_text(replica)
+
+
+def _latest(engine: Engine, key: str) -> Any:
+    table = engine.state.find(SYSTEM_SPACE, REGISTER)
+    slot = None if table is None else table.slots.get(key)
+    return None if slot is None else max(as_siblings(slot), key=canonical)[1]
+
+
+def is_news(own: Announcement, announced: Announcement, age_us: int) -> bool:
+    """Return whether a history differs enough from an announcement that is ``age_us`` old."""
+    record, former = own.record or HistoryRecord(), announced.record or HistoryRecord()
+    if [gap.until_us for gap in own.gaps] != [gap.until_us for gap in announced.gaps]:
+        return True
+    if own.gaps != announced.gaps and age_us >= _SHRINKING_US:
+        return True
+    step_us = record.retention_days * DAY_US // _STEPS_PER_RETENTION or DAY_US
+    if abs(record.begins_us - former.begins_us) >= step_us:
+        return True
+    return record._replace(begins=former.begins, begins_us=former.begins_us) != former
+
+
+class OwnHistory:
+    """The history of this node, as it was last read from the index of the log.
+
+    The status and the alarms use this copy, since they must not wait for a store that fails or for
+    an index that is being built.
     """
-    installed = memory.histories.installed
-    memory.services.after_restart.append(installed.set)
-    wait_s: float | None = _RETRY_S
-    while True:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                await installed.wait()
-        installed.clear()
-        epoch = memory.engine.epoch
-        if not epoch.is_member:
-            wait_s = _MEMBERSHIP_CHECK_S
-        elif len(epoch.members) == 1:
-            wait_s = _RETRY_S
+
+    def __init__(self, memory: Memory, settings: HistorySettings, fetch: HistoryFetch) -> None:
+        self._memory = memory
+        self._settings = settings
+        self._fetch = fetch
+        self._gaps: list[SnapshotGap] = []
+        self._begins: Beginning | None = None
+        self._is_read = asyncio.Event()
+        self._progress: object = None
+        self._progress_us = self._announced_us = elapsed_us()
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the history was read since the start."""
+        return self._begins is not None
+
+    def progress(self) -> dict[str, int]:
+        """Return the changes that the gaps still lack, and the bytes fetched since the start."""
+        # The index of the log learns of fetched batches only when the fetching pauses.
+        lacking = sum(gap.changes for gap in self._gaps)
+        lacking = min(lacking, self._fetch.lacking_deltas or lacking)
+        return {"lacking_changes": lacking, "fetched_bytes": self._fetch.fetched_bytes}
+
+    def announcement(self) -> Announcement:
+        """Return the present state of both records; until it is known, that of the last run."""
+        settings, begins = self._settings, self._begins
+        if begins is None:
+            gaps, former = announcement_of(self._memory.engine, self._memory.replica_id)
+            record = former or HistoryRecord()
         else:
+            gaps = record_of(self._gaps)
+            record = HistoryRecord(tuple(begins.vector.flat()), max(begins.order, begins.at_us))
+        is_idle = elapsed_us() - self._progress_us >= _STALLED_US
+        record = record._replace(
+            retention_days=settings.retention_days,
+            fetches=settings.fetch,
+            stalled=bool(gaps) and settings.fetch and is_idle,
+            accepted_us=settings.accepted_us,
+        )
+        return Announcement(gaps, record)
+
+    async def refresh(self) -> None:
+        """Have the history read again if it has changed, and wait a second at most for that."""
+        if self._is_outdated:
+            self._is_read.clear()
+            self._memory.histories.installed.set()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_READ_S):
+                    await self._is_read.wait()
+
+    @property
+    def _is_outdated(self) -> bool:
+        return not self._is_read.is_set() or self._memory.histories.installed.is_set()
+
+    async def run(self) -> None:
+        """Read and announce the history after each change of it. Runs until cancelled."""
+        memory = self._memory
+        installed = memory.histories.installed
+        memory.services.after_restart.append(installed.set)
+        wait_s = _CHECK_S
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await installed.wait()
             try:
-                await _announce(memory)
-                wait_s = None
+                if self._is_outdated:
+                    await self._read()
+                self._note_progress()
+                if memory.engine.epoch.is_member:
+                    await self._announce()
             except CrdtmemError as error:
-                _log.debug("the gaps in the history are not announced yet: %s", error)
-                wait_s = _RETRY_S
+                _log.debug("the history of this node is not announced yet: %s", error)
+            wait_s = _CHECK_S if memory.engine.epoch.is_member else _PAUSE_S
+            # Snapshots and cuts that follow each other closely share one announcement.
+            await asyncio.sleep(_PAUSE_S)
 
+    async def _read(self) -> None:
+        histories = self._memory.histories
+        histories.installed.clear()
+        self._is_read.clear()
+        self._gaps, self._begins = await histories.gaps(), await histories.beginning()
+        self._is_read.set()
 
-async def _announce(memory: Memory) -> None:
-    record = record_of(await memory.histories.gaps())
-    if record != announced_gaps(memory.engine).get(memory.replica_id, []):
-        key, value = GAPS_PREFIX + replica_text(memory.replica_id), [[*gap] for gap in record]
-        await commit_as_node(memory, [Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))])
+    def _note_progress(self) -> None:
+        progress = self._gaps, self._fetch.fetched_bytes
+        if progress != self._progress:
+            self._progress, self._progress_us = progress, elapsed_us()
+
+    async def _announce(self) -> None:
+        memory, engine = self._memory, self._memory.engine
+        former = [key for replica in engine.epoch.settled for key in _keys(replica)]
+        operations = [
+            Operation(SYSTEM_SPACE, REGISTER, key, "delete", ())
+            for key in former
+            if _latest(engine, key) is not None
+        ]
+        own, announced = self.announcement(), announcement_of(engine, memory.replica_id)
+        age_us = elapsed_us() - self._announced_us
+        if len(engine.epoch.members) > 1 and is_news(own, announced, age_us):
+            assert own.record is not None
+            values = [[*gap] for gap in own.gaps], own.record._asdict()
+            operations += [
+                Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))
+                for key, value in zip(_keys(memory.replica_id), values, strict=True)
+            ]
+            self._announced_us = elapsed_us()
+        if operations:
+            await commit_as_node(memory, operations)

@@ -37,7 +37,7 @@ from crdtmem.node.access.audit import Audit
 from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.node.checks import check_start
-from crdtmem.node.gap_record import announce_gaps
+from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
@@ -122,6 +122,7 @@ class Node:
         checkpointer, rate = memory.runtime.checkpointer, settings.history.fetch_bytes_per_s
         assert isinstance(checkpointer, Checkpointer)
         self.history_fetch = HistoryFetch(memory.runtime, checkpointer, rate)
+        self.history = OwnHistory(memory, settings.history, self.history_fetch)
         self.stopping = asyncio.Event()
         memory.runtime.on_defect.append(self.stopping.set)
         self.started_at_us = elapsed_us()
@@ -256,7 +257,7 @@ class Node:
             # Open index and model now, so that the first question need not wait for them.
             runtime.spawn(node.memory.recall_indexer.reopen())
             runtime.spawn(node.audit.retention.run())
-            runtime.spawn(announce_gaps(node.memory))
+            runtime.spawn(node.history.run())
             node.judges.start()
             node.learners.start()
             node.health.start()

@@ -21,6 +21,7 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import fields as dataclass_fields
+from datetime import date
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
@@ -47,6 +48,7 @@ from crdtmem.api.wire.framing import SOCKET_PATH_BYTES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.timestamps import microseconds
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node import shadowing as shadowing
 from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
@@ -682,6 +684,17 @@ class MemorySettings(Section):
     store, else TMPDIR or /var/tmp."""
 
 
+def _time(value: Any) -> Any:
+    """Return a time as text; TOML reads one without quotes as a date."""
+    text = value.isoformat() if isinstance(value, date) else value
+    if text and isinstance(text, str):
+        try:
+            microseconds(text)
+        except InvalidValue as error:
+            raise ValueError(f"{error.message}: {error.hint}") from error
+    return text
+
+
 class SyncLogSettings(Section):
     """The log that is kept for peers that lag."""
 
@@ -703,6 +716,15 @@ class HistorySettings(Section):
 
     fetch_bytes_per_s: Annotated[int, Field(ge=1_024)] = 8 << 20
     """Most bytes of history that this node fetches per second."""
+
+    accept_gaps_until: Annotated[str, Before(_time)] = ""
+    """Time up to which gaps in the history raise no alarm at any member, such as
+    2026-03-01T12:30:00Z. Set it to accept that no member holds that history."""
+
+    @property
+    def accepted_us(self) -> int:
+        """``accept_gaps_until`` in microseconds since 1970; 0 if it is not set."""
+        return microseconds(self.accept_gaps_until) if self.accept_gaps_until else 0
 
 
 class AuditSettings(Section):

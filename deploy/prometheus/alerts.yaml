@@ -162,6 +162,22 @@ groups:
           summary: "An erasure of a person in {{ $labels.job }} waits for {{ $labels.subject }}"
           runbook_url: deploy/runbook.md#pending-erasure
 
+      - alert: CrdtmemHistoryAtRisk
+        expr: max by (job, subject) (crdtmem_alarm{name="history_at_risk"}) == 1
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "Only {{ $labels.subject }} holds a part of the history of {{ $labels.job }}"
+          runbook_url: deploy/runbook.md#scarce-history
+
+      - alert: CrdtmemHistoryLost
+        expr: max by (job) (crdtmem_alarm{name="history_lost"}) == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "No member of {{ $labels.job }} holds a part of the history"
+          runbook_url: deploy/runbook.md#scarce-history
+
       # Longer than an upgrade takes.
       - alert: CrdtmemMemberOlder
         expr: max by (job, subject) (crdtmem_alarm{name="member_older"}) == 1

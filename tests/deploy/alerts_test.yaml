@@ -155,6 +155,31 @@ tests:
               runbook_url: deploy/runbook.md#waiting-or-failed-tasks
       - {alertname: CrdtmemTasksFailed, eval_time: 25m, exp_alerts: []}
 
+  - name: one member holds a part of the history, and is then evicted
+    interval: 1m
+    input_series:
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="history_at_risk", subject="ap/n1"}', values: "1x20 stale"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="us", name="history_at_risk", subject="ap/n1"}', values: "1x20 stale"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="history_lost", subject=""}', values: "_x21 1x10"}
+    alert_rule_test:
+      - {alertname: CrdtmemHistoryAtRisk, eval_time: 10m, exp_alerts: []}
+      - alertname: CrdtmemHistoryAtRisk
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warn, job: crdtmem, subject: ap/n1}
+            exp_annotations:
+              summary: "Only ap/n1 holds a part of the history of crdtmem"
+              runbook_url: deploy/runbook.md#scarce-history
+      - {alertname: CrdtmemHistoryLost, eval_time: 18m, exp_alerts: []}
+      - {alertname: CrdtmemHistoryAtRisk, eval_time: 28m, exp_alerts: []}
+      - alertname: CrdtmemHistoryLost
+        eval_time: 28m
+        exp_alerts:
+          - exp_labels: {severity: warn, job: crdtmem}
+            exp_annotations:
+              summary: "No member of crdtmem holds a part of the history"
+              runbook_url: deploy/runbook.md#scarce-history
+
   - name: rights of a budget are stranded, and then taken back
     interval: 1m
     input_series:

@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from crdtmem.api.history_text import since_text
 from crdtmem.cli.base import ask, client_options, connector, json_option, node_options, parse_space
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json, print_result
@@ -82,6 +83,9 @@ def status_command(path: Path | None, as_json: bool, **where: Any) -> None:
         ]  # fmt: skip
         click.echo(draw_table(cells, ("shard", "region", "node", "keys", "tenants", "address")))
         click.echo(f"version {known.version}")
+        held = {row["shard"]: row["history"]["cluster"] for row in rows if row["history"]}
+        for number, cluster in held.items():
+            click.echo(f"history of shard {number}: {since_text(cluster)}")
         for words, remedy in problems:
             click.echo(one_line(f"problem: {words} ({remedy})"))
     sys.exit(EXIT_FOUND if problems else 0)

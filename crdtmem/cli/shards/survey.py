@@ -47,6 +47,7 @@ class NodeState(NamedTuple):
             "keys": self.status["keys"] - self.status["system_keys"] if self.status else None,
             "version": self.status.get("shard", {}).get("version"),
             "split": self.status.get("shard", {}).get("split"),
+            "history": self.status.get("history"),
         }
 
 

@@ -23,6 +23,7 @@ from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
 from crdtmem.membership.members import Epoch, replica_text
 from crdtmem.node import shadowing as shadowing
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
+from crdtmem.node.held_history import HeldHistory
 from crdtmem.node.peers.invitations import NewNode
 from crdtmem.node.peers.keyring import describe_keys, new_key
 from crdtmem.node.settings import parse_address
@@ -56,8 +57,11 @@ class _MeshVerbs:
     def __init__(self, node: NodeParts) -> None:
         self._node = node
 
-    def members(self, request: VerbRequest) -> None:
-        request.set_result(members_of(self._node))
+    async def members(self, _: VerbRequest) -> list[dict[str, Any]]:
+        await self._node.history.refresh()
+        rows = members_of(self._node)
+        held = held_history(self._node, rows)
+        return [{**row, "history": held.of_member(int(row["replica"], 16))} for row in rows]
 
     async def member_changes(self, request: VerbRequest) -> None:
         queue = self._node.meshing.watch()
@@ -198,15 +202,18 @@ class _MeshVerbs:
 
     async def leave(self, _: VerbRequest, forced: bool, timeout_ms: int) -> dict[str, Any]:
         node = self._node
+        await node.history.refresh()
         if not forced:
             await self._hand_over(timeout_ms)
         holders = _holders(node)
+        lost = held_history(node, members_of(node)).only_copy(node.memory.replica_id)
         node.stopping.set()
         return {
             "replica": node.readiness()["replica"],
             "node": _name(node),
             "holders": [f"{replica:016x}" for replica in sorted(holders)],
             "names": [node.memory.engine.epoch.name_of(replica) for replica in sorted(holders)],
+            **({"history_lost": lost} if lost else {}),
         }
 
     async def _hand_over(self, timeout_ms: int) -> None:
@@ -421,6 +428,19 @@ def _mark_replaced(rows: list[dict[str, Any]], epoch: Epoch) -> None:
 def is_alive(row: dict[str, Any]) -> bool:
     """Return whether the member of a row of ``members_of`` may still answer."""
     return row["stream"] or row["state"] in ("alive", "suspect")
+
+
+def held_history(node: NodeParts, rows: list[dict[str, Any]]) -> HeldHistory:
+    """Return the history of the members among rows of ``members_of``.
+
+    A member that does not answer now, or is being evicted, is no holder.
+    """
+    present = {
+        int(row["replica"], 16): row["here"] or (is_alive(row) and row["eviction_awaits"] is None)
+        for row in rows
+        if row["member"] or row["here"]
+    }
+    return HeldHistory(node, present)
 
 
 def _order(replica: int, views: Mapping[int, MemberView], region_of: Any) -> tuple[str, str, int]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.node.access.grant import Grant, Role
-from crdtmem.node.handlers.cluster import members_of, mesh_status, mesh_verbs
+from crdtmem.node.handlers.cluster import held_history, members_of, mesh_status, mesh_verbs
 from crdtmem.node.handlers.links import links_of
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
@@ -81,6 +81,8 @@ async def node_status(
     Entries per space are limited to the spaces that ``grant`` covers.
     """
     settings, shard = node.settings, node.shards.shard
+    await node.history.refresh()
+    members = members_of(node)
     return {
         **node.readiness(),
         "node": settings.node_name,
@@ -91,7 +93,8 @@ async def node_status(
         "peers": node.peers.status(),
         "mesh": mesh_status(node),
         **node.health.as_value(),
-        "notes": ranking_notes(members_of(node)),
+        "notes": ranking_notes(members),
+        "history": held_history(node, members).of_member(node.memory.replica_id),
         "clients": len(node.service.connections),
         "admission": node.admission.status(),
         **({} if shard is None else {"shard": node.shards.status(shard)}),

@@ -16,6 +16,7 @@ from crdtmem.crdt.features import FEATURES
 from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.health.budgets import budget_findings
+from crdtmem.node.health.history import history_findings
 from crdtmem.node.health.machine import (
     certificate_findings,
     disk_findings,
@@ -65,6 +66,8 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "eviction": "members disagree about an eviction",
     "budget_stranded": "rights of budgets are stranded with a former member",
     "erasure_pending": "a member or the archive cannot erase the bytes of a person now",
+    "history_at_risk": "only one member holds a part of the history, and no other one fetches it",
+    "history_lost": "no member holds a part of the history that the retention covers",
     "shard": "the file of shards is wrong, or the shard's record cannot be written",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
@@ -205,6 +208,7 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
     yield from _duplicate_name_findings(rows)
     if not node.settings.isolated:
         yield from node.health.links.findings(rows)
+        yield from history_findings(node, _lasting_presence(rows))
     for row in rows:
         if row["here"] or not row["member"]:
             continue
@@ -244,6 +248,21 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
             )  # fmt: skip
             continue
         yield from node.health.links.lag_finding(row)
+
+
+def _lasting_presence(rows: list[dict[str, Any]]) -> dict[int, bool]:
+    """Return for each member whether it answers, or is away too briefly for an alarm.
+
+    A restart then neither raises nor ends an alarm about the history. A replaced member is left
+    out: its disk is gone.
+    """
+    patience_us = {"dead": _DEAD_US, "unknown": _DEAD_US, "left": _STOPPED_US}
+    return {
+        int(row["replica"], 16): row["state"] not in patience_us
+        or row["since_us"] <= patience_us[row["state"]]
+        for row in rows
+        if row["here"] or (row["member"] and not row["replaced_by"])
+    }
 
 
 def _duplicate_name_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:

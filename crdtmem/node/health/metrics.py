@@ -20,7 +20,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
-from crdtmem.node.handlers.cluster import members_of
+from crdtmem.node.handlers.cluster import held_history, members_of
 from crdtmem.node.health.findings import not_ready
 from crdtmem.node.task_counts import counts_by_space, total_counts
 from crdtmem.replica.tasks import STATES as TASK_STATES
@@ -85,6 +85,7 @@ class _NodeCollector(Collector):
         yield from self._work_metrics()
         yield from self._unlabelled_metrics()
         yield from self._index_metrics()
+        yield from _history_metrics(self._node)
         yield from _packing_metrics(packing_status(self._node.memory.engine.state))
         yield from _footprint_metrics(self._node.health.footprint.as_value())
         if self.tasks is not None:
@@ -260,6 +261,36 @@ class _NodeCollector(Collector):
             "Questions to recall, by whether a cached answer was valid.",
             [({"cache": "hit"}, usage.hits), ({"cache": "miss"}, usage.misses)],
         )
+
+
+def _history_metrics(node: NodeParts) -> Iterator[Metric]:
+    """Yield the metrics of the history; they have no samples until the node has read it."""
+    own = held_history(node, members_of(node)).of_member(node.memory.replica_id)
+    known = [] if own is None else [own]
+    yield _gauge(
+        "crdtmem_history_since_timestamp_seconds",
+        "Since when this node, or the members that answer, hold an unbroken history.",
+        [
+            ({"of": name}, held["since_us"] / 1e6)
+            for one in known
+            for name, held in (("node", one), ("cluster", one["cluster"]))
+        ],
+    )
+    yield _gauge(
+        "crdtmem_history_gap_changes",
+        "Changes that the gaps of this node's history still lack.",
+        [({}, one["lacking_changes"]) for one in known],
+    )
+    yield _gauge(
+        "crdtmem_history_scarce_changes",
+        "Changes in a gap of any member that fewer than two answering members hold.",
+        [({}, sum(period["changes"] for period in one["cluster"]["scarce"])) for one in known],
+    )
+    yield _counter(
+        "crdtmem_history_fetched_bytes",
+        "History that this node has fetched from other members.",
+        [({}, node.history.progress()["fetched_bytes"])],
+    )
 
 
 def _packing_metrics(status: dict[str, Any]) -> Iterator[Metric]:

@@ -101,6 +101,7 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
             assert "exists" in crdtmem("shards", "split", source, target, file).stderr
         after = said("shards", "status", node)["nodes"]
         assert [row["keys"] > 0 for row in after] == [True] * 3
+        assert [row["history"]["cluster"]["whole"] for row in after] == [True] * 3
         assert sum(row["keys"] for row in after) == len(USERS)
         assert [memory.space("app", user).get("name") for user in USERS] == USERS
 

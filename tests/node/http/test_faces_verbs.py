@@ -111,6 +111,9 @@ def test_node_can_be_stopped_through_every_interface(
             answer = await by_client(client, case)
             await client.close()
         left = {"replica": replica, "node": "local/node-1", "holders": (), "names": ()}
+        if verb == "leave":
+            # The only member takes the whole history with it.
+            assert answer[1].pop("history_lost")["changes"]
         assert decode_body(encode_body(answer)) == ((), True if verb == "stop" else left)
         assert served.node.stopping.is_set()
 

@@ -84,6 +84,7 @@ def inspect_node(step: Step) -> None:
     step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
     for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
+    _check_history(step)
     step.write(MEMORY.call("checkpoint", ()))
     status = step.read(MEMORY.call("status", ()), view=outline)
     disk, memory = status["footprint"]["disk"], status["footprint"]["memory"]
@@ -96,6 +97,26 @@ def inspect_node(step: Step) -> None:
     step.expect(command.run("verify", deep=True)["sound"], True)
     step.expect(command.run("rescue", "list")["writes"], [])
     step.expect(command.run("index", "verify", "/".join(step.labels))["sound"], True)
+
+
+def _check_history(step: Step) -> None:
+    """The status agrees with reads of the past, and no step has cost the cluster any history."""
+    door, status = step.product.door(Socket, step.region), MEMORY.call("status", (True,))
+
+    def has_fetched() -> bool:
+        history = door.perform(status)["history"]
+        if history is None or step.product.has_gaps:
+            return history is not None
+        return history["whole"] and history["cluster"]["whole"] and not history["cluster"]["scarce"]
+
+    wait_until(has_fetched, "a whole history in the status")
+    found = door.perform(status)
+    history = found["history"]
+    assert history["cluster"]["since_us"] <= history["since_us"], history
+    assert "history_lost" not in [alarm["name"] for alarm in found["alarms"]], found["alarms"]
+    # Raises ``HistoryGap`` if the node lacks what its status promises.
+    since_us = 0 if history["whole"] else history["since_us"] + 1
+    door.perform(MEMORY.undo(author="nobody", since=since_us, dry_run=True))
 
 
 # ------------------------------------------------------------------ nodes
@@ -228,6 +249,7 @@ def _lose_disk(step: Step, *, has_backup: bool) -> None:
             task.home = "" if task.home == region else task.home
     _reclaim_budgets(step)
     step.region = region
+    _check_history(step)
     check_disks(step)
     check_everything(step)
 
@@ -295,11 +317,13 @@ def join_with_memories(step: Step) -> None:
             assert joined.get("copied") == 4, "\n".join([*reversed(log), str(joined)])
             where = {"node": store.with_suffix(".sock"), "timeout_ms": PATIENCE_MS}
             (status,) = run_command("status", **where)
-            run_command("leave", **where)
+            (left,) = run_command("leave", **where)
+            step.expect(left.get("history_lost"), None)
         finally:
             laptop.terminate()
     step.cluster.settle()
-    _command(step).run("evict", status["replica"], exclude=True, yes=True)
+    evicted = _command(step).run("evict", status["replica"], exclude=True, yes=True)
+    step.expect(evicted.get("history_lost"), None)
     _await_eviction(step, int(status["replica"], 16))
     step.model.write(step.place("fact", fact_id, step.user), step.written(fact))
     step.model.write(step.place("register", "plan"), step.written(value))

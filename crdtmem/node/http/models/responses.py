@@ -311,3 +311,11 @@ class Accepted(AnswerModel):
     """Whether the request was accepted; it may still be in progress."""
 
     accepted: bool
+
+
+class Eviction(Accepted):
+    """A proposed eviction."""
+
+    history_lost: Open | None = Field(
+        None, description="Any history that only it holds: `changes`, `since_us`, `until_us`."
+    )

@@ -7,11 +7,12 @@ that changed, so focus, selection and scroll position stay.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from aiohttp import web
 
+from crdtmem.api.history_text import history_rows, period_text, since_text
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.crdt.counted import growth_text
 from crdtmem.errors import NotCaughtUp
@@ -85,6 +86,7 @@ def cluster_state(
         "notes": ranking_notes(members),
         "footprint": footprint,
         "growth": "" if footprint is None else growth_text(footprint),
+        "history": list(_history_rows(members)),
         "map": cluster_map(regions) if regions else None,
         "members": [
             {
@@ -96,6 +98,18 @@ def cluster_state(
             for row in shown
         ],
     }
+
+
+def _history_rows(members: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield the history of this node and of the cluster, then that of each other member."""
+    for row in members:
+        history = row.get("history")
+        if row["here"]:
+            yield from history_rows(history)
+        elif history is not None:
+            only = history["only_copy"]
+            loss = f"; its eviction would lose {period_text(only)}" if only else ""
+            yield row["node"] or row["replica"], since_text(history) + loss
 
 
 def _verdict(

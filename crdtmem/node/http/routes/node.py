@@ -38,6 +38,7 @@ from crdtmem.node.http.models.requests import Body, DotText, Labels, QueryModel,
 from crdtmem.node.http.models.responses import (
     Accepted,
     AnswerModel,
+    Eviction,
     Health,
     Keyring,
     Links,
@@ -115,7 +116,7 @@ _ANSWERS: Final[Mapping[str, tuple[type[AnswerModel], str]]] = {
     "links": (Links, "links"),
     "keyring": (Keyring, ""),
     "exclude": (Keyring, ""),
-    "evict": (Accepted, "accepted"),
+    "evict": (Eviction, "accepted"),
     "rejoin": (Accepted, "accepted"),
     "stop": (Accepted, "accepted"),
 }
@@ -173,8 +174,9 @@ def _route_for(verb: Verb) -> Route:
             values = [_value(part.form, getattr(body, part.name)) for part in verb.parts]
         elif query is not None:
             values += _query_values(exchange)
+        more = await _loss_by_eviction(exchange, values[0]) if answer is Eviction else {}
         found = await exchange.ask(verb.name, verb.pack(*values))
-        return exchange.reply({field: found} if field else found)
+        return exchange.reply({field: found, **more} if field else found)
 
     if method == "GET":
         return replace(_inspect(path, verb.name, verb.about, handle, answer), query=query)
@@ -182,6 +184,13 @@ def _route_for(verb: Verb) -> Route:
 
 
 # ------------------------------------------------------------------ other routes
+
+
+async def _loss_by_eviction(exchange: HttpExchange, replica: int) -> dict[str, Any]:
+    """Return the history that only a member holds. The verb ``evict`` answers only true."""
+    rows = [row for row in await exchange.ask("members", ()) if int(row["replica"], 16) == replica]
+    lost = (rows[0].get("history") or {}).get("only_copy") if rows else None
+    return {"history_lost": lost} if lost else {}
 
 
 async def _lost_writes(exchange: HttpExchange) -> web.StreamResponse:
