@@ -75,6 +75,7 @@ class Packer:
         self._unannounced: dict[Table, None] = {}
         # The tables that the last ``watch_all`` has met, and that were never packed.
         self._new: deque[Table] = deque()
+        self._next_replay_round_bytes = 0
         self._is_packing = False
         relieve = WeakMethod(self._relieve)
         state.packing.on_excess = lambda: None if (method := relieve()) is None else method()
@@ -156,6 +157,16 @@ class Packer:
             else:
                 packing.wake(table, None)
         return False
+
+    def pack_replayed(self) -> None:
+        """Pack the new tables that a replay no longer writes to; its growth stands for the time."""
+        packing = self._packing
+        if packing.idle_us is not None and packing.unpacked_bytes >= self._next_replay_round_bytes:
+            while self.pack_idle(-1, []):
+                continue
+            for _ in self.watch_all(0):
+                continue
+            self._next_replay_round_bytes = packing.unpacked_bytes + NEW_BYTES // 4
 
     def _next_idle(self, before_us: int) -> Table | None:
         """Return a table for ``pack_idle``, the same one until it is packed, used or exempted."""

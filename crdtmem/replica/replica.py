@@ -836,6 +836,7 @@ class Replica(ReadSide):
         if header.replica == self.identity.replica:
             self.clock.recover(*batch.transactions[-1][:2])
         self._note_published(batch, recovering=True)
+        self.packer.pack_replayed()
         self.operations.note(batch)
         self.packer.catch_up()
 

@@ -141,6 +141,21 @@ def test_start_keeps_idle_tables_packed(tmp_path: Path, monkeypatch) -> None:
     with_memory(url, second, idle_ms=_HOUR_MS)
 
 
+def test_replay_packs_the_tables_that_it_has_left_behind(monkeypatch) -> None:
+    url = fresh_url()
+    with_memory(url, _fill, idle_ms=0)
+    monkeypatch.setattr(packer, "NEW_BYTES", 0)
+
+    async def body(memory: Memory) -> None:
+        packed_at_start.extend(_packed(memory))
+        assert await memory.space("ada").get("note") == "ada".ljust(5_000)
+
+    packed_at_start: list[str] = []
+    monkeypatch.setattr(idle_tables.IdleTables, "_step", lambda _: None)
+    with_memory(url, body)
+    assert packed_at_start == ["ada", "bob"]
+
+
 def test_index_of_an_absent_user_is_closed_and_answers_stay(monkeypatch) -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())
