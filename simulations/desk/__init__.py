@@ -74,9 +74,10 @@ Each check holds if:
 - ``erasures``: erased customers are in no answer and no file of any node or of the archive, while
   living ones are found in the files.
 - ``undone``: undone authors are in no prompt of any node.
+- ``past``: the history of no node has a gap, although nodes were replaced and restored.
 - ``health``: each node is ready, has no critical alarm, and has logged no error but the alarms
   ``member_dead`` and ``not_admitted`` of a node that is disturbed or starts for the first time.
-- ``digests``: all nodes have the same context and digest.
+- ``digests``: all nodes have the same context and digest, and read the first moments alike.
 - ``memory``: the resident memory of one node, which is never restarted, does not keep rising.
 
 Memory is judged after a warm-up of 12 minutes and 15,000 writes. The watched node has the usual

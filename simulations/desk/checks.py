@@ -268,6 +268,11 @@ def undone(ledger: Ledger, held: NodeContents) -> Findings:
         yield from _undone_data_in_prompts(planted.author, held.prompts[planted.author])
 
 
+def past(_: Ledger, held: NodeContents) -> Findings:
+    """Check that a node has the whole history, although it may have been replaced."""
+    yield from finding_for(held.missing, "ranges of writes that the history lacks")
+
+
 def health(ledger: Ledger, held: NodeContents) -> Findings:
     """A node logs no unexplained error, and ends ready: three members, no critical alarm."""
     status = held.status
@@ -282,15 +287,18 @@ def health(ledger: Ledger, held: NodeContents) -> Findings:
 
 NODE_CHECKS: Final[Sequence[Callable[[Ledger, NodeContents], Findings]]] = (
     tickets, scheduled, facts, per_user, packing, events, billing, rejections, rows, counter,
-    budget, erasures, undone, verdicts, learning, health,
+    budget, erasures, undone, past, verdicts, learning, health,
 )  # fmt: skip
 
 
 def digests(nodes: Sequence[NodeContents]) -> Findings:
-    """Check that all nodes have joined the same writes, and have the same digest."""
+    """Check that all nodes have joined the same writes, and have the same digest and past."""
     states = {held.region: (held.status["context"], held.status["digest"]) for held in nodes}
     if len(set(states.values())) > 1:
         yield f"the nodes differ: {states}"
+    pasts = {held.region: tuple(held.counted) for held in nodes if not held.missing}
+    if len(set(pasts.values())) > 1:
+        yield f"the nodes read the first moments differently: {pasts}"
 
 
 def judge(ledger: Ledger, nodes: Sequence[NodeContents]) -> dict[str, list[str]]:

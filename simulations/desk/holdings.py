@@ -12,11 +12,12 @@ from crdtmem.cli.demo.cluster import until
 from crdtmem.errors import NotCovered
 from simulations.desk.app import CHATS, SPACE, TOPICS, Desk
 from simulations.desk.ledger import ErasedCustomer, Ledger
-from simulations.desk.regions import ALLOWANCE_BYTES
+from simulations.desk.regions import ALLOWANCE_BYTES, PATIENCE_S
 
 CUSTOMERS: Final = "customers"
 """The space below the desk's into which a bridge takes the rows of an application."""
 
+_EARLY_VERSIONS: Final = 20
 _SMALL_SPACE: Final = (SPACE, "small")
 _SMALL_VALUE: Final = "x" * (ALLOWANCE_BYTES // 10)
 """Well within the allowance, but large enough to count against it."""
@@ -54,6 +55,10 @@ class NodeContents:
     """By erased user: see ``answers_about``."""
     prompts: dict[str, list[Assembled]] = field(default_factory=dict)
     """By undone author, the prompts of the users for whom it wrote."""
+    missing: list[list[int]] = field(default_factory=list)
+    """The ranges of writes that the node's history lacks, after it had time to fetch them."""
+    counted: list[tuple[str, int]] = field(default_factory=list)
+    """The first versions of the counter, each with the count as of its moment."""
     files: dict[str, list[str]] = field(default_factory=dict)
     """By name or mail address of a customer, the files that contain it."""
     logged: list[str] = field(default_factory=list)
@@ -73,12 +78,28 @@ async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
     held.billed = await desk.space.counter("billed").get()
     held.rows = await imported_rows(desk)
     held.count, held.budget = await desk.answered.get(), await desk.budget.get()
+    held.missing, held.counted = await _past_of(desk)
     for erased in ledger.erased:
         held.answers[erased.user] = await answers_about(desk, erased)
     for planted in ledger.planted:
         question = TOPICS["budget"][0]
         held.prompts[planted.author] = [await desk.prompt(one, question) for one in planted.users]
     return held
+
+
+async def _past_of(desk: Desk) -> tuple[list[list[int]], list[tuple[str, int]]]:
+    """Return what the history lacks in the end, or else how the counter began."""
+
+    async def is_whole() -> bool:
+        return not (await desk.answered.history(limit=1)).missing
+
+    with suppress(NotCovered):
+        await until(is_whole, "whole history", timeout_s=PATIENCE_S)
+    page, counted = await desk.answered.history(limit=_EARLY_VERSIONS), []
+    for version in () if page.missing else page.versions:
+        moment = await desk.memory.moment(dot=version.dot)
+        counted.append((version.dot, await desk.answered.get(as_of=moment)))
+    return page.missing, counted
 
 
 async def settled_packing(

@@ -35,6 +35,7 @@ SUITES = (
     "access",
     "console",
     "replacement",
+    "fetching",
     "bounds",
     "wan",
 )

@@ -209,6 +209,8 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("errors", "raised malformed_frame", lambda run: run.add("recall", error="malformed_frame")),
     ("errors", "handle raised CancelledError",
      lambda run: run.add("handle", error="CancelledError", task=replace(CLAIM, id="t2"))),
+    ("past", "history lacks", lambda run: run.hold(missing=[[1, 1, 9]])),
+    ("digests", "first moments", lambda run: run.hold(counted=[("1:1", 1)])),
     ("claims", "given twice", lambda run: run.add("handle", task=CLAIM)),
     ("claims", "were done", lambda run: run.add("handle", task=SECOND)),
     ("due", "key-1:2", lambda run: run.add("handle", task=replace(LATER, value={"due_s": 102}))),
