@@ -18,7 +18,14 @@ from typing import Any, Final, TypeVar
 
 import click
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+from rich.progress import (
+    BarColumn,
+    MofNCompleteColumn,
+    Progress,
+    TextColumn,
+    TimeRemainingColumn,
+    track,
+)
 from rich.table import Table
 
 from crdtmem.cli.exit_codes import print_json
@@ -34,7 +41,7 @@ from simulations.runner import Outcome, Run, run
 from simulations.shrink import shrink as shrink_plan
 from simulations.shrink import size_of
 from simulations.workloads import WORKLOADS
-from simulations.year.run import year
+from simulations.year.run import Year
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -379,8 +386,30 @@ def report(output: Path | None, as_json: bool) -> None:
     click.echo(f"written to {found['path']}")
 
 
+# ------------------------------------------------------------------ year
+
+
+@main.command("year")
+@click.option("--seed", type=int, default=1, show_default=True)
+@click.option("--days", type=click.IntRange(21), default=365, show_default=True)
+@click.option("--retention-days", type=click.IntRange(3, 30), default=30, show_default=True)
+@_JSON
+def live_a_year(seed: int, days: int, retention_days: int, as_json: bool) -> None:
+    """Let three nodes live through a year, replace them in turn, and read their past."""
+    played = Year(seed, days, retention_days)
+    played.play(lambda every: track(every, "days", console=Console(stderr=True)))
+    if as_json:
+        print_json({"reads": played.past.reads, **played.accidents, "sizes": played.thirds()})
+        return
+    table = Table("largest among the members", "first third", "second", "last")
+    for name, sizes in played.thirds().items():
+        table.add_row(name, *[f"{size:,}" for size in sizes])
+    Console().print(table)
+    accidents = ", ".join(f"{name} {count}" for name, count in played.accidents.items())
+    click.echo(f"{played.past.reads:,} reads of the past were equal; accidents: {accidents}")
+
+
 main.add_command(desk)
-main.add_command(year)
 
 if __name__ == "__main__":
     main()

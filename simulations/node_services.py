@@ -32,6 +32,7 @@ from crdtmem.runtime.history_expiry import SpaceBeginnings
 from crdtmem.store import Store
 from simulations.errors import MachineFailed
 from simulations.executor import VirtualExecutor
+from simulations.kernel import Event
 from simulations.node import Machine
 
 T = TypeVar("T")
@@ -122,6 +123,10 @@ class SimulatedRuntime:
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Drop background work: see the module."""
         work.close()
+
+    def after(self, delay_us: int, work: Callable[[], None]) -> Event:
+        """Drop a call that is due later."""
+        return Event(work, ())
 
     def note_long_lived(self, count: int) -> None:
         """Do nothing: the garbage collector needs no tuning in a short run."""

@@ -2,12 +2,11 @@
 
 The next page of versions mostly needs the records of the page before, and reading them again would
 take most of the time. The cache holds the excerpts of one key that were read last, as much memory
-as ``DELTAS_KEPT`` deltas take, for ``KEPT_S`` seconds after the last page.
+as ``DELTAS_KEPT`` deltas take, for ten seconds after the last page.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -16,9 +15,11 @@ from typing import Final
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.history.log_indexer import LogIndexer
 from crdtmem.history.timeline import Excerpt
+from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.executor import Timer
 
 DELTAS_KEPT: Final = 50_000
-KEPT_S: Final = 10.0
+_KEPT_US: Final = 10_000_000
 _SEGMENT_DELTAS: Final = 10
 """A segment with its stamp takes as much memory as so many deltas."""
 
@@ -30,12 +31,12 @@ _LARGEST_PART: Final = 256
 class RecentExcerpts:
     """The cached excerpts of one place."""
 
-    def __init__(self, log: LogIndexer) -> None:
-        self._log = log
+    def __init__(self, runtime: Runtime, log: LogIndexer) -> None:
+        self._runtime, self._log = runtime, log
         self._source: tuple[object, ...] = ()
         self._held: OrderedDict[int, Excerpt] = OrderedDict()
         self._free_deltas = DELTAS_KEPT
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Timer | None = None
 
     def forget(self) -> None:
         """Clear the cache."""
@@ -56,7 +57,7 @@ class RecentExcerpts:
             self._source = (place, *cuts)
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(KEPT_S, self.forget)
+        self._timer = self._runtime.after(_KEPT_US, self.forget)
         held = self._held
         start, size = 0, _FIRST_PART
         while part := ordinals[start : start + size]:

@@ -86,7 +86,7 @@ class HistoryReader:
         self._log = log or LogIndexer(runtime)
         self.installed = self._log.installed
         self._moments = Moments(runtime, self._log)
-        self._recent = RecentExcerpts(self._log)
+        self._recent = RecentExcerpts(runtime, self._log)
         self._times = BoundedDict[frozenset[tuple[int, int]], tuple[object, int]](_TIMES_KEPT)
         self._first = FirstPages(lambda asked: self._log.attempt(partial(self._pages, asked)))
 

@@ -119,9 +119,7 @@ class Node:
         self.settings = settings
         self.memory = memory
         self.runtime = memory.runtime
-        checkpointer, rate = memory.runtime.checkpointer, settings.history.fetch_bytes_per_s
-        assert isinstance(checkpointer, Checkpointer)
-        self.history_fetch = HistoryFetch(memory.runtime, checkpointer, rate)
+        self.history_fetch = _history_fetch(memory.runtime, settings)
         self.history = OwnHistory(memory, settings.history, self.history_fetch)
         self.stopping = asyncio.Event()
         memory.runtime.on_defect.append(self.stopping.set)
@@ -404,6 +402,11 @@ async def _open_store_or_stand_by(url: str) -> Store:
             stands_by = True
             notify_service_manager(_STANDING_BY)
         await asyncio.sleep(_STANDBY_S)
+
+
+def _history_fetch(runtime: Runtime, settings: Settings) -> HistoryFetch:
+    assert isinstance(runtime.checkpointer, Checkpointer)
+    return HistoryFetch(runtime, runtime.checkpointer, settings.history.fetch_bytes_per_s)
 
 
 def _recover(store: Store, settings: Settings, identity: str) -> Engine:

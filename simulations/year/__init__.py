@@ -11,5 +11,5 @@ without work are skipped, as if all machines were suspended. The run fails unles
   the records that each replica id leaves of itself and of each erasure.
 
 ``cluster`` has the nodes and their accidents, ``past`` the first three checks, and ``run`` the
-calendar, the last check and the command.
+calendar and the last check.
 """

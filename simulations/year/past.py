@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import deque
 from collections.abc import Iterable
@@ -11,10 +10,12 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.versions import Version
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.history.time_travel import LONGEST_PAGE, HistoryReader
+from crdtmem.replica.log_page import cursor_text
 from crdtmem.replica.read_results import Reading
 from simulations.checkers.erasure import content_of
 from simulations.errors import SafetyViolation
@@ -72,8 +73,9 @@ class Past:
 
     def versions(self, machine: Machine, place: Place) -> list[Version]:
         """Return the versions of a place that a machine lists."""
-        # Pages need an event loop, but wait for nothing outside it.
-        return asyncio.run(self.reader(machine).history(*place, None, LONGEST_PAGE)).versions
+        # With a cursor, the page is not shared with concurrent callers, which needs an event loop.
+        page = self.reader(machine).history(*place, cursor_text(0, pack_dot(1, 1)), LONGEST_PAGE)
+        return finish(page).versions
 
     def require_equal_versions(self, machines: list[Machine], place: Place, since_us: int) -> None:
         """Fail unless some machines list the same versions of a place since a time."""

@@ -1,4 +1,4 @@
-"""The calendar of the year, the sizes that have to level off, and the command."""
+"""The calendar of the year, and the sizes that have to level off."""
 
 from __future__ import annotations
 
@@ -6,12 +6,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-import click
-from rich.console import Console
-from rich.progress import track
-from rich.table import Table
-
-from crdtmem.cli.exit_codes import print_json
 from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -257,23 +251,3 @@ def _has_data(batch: bytes) -> bool:
     """Return whether a batch has more than records of members and erasures."""
     segments = decode_batch(batch, known_fields=NESTED, from_log=True).segments
     return any(one.space not in HIDDEN_SPACES for one in segments)
-
-
-@click.command()
-@click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--days", type=click.IntRange(21), default=365, show_default=True)
-@click.option("--retention-days", type=click.IntRange(3, 30), default=30, show_default=True)
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def year(seed: int, days: int, retention_days: int, as_json: bool) -> None:
-    """Let three nodes live through a year, replace them in turn, and read their past."""
-    played = Year(seed, days, retention_days)
-    played.play(lambda every: track(every, "days", console=Console(stderr=True)))
-    if as_json:
-        print_json({"reads": played.past.reads, **played.accidents, "sizes": played.thirds()})
-        return
-    table = Table("largest among the members", "first third", "second", "last")
-    for name, sizes in played.thirds().items():
-        table.add_row(name, *[f"{size:,}" for size in sizes])
-    Console().print(table)
-    accidents = ", ".join(f"{name} {count}" for name, count in played.accidents.items())
-    click.echo(f"{played.past.reads:,} reads of the past were equal; accidents: {accidents}")
