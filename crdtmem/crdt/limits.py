@@ -113,6 +113,11 @@ class Limits:
         """Most encoded bytes of all batches that wait for their causal predecessors."""
         return 16 * self.batch_bytes
 
+    def for_clients(self) -> dict[str, int]:
+        """Return the limits in a node's greeting. Clients up to 0.4.0 refuse any further one."""
+        names = [bound.name for bound in fields(self) if bound.name != "operation_ids"]
+        return {name: getattr(self, name) for name in names}
+
     def _require_room(self, outer: str, *inner: str, overhead_bytes: int = 0) -> None:
         needed_bytes = sum(getattr(self, name) for name in inner) + overhead_bytes
         held_bytes = getattr(self, outer)

@@ -196,7 +196,7 @@ class Host:
             "node": "",
             "cluster": "",
             "pid": os.getpid(),
-            "limits": {name: getattr(limits, name) for name in type(limits).__slots__},
+            "limits": limits.for_clients(),
             **({} if tracer() is None else {"traces": True}),
             **self._greeting_fields,
         }

@@ -353,7 +353,7 @@ class Node:
             "cluster": self.settings.cluster,
             "pid": os.getpid(),
             "model": self._model,
-            "limits": {name: getattr(limits, name) for name in type(limits).__slots__},
+            "limits": limits.for_clients(),
             # A client that knows other nodes uses one of those until this one has caught up.
             **({"caught_up": False} if self.memory.engine.membership.state_wait.is_waiting else {}),
             **({} if shard is None else {"shard": (shard.number, shard.map.version)}),
