@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 
 import numpy as np
@@ -62,6 +63,7 @@ class SimulatedRuntime:
         self.on_idle: Callable[[], None] | None = None
         self.on_redacted: list[Callable[[int], None]] = []
         self.on_history_changed = executor.on_history_changed
+        self.idle_tables = SimpleNamespace(on_round=[])
         self.closed = False
 
     @property
