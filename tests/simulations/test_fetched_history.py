@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import HistoryGap
-from crdtmem.runtime import history_fetch, history_source, hole_filler
-from crdtmem.runtime.history_cuts import read_beginning
+from crdtmem.runtime import checkpoints, history_fetch, history_source, hole_filler
+from crdtmem.runtime.history_cuts import HistoryCuts, read_beginning
 from crdtmem.runtime.holes import read_holes
 from crdtmem.sync.messages import HistoryAnswer, HistoryPart
 from simulations import operators
 from simulations.environment import WorldConfig
 from simulations.node_services import finish
+from simulations.random_plans import draw_plan
+from simulations.runner import run
 from simulations.workloads.base import operation, write
 from simulations.year.cluster import DAY_US, HOUR_US, AgingCluster
 from simulations.year.past import Past, require_gone, text
@@ -230,6 +233,21 @@ def test_history_is_fetched_no_faster_than_its_rate(tiny_pages):
     began_s = scene.world.elapsed_s
     scene.settle()
     assert scene.world.elapsed_s - began_s >= 0.8 * size / 1_500
+
+
+@pytest.mark.parametrize("seed", range(1, 31))
+def test_hostile_world_with_a_retention_of_seconds(seed, monkeypatch):
+    """Compaction and fetching meet every fault, under the checkers of a random world."""
+    begin = HistoryCuts.__init__
+    monkeypatch.setattr(
+        HistoryCuts, "__init__", lambda cuts, *given: begin(cuts, *given[:2], 3_000_000, True)
+    )
+    for name in ("_FIRST_LOOK_US", "_LOOK_EVERY_US"):
+        monkeypatch.setattr(checkpoints, name, 1_500_000)
+    # A peer that lags for longer than the retention gets a snapshot, and so a second copy.
+    plan = draw_plan(seed)
+    outcome = run(replace(plan, config={**plan.config, "traffic_percent": 0}))
+    assert outcome.passed, f"{outcome.verdict}, {outcome.checker}: {outcome.message}"
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
