@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import psutil
 
-from crdtmem import Memory, connect
+from crdtmem import Limits, Memory, connect
 from tests.bench.report import Row, show_progress
 from tests.bench.service_peers import a_node
 
@@ -32,18 +32,19 @@ _VALUE: Final = {"url": "https://example.com/reports/2031.pdf", "pages": 12}
 
 @dataclass(frozen=True)
 class Plan:
-    """The numbers of single writes, of finished tasks, and of waiting tasks at a start."""
+    """The numbers of single writes, of finished and of waiting tasks, and of calls for the disk."""
 
     writes: int = 600_000
     finished: int = 20_000
     waiting: int = 100_000
+    calls: int = 2_000
     only: str = ""
     directory: str = ""
 
     @classmethod
     def quick(cls) -> Plan:
         """Return a small plan that ends within a minute."""
-        return cls(writes=20_000, finished=2_000, waiting=10_000)
+        return cls(writes=20_000, finished=2_000, waiting=10_000, calls=300)
 
 
 async def _by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None:
@@ -82,22 +83,23 @@ async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
     return [Row(name, last, "MiB", "the aim", 150, extra=extra)]
 
 
+async def _work(tasks: Any) -> None:
+    await tasks.add(_VALUE)
+    await tasks.done(await tasks.claim(timeout_ms=600_000), _VALUE, timeout_ms=600_000)
+
+
 async def _finished_tasks(plan: Plan, folder: Path, _: str) -> list[Row]:
     """Return the heap that each further finished task takes in a queue that keeps working."""
-    async with await Memory.open(f"sqlite:///{folder}/store.db") as memory:
+    async with await Memory.open(
+        f"sqlite:///{folder}/store.db", limits=Limits(operation_ids=1_000)
+    ) as memory:
         tasks, wall_clock, ahead_ns = memory.space("team").tasks, time.time_ns, 0
         time.time_ns = lambda: wall_clock() + ahead_ns
-
-        async def work(_: int) -> None:
-            await tasks.add(_VALUE)
-            task = await tasks.claim(timeout_ms=600_000)
-            assert task is not None
-            await tasks.done(task, _VALUE, timeout_ms=600_000)
 
         async def heap_bytes(count: int) -> int:
             nonlocal ahead_ns
             for _ in range(count // 1_000):
-                await _by_callers(1_000, work)
+                await _by_callers(1_000, lambda _: _work(tasks))
                 # The pace of one task a second, at which the answers to workers expire.
                 ahead_ns += 1_000 * 10**9
                 await tasks.counts()
@@ -105,7 +107,7 @@ async def _finished_tasks(plan: Plan, folder: Path, _: str) -> list[Row]:
             return tracemalloc.get_traced_memory()[0]
 
         tracemalloc.start()
-        # Bounded caches fill first.
+        # Bounded caches fill first; the ids of operations would take too long, and are few here.
         before = await heap_bytes(plan.finished // 2)
         each = (await heap_bytes(plan.finished) - before) / plan.finished
         assert (await tasks.counts()).done == plan.finished // 2 + plan.finished
@@ -134,11 +136,40 @@ async def _first_claim(plan: Plan, folder: Path, _: str) -> list[Row]:
     return [Row(name, many, "s", "a tenth of the tasks", few, 1 / 12)]
 
 
+async def _disk_per_call(plan: Plan, folder: Path, _: str) -> list[Row]:
+    """Return by how much a node's disk grows for each call of one caller, who shares no commit."""
+    with a_node(folder, max(os.sched_getaffinity(0))) as node:
+        async with await connect(node.address) as memory:
+            space, rows = memory.space("team"), []
+
+            async def held_bytes() -> int:
+                disk = (await memory.call("status", (True,)))["footprint"]["disk"]
+                return int(disk["history"] + disk["events"] + disk["checkpoints"])
+
+            calls: dict[str, Callable[[int], Awaitable[Any]]] = {
+                "put": lambda number: space.put(f"key-{number % _KEYS}", _VALUE),
+                "event": lambda _: space.stream("calls").publish(_VALUE),
+                "fact": lambda number: space.facts.of(user=f"user-{number % _KEYS}").add(
+                    f"Order {number} was sent to the office in Oslo.", key="order"
+                ),
+                "task": lambda _: _work(space.tasks),
+            }
+            for name, call in calls.items():
+                before = await held_bytes()
+                for number in range(plan.calls):
+                    await call(number)
+                rows.append(
+                    Row(f"disk per {name}", (await held_bytes() - before) / plan.calls, "B")
+                )
+    return rows
+
+
 _PARTS: Final = {
     "puts": _node_after_writes,
     "increments": _node_after_writes,
     "tasks": _finished_tasks,
     "claim": _first_claim,
+    "disk": _disk_per_call,
 }
 
 
