@@ -56,7 +56,7 @@ _UNREAD_DELTAS: Final = 4_096
 """An idle memory indexes its log once this many deltas are unread."""
 
 _BEHIND_DELTAS: Final = 1 << 16
-_BEHIND_BYTES: Final = 4 << 20
+_BEHIND_BYTES: Final = 2 << 20
 """A busy memory does so at either of these limits; catching up then takes a tenth of a second."""
 
 _SLICE_RECORDS: Final = 100

@@ -137,7 +137,10 @@ class Footprint:
             "recall_answers": memory.search_service.usage().size_bytes,
             "event_subjects": self._subjects_bytes,
         }
-        return {**held, "other": max(0, (resident_bytes() or 0) - sum(held.values()))}
+        # The kinds of a node add up to the figure that its limit goes by.
+        measured_bytes = 0 if memory.admission is None else memory.admission.memory_bytes
+        total_bytes = measured_bytes or resident_bytes() or 0
+        return {**held, "other": max(0, total_bytes - sum(held.values()))}
 
     def as_value(self) -> dict[str, Any]:
         """Return the figures as the status has them; ``docs/memory-use.md`` explains the kinds."""

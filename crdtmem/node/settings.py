@@ -730,10 +730,10 @@ class HistorySettings(Section):
 class AuditSettings(Section):
     """The audit log. The policy of the space crdtmem/audit says for how long records are kept."""
 
-    records: Annotated[int, Field(ge=1, le=1_000_000)] = 5_000
+    records: Annotated[int, Field(ge=1, le=50_000)] = 5_000
     """Most records of reads that this node keeps in the audit log, and most records of everything
-    else. Every member holds them, at about 250 bytes of memory each. Nodes may differ. After it is
-    lowered, the records beyond it stay until they are outdated."""
+    else. Every member holds them, at about 250 bytes of memory each, and a listing reads them all.
+    Nodes may differ. After it is lowered, the records beyond it stay until they are outdated."""
 
 
 class ClockSettings(Section):

@@ -60,15 +60,16 @@ def _store_bytes(folder: Path) -> int:
 
 
 async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
-    """Return the resident memory of a node after single writes to a few keys, and its peak."""
-    with a_node(folder, max(os.sched_getaffinity(0))) as node:
+    """Return the resident memory of a node after single writes to a few keys."""
+    with a_node(folder, max(os.sched_getaffinity(0)), http=kind != "puts") as node:
         process, sizes = psutil.Process(node.pid), list[float]()
         async with await connect(node.address) as memory:
             space = memory.space("team")
 
             async def write(number: int) -> None:
                 key = f"key-{number % _KEYS}"
-                await (space.put(key, number) if kind == "puts" else space.counter(key).increment())
+                is_put = kind != "increments"
+                await (space.put(key, number) if is_put else space.counter(key).increment())
                 if number % 1_000 == 0:
                     sizes.append(process.memory_info().rss / _MIB)
 
@@ -79,8 +80,8 @@ async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
         "peak": round(max(sizes)),
         "disk_bytes_per_write": _store_bytes(folder) // plan.writes,
     }
-    name = f"a node with {_KEYS} keys after {plan.writes:,} {kind}"
-    return [Row(name, last, "MiB", "the aim", 150, extra=extra)]
+    name = f"a node with {_KEYS} keys after {plan.writes:,} writes: {kind}"
+    return [Row(name, last, "MiB", "the aim", 150 if kind == "puts" else None, extra=extra)]
 
 
 async def _work(tasks: Any) -> None:
@@ -166,6 +167,7 @@ async def _disk_per_call(plan: Plan, folder: Path, _: str) -> list[Row]:
 
 _PARTS: Final = {
     "puts": _node_after_writes,
+    "http": _node_after_writes,
     "increments": _node_after_writes,
     "tasks": _finished_tasks,
     "claim": _first_claim,

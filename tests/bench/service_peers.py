@@ -78,13 +78,14 @@ def require_redis() -> None:
 
 
 @contextlib.contextmanager
-def a_node(directory: Path, core: int) -> Iterator[Service]:
+def a_node(directory: Path, core: int, *, http: bool = True) -> Iterator[Service]:
     """Run a node with a store in ``directory``, on one core."""
     socket = directory / "node.sock"
     command = [
         *(sys.executable, "-m", "crdtmem", "node", "--json", "--region=here"),
         *(f"--store=sqlite:///{directory}/store.db", f"--socket={socket}"),
-        *("--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--set=mesh.plain_text=true"),
+        *("--listen=127.0.0.1:0", "--set=mesh.plain_text=true"),
+        *(["--http=127.0.0.1:0"] if http else []),
     ]
     with _running(command, core, directory / "node.log") as process:
         assert process.stdout is not None
@@ -92,7 +93,9 @@ def a_node(directory: Path, core: int) -> Iterator[Service]:
         if not line:
             raise RuntimeError((directory / "node.log").read_text())
         ready: dict[str, Any] = json.loads(line)
-        yield Service(process.pid, str(socket), str(ready["http"]).removeprefix("http://"))
+        yield Service(
+            process.pid, str(socket), str(ready.get("http") or "").removeprefix("http://")
+        )
 
 
 @contextlib.contextmanager

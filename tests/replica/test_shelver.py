@@ -13,7 +13,17 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, ShelvedEntry, blocks_in
+from crdtmem.crdt.merge_states import Merge, merge_states
+from crdtmem.crdt.pack_tables import load_packed
+from crdtmem.crdt.shelved_entries import (
+    BLOCK_ENTRIES,
+    LEAST_ENTRIES,
+    Block,
+    ShelvedEntry,
+    blocks_in,
+)
+from crdtmem.crdt.slices import finish
+from crdtmem.crdt.snapshot import encode_chunks
 from tests.support.waiting import eventually, set_clock_ahead
 
 _HOUR_MS = 3_600_000
@@ -140,3 +150,28 @@ def test_finished_task_takes_under_300_bytes(
 
     few, many = [asyncio.run(held_bytes(count)) for count in (300, 1_000)]
     assert (many - few) / 700 < 300
+
+
+def test_snapshot_arrives_shelved_and_merges_without_reading_the_shelf(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        async with Memory.open("memory:") as memory:
+            await _finish(memory.space("team").tasks, range(LEAST_ENTRIES))
+            state = memory.engine.state
+            sent, newcomer = state.beside(), state.beside()
+            for chunk in encode_chunks(state):
+                load_packed(sent, chunk)
+            sent.vector = state.vector
+            with monkeypatch.context() as patches:
+                patches.delattr(Block, "entry")
+                for _ in range(2):
+                    merge = Merge(newcomer)
+                    finish(merge_states(merge, sent))
+                    merge.publish()
+                    newcomer.vector = state.vector
+            held = newcomer.table(("team", "tasks"), REGISTER).slots
+            assert set(map(type, held.values())) == {ShelvedEntry}
+            assert (held, newcomer.digest()) == (_slots(memory), state.digest())
+
+    asyncio.run(scenario())

@@ -49,6 +49,8 @@ class SqliteSizes:
             or (last - self._ordinal) * _STALE_PART > last - first
         ):
             self._sampled = {kind: _table_bytes(database, *one) for kind, one in _TABLES.items()}
+            headers = database.value("SELECT sum(length(header)) FROM checkpoint")
+            self._sampled["checkpoints"] += headers or 0
             self._used_bytes, self._ordinal = used_bytes, last
         total = sum(self._sampled.values()) or 1
         sizes = {kind: used_bytes * size // total for kind, size in self._sampled.items()}

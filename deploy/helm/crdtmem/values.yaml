@@ -32,13 +32,16 @@ mesh:
   serviceAnnotations: {}
 
 # -- Memory of a node, which holds all regions' data in it. The node may take nine tenths: beyond 85 % of
-#    those it refuses new writes, before the kernel ends it. An alarm comes at 70 %.
+#    those it refuses new writes, before the kernel ends it. An alarm comes at 70 %. With little data a node
+#    takes 150 to 190 MiB; 2048 leave room for the tables and indexes in use, and for a week of one task a second.
 memoryMiB: 2048
 cpu: 500m
 
 storage:
   # -- A class of block volumes. Network file systems lack the locks and the fsync that a store needs.
   className: ""
+  # -- Most of it is 30 days of history: 20Gi are enough for about 20 puts, 10 facts or 1 task a second in all
+  #    regions together, and 100 puts need 100Gi. `crdtmem status` says in how many days the volume is full.
   size: 20Gi
 
 # Backups of each node, in backups/ on its own volume: size it for them, and copy them away, since they are
