@@ -151,7 +151,8 @@ class WorldConfig:
     ``sync_us`` is a disk's mean time for one fsync. ``linger_us`` is how long a commit waits for
     further writes. A checkpoint is written whenever the log has grown by ``checkpoint_bytes``; then
     the sync log is cut to ``sync_log_bytes``. ``retention_us`` and ``is_deadline`` are those of
-    ``HistoryCuts``. ``buffer_bytes`` limits the unsent bytes on one stream.
+    ``HistoryCuts``, and ``fetches_history`` is the setting ``history.fetch``.
+    ``buffer_bytes`` limits the unsent bytes on one stream.
     Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
     ``traffic_percent`` limits the bytes that a node may receive: see ``checkers.traffic``.
@@ -163,6 +164,7 @@ class WorldConfig:
     sync_log_bytes: int = 1 << 18
     retention_us: int = RETENTION_US
     is_deadline: bool = False
+    fetches_history: bool = True
     buffer_bytes: int = 1 << 22
     unpacked_bytes: int | None = None
     packing_percent: int = 0

@@ -229,7 +229,8 @@ class Machine(Computer):
         self.enter(lambda: executor.attempt(lambda: engine.start(executor.now_us(), found=founds)))
         # A pass over the store may be due since before the start.
         checkpointer.note_written()
-        self.enter(HistoryFetch(executor, checkpointer).start)
+        if config.fetches_history:
+            self.enter(HistoryFetch(executor, checkpointer).start)
         for peer in self.peers:
             self.dial(peer)
         if self.world.mesh_kind and self.executor is executor:

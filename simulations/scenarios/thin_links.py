@@ -87,7 +87,7 @@ def snapshot_over_breaking_line(stage: Stage) -> None:
     What must hold: the transfer goes on where it was, although no connection lasts for a fifth of
     it.
     """
-    stage.allow_large_values(checkpoint_bytes=1 << 16, sync_log_bytes=0)
+    stage.allow_large_values(checkpoint_bytes=1 << 16, sync_log_bytes=0, fetches_history=False)
     stage.regions("eu-west", "us-east")
     stage.start()
     _write_pages(stage, "eu-west", 30)

@@ -113,6 +113,7 @@ Memory: count_among durable engine export_about is_long listen mentions_among mo
 Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slices select_among
 Memory: stop_listening submit subscribe unsubscribe written
 AgentMemory: given
+Limits: for_clients
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised
 Observed: text_in_slices text_of

@@ -84,7 +84,7 @@ def checkpoint_position_noted_at_the_end(patches: Patches) -> None:
 def cuts_the_log_above_the_checkpoint(patches: Patches) -> None:
     """Cutting the sync log deletes batches that no checkpoint contains."""
 
-    def cut(self: MemoryStore, replica: int, below_sequence: int) -> int:
+    def cut(self: MemoryStore, replica: int, below_sequence: int, **_: bool) -> int:
         disk = self.disk
         floors = disk.floors.get(replica, (0, 0))
         disk.floors[replica] = (max(below_sequence, floors[0]), floors[1])

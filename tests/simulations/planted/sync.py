@@ -239,7 +239,9 @@ def snapshot_claims_more_than_it_holds(patches: Patches) -> None:
         yield from chunks[:-1]
 
     encode_chunks = patches.replace(snapshot_send, "encode_chunks", short)
-    patches.replace(snapshot_send, "replace", lambda header, digest: header)
+    changed = patches.replace(
+        snapshot_send, "replace", lambda header, digest=None, **rest: changed(header, **rest)
+    )
 
 
 def snapshot_lacks_the_writers_region(patches: Patches) -> None:
