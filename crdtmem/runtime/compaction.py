@@ -55,17 +55,20 @@ class Compacted(NamedTuple):
 
     ordinal: int
     vector: VersionVector
+    surveyed: VersionVector = VersionVector()
+    """The vector at the end of an unfinished round, whose batches may be deleted already."""
 
 
 def read_compacted(store: Store) -> Compacted:
     """Return how far the log of a store is compacted."""
-    ordinal, flat = unpack(store.metadata().get(COMPACTED) or pack((0, ())))
-    return Compacted(ordinal, VersionVector.from_flat(flat))
+    ordinal, *flats = unpack(store.metadata().get(COMPACTED) or pack((0, ())))
+    return Compacted(ordinal, *map(VersionVector.from_flat, flats))
 
 
 def note_compacted(store: Store, position: Compacted) -> None:
     """Record durably how far the log is compacted."""
-    store.put_metadata({COMPACTED: pack((position.ordinal, position.vector.flat()))})
+    ordinal, vector, surveyed = position
+    store.put_metadata({COMPACTED: pack((ordinal, vector.flat(), surveyed.flat()))})
     store.sync()
 
 
@@ -117,8 +120,10 @@ class _Survey:
 
     def __init__(self, start: Compacted, begins: VersionVector, floors: VersionVector) -> None:
         self._begins, self._floors = begins, floors
-        self._start = self._position = self._ordinal = start.ordinal
+        self._start = start
+        self._position = self._ordinal = start.ordinal
         self._vector = start.vector.copy()
+        self._vector.join(start.surveyed)
         # Covers the batches before the stretch.
         self._earlier = start.vector.copy()
         self._dead = DotBitmap()
@@ -195,10 +200,12 @@ class _Survey:
     def removal(self, store: Store) -> Iterator[bool]:
         """Remove the dead entries, the oldest first; yield ``False`` after each slice."""
         yield from discard_batches(store, self._last_gap)
+        # A repeated round would take the batches that this one deletes for a gap.
+        note_compacted(store, self._start._replace(surveyed=self._vector))
         for records in holders_of(store, self._dead.within(self._earlier)):
             _remove(store, records, self._dead)
             yield False
-        position = self._start
+        position = self._start.ordinal
         while records := [*takewhile(self._has, read_slice(store, position))]:
             _remove(store, [one for one in records if one.kind == KIND_BATCH], self._dead)
             position = records[-1].ordinal

@@ -13,7 +13,7 @@ from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.runtime import compaction
 from crdtmem.runtime.checkpoints import Checkpointer
 from tests.history.past_worlds import small_index
-from tests.support.away import between, send_snapshot, two_memories
+from tests.support.away import between, send_batches, send_snapshot, two_memories
 
 
 async def cut(memory: Memory) -> None:
@@ -137,5 +137,35 @@ def test_values_that_a_gap_has_removed_are_not_kept():
             await away.space("s").put("city", "third city")
             with pytest.raises(HistoryGap):
                 await away.space("s").register("city").get(as_of=before)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("failing", range(1, 5))
+def test_repeated_compaction_does_not_take_its_own_deletions_for_a_gap(monkeypatch, failing):
+    monkeypatch.setattr(compaction, "SLICE_RECORDS", 1)
+    remove, calls = compaction._remove, []
+
+    def remove_and_fail(*given):
+        remove(*given)
+        calls.append(given)
+        if len(calls) == failing:
+            raise StoreFailed("no space")
+
+    async def story() -> None:
+        async with two_memories() as (present, away):
+            await present.space("s").put("city", "first city")
+            await present.space("s").put("seat", 1)
+            await send_batches(present, away)
+            # The log is that of a filled gap: it has all batches that the snapshot covers.
+            await send_snapshot(present, away)
+            await away.space("s").put("seat", 2)
+            monkeypatch.setattr(compaction, "_remove", remove_and_fail)
+            with pytest.raises(StoreFailed):
+                await cut(away)
+            await cut(away)
+            before = await away.joined()
+            await away.space("s").put("city", "second city")
+            assert await away.space("s").register("city").get(as_of=before) == "first city"
 
     asyncio.run(story())
