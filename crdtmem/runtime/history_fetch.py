@@ -165,11 +165,11 @@ class HistoryFetch:
         ):
             return None
         later = [
-            (sum(one.begins.vector.values()), number)
+            (sum(one.begins.vector.values()), one.pause_us, number)
             for number, one in enumerate(sources)
             if one.begins is not None and one.begins.vector.dominates(hole.filled)
         ]
-        return sources[min(later)[1]] if later else None
+        return sources[min(later)[-1]] if later else None
 
     def _fetch(self, hole: Hole, source: _Source) -> Procedure[None]:
         """Ask a source for the next page of a hole, and store it."""
@@ -259,13 +259,21 @@ class HistoryFetch:
                 return None, 0
             return (yield from add), executor.elapsed_us() - began_us
 
-        hole, busy_us = yield from self._checkpointer.alone(add_unless_erased())
+        try:
+            hole, busy_us = yield from self._checkpointer.alone(add_unless_erased())
+        except CrdtmemError:
+            # The page may be at fault, so the other sources go first.
+            source.pause_us = _LONGEST_PAUSE_US
+            raise
         size = sum([len(data) for _, data in part.batches])
         if hole is not None:
             self.fetched_bytes += size
             self._has_news = True
             if not hole.lacking:
                 self._tell_news()
+        elif (yield InStore(executor.store.checkpoint)) is None:
+            # A change of the replica id drops all checkpoints, and only covered records may change.
+            yield from self._checkpointer.checkpoint_when_free()
         joined, self._joined = self._joined, executor.engine.state.vector.copy()
         rest_us = 0 if joined == self._joined else min(_REST * busy_us, 10 * _SECOND_US)
         yield Pause(max(rest_us, size * _SECOND_US // self._bytes_per_s))

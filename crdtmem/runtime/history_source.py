@@ -16,7 +16,7 @@ from typing import Any, Final
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
-from crdtmem.errors import CrdtmemError
+from crdtmem.errors import CrdtmemError, LimitExceeded
 from crdtmem.replica.effects import Alarm, ReadHistory
 from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.executor import Executor, InStore, Procedure
@@ -91,8 +91,12 @@ class HistorySource:
         )
         if not part.batches or redactions_hash(told) == request.redactions:
             return replace(part, edition=edition)
-        fits = len(pack(told.body())) <= engine.replica.limits.batch_bytes
-        return told if fits else HistoryPart(request.serial, HistoryAnswer.BATCHES)
+        if (size := len(pack(told.body()))) > engine.replica.limits.batch_bytes:
+            raise LimitExceeded(
+                f"the beginnings of {len(redacted)} spaces take {size} bytes, more than a batch",
+                hint="raise limits.batch_bytes and limits.frame_bytes at all members",
+            )
+        return told
 
     @property
     def _edition(self) -> bytes:

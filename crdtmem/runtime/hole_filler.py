@@ -5,7 +5,9 @@ source. So it expires when it does there, however often nodes are replaced.
 
 The source may have redacted batches. Its beginnings of the spaces then become this replica's, and
 an entry whose removal has lost its place is redacted here too: a read of the past would show it for
-ever. Each slice is one transaction with the new state of the hole, so a crash loses no consistency.
+ever. The same holds for a fetched entry whose removal has expired here, after the hole.
+
+Each slice is one transaction with the new state of the hole, so a crash loses no consistency.
 """
 
 from __future__ import annotations
@@ -14,16 +16,18 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from crdtmem.crdt.batch import Batch, SpaceName, decode_batch, superseded_dots
+from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch, superseded_dots
 from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.features import features_in
 from crdtmem.crdt.policy import ERASURES_SPACE
-from crdtmem.crdt.redaction import SurvivingDots, redact_batch
+from crdtmem.crdt.redaction import SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import InvalidValue, MalformedFrame
+from crdtmem.replica.subjects.eraser import LATE
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.compaction import (
     Compacted,
@@ -31,6 +35,7 @@ from crdtmem.runtime.compaction import (
     holders_of,
     note_compacted,
     read_compacted,
+    read_slice,
 )
 from crdtmem.runtime.executor import Executor, InStore, Procedure, Rewritten
 from crdtmem.runtime.history_expiry import (
@@ -40,10 +45,11 @@ from crdtmem.runtime.history_expiry import (
     note_ends,
     order_at,
     read_space_beginnings,
+    redacted_through,
 )
 from crdtmem.runtime.holes import Hole, note_hole, read_holes
 from crdtmem.store import LogRecord, Store
-from crdtmem.store.base import content_digest
+from crdtmem.store.base import KIND_BATCH, content_digest
 from crdtmem.sync.messages import HistoryPart
 
 Redactions = Sequence[tuple[SpaceName, VersionVector]]
@@ -66,6 +72,9 @@ class HoleFiller:
     def __init__(self, executor: Executor, checkpointer: Checkpointer) -> None:
         self._executor, self._checkpointer = executor, checkpointer
         self._cuts = checkpointer.cuts
+        # The dots that are redacted as they arrive, and the hole and log that they are valid for.
+        self._expired = DotBitmap()
+        self._expired_for: tuple[int, Rewritten] | None = None
 
     def may_clear(self, hole: Hole) -> Procedure[bool]:
         """Return whether the log has nothing before a hole that is still within the retention."""
@@ -77,18 +86,20 @@ class HoleFiller:
     ) -> Procedure[Hole | None]:
         """Store the batches of a page, as far as they continue a hole."""
         store = self._executor.store
-        if not (yield from self._prepare(hole, redactions)):
+        if (own := (yield from self._prepare(hole, redactions))) is None:
             return None
         if hole.is_cleared:
             hole = yield from self._clear(hole, VersionVector())
-        limited = {space: vector for space, vector in redactions if not _is_of_erasure(space)}
         for some in sliced(page, _SLICE_BATCHES):
-            added = yield InStore(partial(_add, store, hole, some, limited, self._cuts.spacing_us))
+            redaction = yield from self._redaction(hole, own, redactions)
+            add = partial(_add, store, hole, some, redaction, self._cuts.spacing_us)
+            try:
+                added = yield InStore(add)
+            finally:
+                self._note_redaction(hole, redaction)
             if added is None:
                 return None
-            hole, points, has_redacted = added
-            if has_redacted:
-                self._note_redaction(hole)
+            hole, points = added
             for point in points:
                 yield from self._cuts.add_point(point)
         return hole
@@ -100,13 +111,17 @@ class HoleFiller:
         assert part.begins is not None
         store, begins = self._executor.store, Beginning(*part.begins)
         is_later = begins.vector.dominates(hole.filled) and begins.vector != hole.filled
-        if not is_later or not (yield from self._prepare(hole, redactions)):
+        if not hole.through.dominates(begins.vector):
+            raise MalformedFrame("a member's history begins beyond what it was asked for")
+        if not is_later or (own := (yield from self._prepare(hole, redactions))) is None:
             return None
         if is_first:
             yield from self._cuts.begin_at(begins)
             hole = yield from self._clear(hole, begins.vector)
         for some in sliced(part.batches, _SLICE_BATCHES):
-            added: Hole | None = yield InStore(partial(_add_kept, store, hole, some, begins.vector))
+            redaction = yield from self._redaction(hole, own, redactions)
+            add = partial(_add_kept, store, hole, some, redaction, begins.vector)
+            added: Hole | None = yield InStore(add)
             if added is None:
                 return None
             hole = added
@@ -115,25 +130,43 @@ class HoleFiller:
             yield InStore(partial(note_hole, store, hole))
         return hole
 
-    def _prepare(self, hole: Hole, redactions: Redactions) -> Procedure[bool]:
-        """Take over the redactions of a source; return ``False`` if they do not fit yet."""
+    def _prepare(self, hole: Hole, redactions: Redactions) -> Procedure[SpaceBeginnings | None]:
+        """Take over the redactions of a source, and return all; ``None`` if that has to wait."""
         executor, theirs = self._executor, dict(redactions)
         store = executor.store
         if not all(map(executor.engine.state.vector.dominates, theirs.values())):
-            return False
+            return None
         own: SpaceBeginnings = yield InStore(partial(read_space_beginnings, store))
-        for space, vector in own.items():
-            # Removals after the hole have lost their places, so the source has to lack the values.
-            is_beyond = vector.dominates(hole.through) and not _is_of_erasure(space)
-            if is_beyond and not theirs.get(space, _START.vector).dominates(hole.through):
-                return False
         yield from self._checkpointer.renew(hole.marker)
+        if (yield InStore(store.checkpoint)) is None:
+            return None
         new = [one for one in redactions if not own.get(one[0], _START.vector).dominates(one[1])]
         if new:
             last = yield InStore(store.last_ordinal)
             ends = {space: ExpiryPoint(last, vector) for space, vector in new}
-            executor.space_beginnings = yield InStore(partial(note_ends, store, ends))
-        return True
+            own = executor.space_beginnings = yield InStore(partial(note_ends, store, ends))
+        return own
+
+    def _redaction(
+        self, hole: Hole, own: SpaceBeginnings, redactions: Redactions
+    ) -> Procedure[_Redaction]:
+        """Return the redaction for the next slice from a source."""
+        executor, theirs = self._executor, dict(redactions)
+        # Only where this replica has expired more can the source send values that are gone here.
+        if not any(
+            vector.dominates(hole.through)
+            and not _is_of_erasure(space)
+            and not theirs.get(space, _START.vector).dominates(vector)
+            for space, vector in own.items()
+        ):
+            return _Redaction(own, DotBitmap())
+        if self._expired_for != (hole.marker, executor.rewritten):
+            expired = DotBitmap()
+            steps = _collect_expired(executor.store, hole, expired)
+            while not (yield InStore(partial(next, steps, True))):
+                continue
+            self._expired, self._expired_for = expired, (hole.marker, executor.rewritten)
+        return _Redaction(own, self._expired)
 
     def _clear(self, hole: Hole, begins: VersionVector) -> Procedure[Hole]:
         """Delete all records before a hole, for a history that has the beginning ``begins``."""
@@ -149,12 +182,106 @@ class HoleFiller:
             yield InStore(partial(note_hole, store, hole))
         return hole
 
-    def _note_redaction(self, hole: Hole) -> None:
-        """Tell readers and indexes that records before a hole were redacted."""
+    def _note_redaction(self, hole: Hole, redaction: _Redaction) -> None:
+        """Tell readers, indexes and erasure passes if records before a hole were redacted."""
         executor = self._executor
-        executor.rewritten = Rewritten(executor.rewritten.round + 1, hole.free)
+        if not redaction.has_rewritten:
+            return
+        before = executor.rewritten
+        executor.rewritten = Rewritten(before.round + 1, hole.free)
+        if self._expired_for == (hole.marker, before):
+            self._expired_for = hole.marker, executor.rewritten
         for notify in executor.on_redacted:
             notify(hole.free)
+        if redaction.has_erased:
+            # The pass overwrites the remains in the store's files.
+            executor.engine.replica.erased.late_arrivals += 1
+            self._checkpointer.note_written()
+
+
+class _Redaction:
+    """Redacts the entries whose removals have lost their places, for one slice of batches.
+
+    These are entries before the beginning of their space, and the parts of a document or fact that
+    an erasure has removed with it, although they name no subject.
+    """
+
+    def __init__(self, beginnings: SpaceBeginnings, expired: DotBitmap) -> None:
+        """``expired`` are the dots that emptied deltas after the hole supersede."""
+        self._beginnings, self._expired = beginnings, expired
+        self.has_rewritten = self.has_erased = False
+
+    def decode(self, page: Timed) -> list[tuple[int, Batch]]:
+        """Return fetched batches without the expired entries, and those that these supersede."""
+        batches: list[tuple[int, Batch]] = []
+        earlier = DotBitmap()
+        for at_us, data in reversed(page):
+            batch = _decoded(data)
+            if self._expired and (redacted := self._without(batch, self._expired, earlier)):
+                batch = _decoded(redacted)
+            batches.append((at_us, batch))
+        return batches[::-1]
+
+    def redact_log(self, store: Store, batches: Sequence[Batch]) -> None:
+        """Redact the stored entries that emptied deltas supersede, and so on backwards."""
+        dots = DotBitmap()
+        for batch in batches if self._beginnings else ():
+            dots.update(_superseded_by_emptied(batch))
+        while dots:
+            earlier = DotBitmap()
+            for record in [one for records in holders_of(store, dots) for one in records]:
+                if data := self._without(_decoded(record.data), dots, earlier):
+                    if self.has_erased and LATE not in store.metadata():
+                        store.put_metadata({LATE: b""})
+                        store.sync()
+                    # No peer accepts a redacted batch from the sync log.
+                    store.cut_sync_log(record.replica, record.last_sequence + 1, deletes=False)
+                    store.rewrite({record.ordinal: data})
+                    self.has_rewritten = True
+            dots = earlier
+
+    def _without(self, batch: Batch, removed: DotBitmap, earlier: DotBitmap) -> bytes | None:
+        """Return a batch without some entries, if it changes; add what they supersede to a set."""
+        gone, spaces = DotBitmap(), set[SpaceName]()
+        for segment in reversed([one for one in batch.segments if one.space]):
+            for dot, *_, superseded in reversed([*segment.deltas()]):
+                if (dot in removed or dot in earlier) and self._may_go(segment, dot):
+                    gone.update((dot,))
+                    spaces.add(segment.space)
+                    earlier.update(superseded)
+        live = dict.fromkeys(spaces, SurvivingDots(gone))
+        return redact_batch(batch.data, live) if gone else None
+
+    def _may_go(self, segment: Segment, dot: int) -> bool:
+        space = main_space_of(segment.space)
+        if self._beginnings.get(space, _START.vector).covers(dot):
+            return True
+        is_part = segment.values is not None and segment.datatype in (DOCUMENT, FACT)
+        is_erased = is_part and (*ERASURES_SPACE, *space) in self._beginnings
+        self.has_erased |= is_erased
+        return is_erased
+
+
+def _decoded(data: bytes) -> Batch:
+    return decode_batch(data, known_fields=NESTED, from_log=True)
+
+
+def _superseded_by_emptied(batch: Batch) -> Iterator[int]:
+    for segment in [one for one in batch.segments if not one.space]:
+        for dot, superseded in enumerate(segment.superseded or (), segment.first):
+            yield from superseded_dots(superseded, dot)
+
+
+def _collect_expired(store: Store, hole: Hole, expired: DotBitmap) -> Iterator[bool]:
+    """Add the dots of a hole that emptied deltas after it supersede to a set, a slice at a time."""
+    position, end = hole.marker, redacted_through(store)
+    while position < end and (records := read_slice(store, position)):
+        for record in records:
+            if record.kind == KIND_BATCH and is_redacted(record.data):
+                dots = _superseded_by_emptied(_decoded(record.data))
+                expired.update(filter(hole.through.covers, dots))
+        position = records[-1].ordinal
+        yield False
 
 
 def _is_of_erasure(space: SpaceName) -> bool:
@@ -175,19 +302,18 @@ def _clearing(store: Store, hole: Hole, begins: VersionVector) -> Iterator[bool]
 
 
 def _add(
-    store: Store, hole: Hole, page: Timed, limited: SpaceBeginnings, spacing_us: int
-) -> tuple[Hole, list[Beginning], bool] | None:
+    store: Store, hole: Hole, page: Timed, redaction: _Redaction, spacing_us: int
+) -> tuple[Hole, list[Beginning]] | None:
     """Store the batches that continue a hole; ``None`` if the hole has changed meanwhile.
 
-    Returns the hole, new points for cutting the history, and whether earlier batches were redacted.
+    Returns the hole, and new points for cutting the history.
     """
     if hole not in read_holes(store):
         return None
     filled, last_us = hole.filled.copy(), _last_arrival(store, hole)
     batches: list[tuple[int, Batch]] = []
     ends: list[tuple[VersionVector, int]] = []
-    for at_us, data in page:
-        batch = decode_batch(data, known_fields=NESTED, from_log=True)
+    for at_us, batch in redaction.decode(page):
         header = batch.header
         is_next = header.first == filled.get(header.replica, 0) + 1
         is_wanted = header.last <= hole.through.get(header.replica, 0)
@@ -200,28 +326,33 @@ def _add(
         filled[header.replica], last_us = header.last, arrived_us
         batches.append((arrived_us, batch))
     if not batches:
-        return hole, [], False
+        return hole, []
     # First, so that no crash leaves an entry whose removal has no place.
-    has_redacted = bool(limited) and _redact_removed(store, [one for _, one in batches], limited)
+    redaction.redact_log(store, [one for _, one in batches])
     hole = _insert(store, hole, batches, is_history=True)._replace(filled=filled)
     if not hole.lacking:
         ends.append((filled, last_us))
-        expire_again(store)
+    # Also for a part: the rest of the hole may never come.
+    expire_again(store)
     note_hole(store, hole)
-    return hole, [Beginning(at, order_at(store, at, _START), us) for at, us in ends], has_redacted
+    return hole, [Beginning(at, order_at(store, at, _START), us) for at, us in ends]
 
 
-def _add_kept(store: Store, hole: Hole, page: Timed, begins: VersionVector) -> Hole | None:
+def _add_kept(
+    store: Store, hole: Hole, page: Timed, redaction: _Redaction, begins: VersionVector
+) -> Hole | None:
     """Store batches from before the beginning of the history."""
     if hole not in read_holes(store):
         return None
-    batches = [(at, decode_batch(data, known_fields=NESTED, from_log=True)) for at, data in page]
-    within = begins.meet(hole.through)
-    kept = [
-        (min(at_us, hole.until_us), batch)
-        for at_us, batch in batches
-        if batch.header.last <= within.get(batch.header.replica, 0)
-    ]
+    kept: list[tuple[int, Batch]] = []
+    reached = VersionVector()
+    for at_us, batch in redaction.decode(page):
+        header = batch.header
+        if header.first <= reached.get(header.replica, 0):
+            raise MalformedFrame("a member has sent kept batches out of order")
+        reached[header.replica] = header.last
+        if header.last <= begins.get(header.replica, 0):
+            kept.append((min(at_us, hole.until_us), batch))
     note_hole(store, hole := _insert(store, hole, kept, is_history=False))
     return hole
 
@@ -246,31 +377,3 @@ def _insert(
     if features != store.features:
         store.note_features(features)
     return hole._replace(free=hole.free + len(records), is_begun=True)
-
-
-def _redact_removed(store: Store, batches: Sequence[Batch], limited: SpaceBeginnings) -> bool:
-    """Redact the entries that emptied deltas supersede, and those that these have superseded.
-
-    Only entries before the beginnings of the ``limited`` spaces count. Returns whether any was.
-    """
-    has_redacted, dots = False, DotBitmap()
-    for segment in [one for batch in batches for one in batch.segments if not one.space]:
-        for dot, superseded in enumerate(segment.superseded or (), segment.first):
-            dots.update(superseded_dots(superseded, dot))
-    while dots:
-        earlier = DotBitmap()
-        for record in [one for records in holders_of(store, dots) for one in records]:
-            gone, spaces = DotBitmap(), set[SpaceName]()
-            for segment in decode_batch(record.data, known_fields=NESTED, from_log=True).segments:
-                begins = limited.get(main_space_of(segment.space)) if segment.space else None
-                for dot, *_, superseded in segment.deltas() if begins else ():
-                    if dot in dots and begins is not None and begins.covers(dot):
-                        gone.update((dot,))
-                        spaces.add(segment.space)
-                        earlier.update(superseded)
-            live = dict.fromkeys(spaces, SurvivingDots(gone))
-            if gone and (data := redact_batch(record.data, live)) is not None:
-                store.rewrite({record.ordinal: data})
-                has_redacted = True
-        dots = earlier
-    return has_redacted

@@ -7,7 +7,9 @@ from random import Random
 
 import pytest
 
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
+from crdtmem.crdt.redaction import is_redacted
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.runtime import checkpoints, history_fetch, history_source, hole_filler
 from crdtmem.runtime.history_cuts import HistoryCuts, read_beginning
@@ -20,7 +22,7 @@ from simulations.random_plans import draw_plan
 from simulations.runner import run
 from simulations.workloads.base import operation, write
 from simulations.year.cluster import DAY_US, HOUR_US, AgingCluster
-from simulations.year.past import Past, require_gone, text
+from simulations.year.past import Past, require_gone, text, texts_in
 from simulations.year.run import Year
 from tests.history.past_worlds import small_index
 
@@ -222,6 +224,176 @@ def test_batches_out_of_order_are_not_stored(monkeypatch):
         scene.world.run(5)
         assert [hole.filled for hole in read_holes(scene.c.store)] == [{}]
     scene.check()
+
+
+@pytest.mark.smoke
+def test_document_that_an_erasure_has_removed_within_the_gap_is_erased_before_it_too():
+    scene, edit = Scene(), {"space": ["s"], "key": "notes", "position": 0, "delete": 0}
+    scene.do(scene.a, "edit", {**edit, "insert": text(100)})
+    scene.settle()
+    scene.c.stop()
+    scene.b.stop()
+    scene.do(scene.a, "edit", {**edit, "insert": text(101), "about": ["ann"]})
+    scene.a.stop()
+    scene.b.start()
+    scene.world.run(2)
+    # This node has not seen the second edit, so its erasure does not name the document.
+    scene.do(scene.b, "erase", {"subject": "ann"})
+    scene.a.start()
+    scene.world.run(15)
+    scene.past.record(scene.a, [(("s",), DOCUMENT, "notes")])
+    scene.c.start()
+    scene.check(gone=[100, 101])
+
+
+def test_sync_log_serves_no_batch_that_fetching_has_redacted():
+    scene = Scene()
+    scene.put(scene.c, "mood", 100, "brief")
+    scene.settle()
+    scene.c.stop()
+    scene.do(scene.a, "policy", {"space": ["brief"], "history_days": 1})
+    scene.do(scene.a, *write(operation("brief", "register", "mood", "delete")))
+    for _ in range(3):
+        scene.pass_time(DAY_US)
+    scene.do(scene.a, "policy", {"space": ["brief"]})
+    scene.past.forget(scene.a.clock.now_us())
+    scene.write_and_cut()
+    scene.c.start()
+    scene.check(gone=[100])
+    floors = scene.c.store.floors()
+    batches = [one for one in scene.c.device.disk.records if one.replica]
+    served = [one for one in batches if one.last_sequence >= floors[one.replica]]
+    assert not [one for one in served if is_redacted(one.data)]
+
+
+def test_gap_is_filled_although_the_node_has_expired_a_space_further_than_its_source(monkeypatch):
+    scene = Scene()
+    scene.do(scene.a, "policy", {"space": ["brief"], "history_days": 1})
+    scene.put(scene.a, "mood", 100, "brief")
+    scene.settle()
+    scene.c.stop()
+    scene.put(scene.a, "mood", 101, "brief")
+    for _ in range(3):
+        scene.pass_time(DAY_US)
+    scene.past.forget(scene.a.clock.now_us())
+    scene.write_and_cut()
+    with monkeypatch.context() as patched:
+        patched.setattr(history_fetch.HistoryFetch, "start", lambda _: None)
+        scene.c.start()
+        for _ in range(4):
+            scene.pass_time(DAY_US)
+    scene.c.stop()
+    scene.c.start()
+    scene.past.record(scene.a, [(("brief",), REGISTER, "mood")])
+    scene.check(gone=[100])
+
+
+@pytest.mark.parametrize("page_bytes", [1, 1 << 20])
+def test_fetched_values_whose_removal_has_expired_here_are_not_stored(monkeypatch, page_bytes):
+    monkeypatch.setattr(history_source, "_PAGE_BYTES", page_bytes)
+    scene = Scene()
+    scene.c.stop()
+    for number in (100, 101):
+        scene.put(scene.a, "mood", number, "brief")
+    scene.write_and_cut()
+    with monkeypatch.context() as patched:
+        patched.setattr(history_fetch.HistoryFetch, "start", lambda _: None)
+        scene.c.start()
+        scene.settle(fills=False)
+        scene.do(scene.a, *write(operation("brief", "register", "mood", "delete")))
+        scene.settle(fills=False)
+        # The policy lasts only while the sources are down, so they expire nothing.
+        scene.a.stop()
+        scene.b.stop()
+        scene.do(scene.c, "policy", {"space": ["brief"], "history_days": 1})
+        for _ in range(3):
+            scene.pass_time(DAY_US)
+        scene.do(scene.c, "policy", {"space": ["brief"]})
+    scene.c.stop()
+    for machine in scene.machines:
+        machine.start()
+    scene.past.forget(scene.c.clock.now_us())
+    scene.past.record(scene.c, [(("brief",), REGISTER, "mood")])
+    scene.check()
+    assert text(100) in texts_in([one.data for one in scene.a.device.disk.records])
+    require_gone(scene.c, {text(100), text(101)})
+
+
+def test_part_of_a_gap_expires_in_time_although_the_rest_never_comes(monkeypatch):
+    scene, take = Scene(), history_source._take_next
+    scene.do(scene.a, "policy", {"space": ["brief"], "history_days": 5})
+    for number in (100, 101):
+        scene.put(scene.a, "mood", number, "brief")
+    for _ in range(4):
+        scene.pass_time(DAY_US)
+    scene.write_and_cut()
+
+    def take_older(reached, through, record):
+        return text(5).encode() not in record.data and take(reached, through, record)
+
+    monkeypatch.setattr(history_source, "_take_next", take_older)
+    with monkeypatch.context() as patched:
+        patched.setattr(history_fetch.HistoryFetch, "start", lambda _: None)
+        scene.replace(scene.c)
+        scene.world.run(10)
+    scene.c.stop()
+    scene.c.start()
+    scene.world.run(10)
+    assert text(100) in texts_in([one.data for one in scene.c.device.disk.records])
+    scene.a.stop()
+    scene.b.stop()
+    for _ in range(3):
+        scene.pass_time(DAY_US)
+    assert scene.gaps(scene.c)
+    require_gone(scene.c, {text(100)})
+
+
+@pytest.mark.parametrize("fault", ["no batch", "repeated batch", "beginning"])
+def test_history_comes_from_another_member_if_the_first_sends_malformed_pages(monkeypatch, fault):
+    scene = Scene(retention_us=DAY_US, is_deadline=True)
+    answer, sources = history_source.HistorySource._answer, []
+
+    def answer_wrongly(source, engine, request):
+        part = yield from answer(source, engine, request)
+        if part.batches:
+            sources.append(source)
+        if not part.batches or source is not sources[0]:
+            return part
+        if fault == "beginning":
+            beyond = VersionVector(dict.fromkeys(request.through, 1 << 40))
+            return replace(part, begins=(beyond, 0, 0))
+        return replace(part, batches=((1, b"junk"),) if fault == "no batch" else part.batches * 2)
+
+    scene.put(scene.a, "k0", 100)
+    for _ in range(3):
+        scene.pass_time(DAY_US)
+    scene.past.forget(scene.a.clock.now_us())
+    scene.write_and_cut()
+    monkeypatch.setattr(history_source.HistorySource, "_answer", answer_wrongly)
+    scene.replace(scene.c)
+    scene.check()
+
+
+def test_fetching_goes_on_after_all_checkpoints_were_dropped(tiny_pages):
+    scene = Scene()
+    scene.c.stop()
+    scene.write_and_cut(24)
+    scene.c.start()
+    _until_fetching(scene, scene.c)
+    scene.c.stop()
+    scene.c.device.disk.checkpoints.clear()
+    scene.c.start()
+    scene.check()
+
+
+def test_source_raises_an_alarm_if_the_beginnings_of_its_spaces_fit_no_message(monkeypatch):
+    scene = Scene()
+    many = {("x" * (1 << 20), f"{number}"): VersionVector() for number in range(5)}
+    monkeypatch.setattr(history_source, "read_space_beginnings", lambda _: many)
+    scene.write_and_cut()
+    scene.replace(scene.c)
+    scene.world.run(2)
+    assert scene.world.alarms["history"]
 
 
 def test_history_is_fetched_no_faster_than_its_rate(tiny_pages):
