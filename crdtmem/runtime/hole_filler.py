@@ -19,6 +19,7 @@ from typing import Final
 from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch, superseded_dots
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
+from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.features import features_in
 from crdtmem.crdt.policy import ERASURES_SPACE
@@ -210,6 +211,14 @@ class _Redaction:
         """``expired`` are the dots that emptied deltas after the hole supersede."""
         self._beginnings, self._expired = beginnings, expired
         self.has_rewritten = self.has_erased = False
+        self._staying: set[int] = set()
+
+    def orphans_entry(self, batch: Batch) -> bool:
+        """Return whether an emptied delta supersedes an entry that ``redact_log`` had to leave.
+
+        The source no longer held that entry at an erasure, or it would have kept the delta's place.
+        """
+        return bool(self._staying) and not self._staying.isdisjoint(_superseded_by_emptied(batch))
 
     def decode(self, page: Timed) -> list[tuple[int, Batch]]:
         """Return fetched batches without the expired entries, and those that these supersede."""
@@ -245,10 +254,15 @@ class _Redaction:
         gone, spaces = DotBitmap(), set[SpaceName]()
         for segment in reversed([one for one in batch.segments if one.space]):
             for dot, *_, superseded in reversed([*segment.deltas()]):
-                if (dot in removed or dot in earlier) and self._may_go(segment, dot):
+                if dot not in removed and dot not in earlier:
+                    continue
+                if self._may_go(segment, dot):
                     gone.update((dot,))
                     spaces.add(segment.space)
                     earlier.update(superseded)
+                elif segment.values is not None and segment.datatype != StreamType.code:
+                    # Events are never read as the past of a key.
+                    self._staying.add(dot)
         live = dict.fromkeys(spaces, SurvivingDots(gone))
         return redact_batch(batch.data, live) if gone else None
 
@@ -329,6 +343,10 @@ def _add(
         return hole, []
     # First, so that no crash leaves an entry whose removal has no place.
     redaction.redact_log(store, [one for _, one in batches])
+    for count, (_, batch) in enumerate(batches):
+        if redaction.orphans_entry(batch):
+            # The entry would be shown for ever, so the gap stays unless another member fills it.
+            return _add(store, hole, page[:count], redaction, spacing_us)
     hole = _insert(store, hole, batches, is_history=True)._replace(filled=filled)
     if not hole.lacking:
         ends.append((filled, last_us))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import pytest
@@ -244,6 +245,44 @@ def test_document_that_an_erasure_has_removed_within_the_gap_is_erased_before_it
     scene.past.record(scene.a, [(("s",), DOCUMENT, "notes")])
     scene.c.start()
     scene.check(gone=[100, 101])
+
+
+def test_gap_stays_if_its_batches_would_show_an_overwritten_value_for_ever():
+    scene = Scene()
+    scene.put(scene.a, "k0", 100)
+    scene.settle()
+    scene.c.stop()
+    for machine in (scene.a, scene.b):
+        cut = checkpoints.Checkpointer(machine.executor, sync_log_bytes=0, retention_us=1)
+        for _ in range(3):
+            machine.enter(partial(machine.executor.start, cut.checkpoint()))
+            scene.world.run(1)
+        # As 0.4.0 cuts a log: without any kept batch.
+        for replica in machine.store.heads():
+            machine.store.cut_history(replica, 0)
+    scene.put(scene.a, "k0", 101, about=["ann"])
+    scene.do(scene.a, "erase", {"subject": "ann"})
+    scene.world.run(5)
+    scene.c.start()
+    scene.settle(fills=False)
+    scene.world.run(10)
+    assert scene.gaps(scene.c)
+    read = scene.past.reader(scene.c).read(*KEYS[0], scene.c.engine.state.vector)
+    assert not finish(read).entries
+
+
+@pytest.mark.smoke
+def test_gap_with_an_erased_event_is_filled_and_keeps_the_event_before():
+    scene = Scene()
+    scene.do(scene.a, *write(operation("s", "stream", "calls", "publish", text(100))))
+    scene.settle()
+    scene.c.stop()
+    scene.do(scene.a, *write(operation("s", "stream", "calls", "publish", text(101)), about=["a"]))
+    scene.do(scene.a, "erase", {"subject": "a"})
+    scene.world.run(5)
+    scene.c.start()
+    scene.check(gone=[101])
+    assert text(100) in texts_in([one.data for one in scene.c.device.disk.records])
 
 
 def test_sync_log_serves_no_batch_that_fetching_has_redacted():
