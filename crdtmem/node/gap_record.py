@@ -114,11 +114,16 @@ class OwnHistory:
         self._memory = memory
         self._settings = settings
         self._fetch = fetch
+        fetch.held_since_us = self._held_since_us
         self._gaps: list[SnapshotGap] = []
         self._begins: Beginning | None = None
         self._is_read = asyncio.Event()
         self._progress: object = None
         self._progress_us = self._announced_us = elapsed_us()
+
+    def _held_since_us(self, replica: int) -> int:
+        gaps, record = announcement_of(self._memory.engine, replica)
+        return max([(record or HistoryRecord()).begins_us, *[gap.until_us for gap in gaps]])
 
     @property
     def is_known(self) -> bool:

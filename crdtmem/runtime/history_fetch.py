@@ -5,14 +5,17 @@ A snapshot has only what was live at its end. This module asks a member for the 
 member while that has more, and asks a member that lacks the next batch again after growing pauses.
 
 If the history of every member begins later, the history here begins where the longest one does. An
-older part that this replica holds is given up for that only once it is beyond the retention.
+older part that this replica holds is given up for that only once it is beyond the retention, and
+an absent member that has announced more of the retention is waited for.
 
-The work is bounded: one page is under way at a time, and a pause after it keeps the rate in bytes,
-and leaves most of the time to writes if there are any. Without a hole, nothing is scheduled.
+The work is bounded: one page is under way at a time, smaller on a thin link. A pause after it
+keeps the rate in bytes, and leaves most of the time to writes if there are any. Without a hole,
+nothing is scheduled.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -24,7 +27,7 @@ from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.effects import Alarm, FillHistory
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure
-from crdtmem.runtime.history_source import has_erasure_due, redactions_hash
+from crdtmem.runtime.history_source import PAGE_BYTES, has_erasure_due, redactions_hash
 from crdtmem.runtime.hole_filler import HoleFiller, Redactions
 from crdtmem.runtime.holes import Hole, read_holes
 from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
@@ -35,8 +38,11 @@ BYTES_PER_S: Final = 8 << 20
 _SECOND_US: Final = 1_000_000
 _POLL_US: Final = 2_000
 _LONGEST_PAUSE_US: Final = 600 * _SECOND_US
-_ABSENT_US: Final = 60 * _SECOND_US
-"""How long a member without a connection is waited for, before the history begins later."""
+_RETRY_US: Final = 60 * _SECOND_US
+
+_LEAST_PAGE_BYTES: Final = 4 << 10
+_PAGE_US: Final = 250_000
+"""About how long a page may take beyond the round trip, since new writes may wait behind it."""
 
 _REST: Final = 6
 """While writes arrive, the pause after a page is so many times as long as it took to store."""
@@ -53,6 +59,7 @@ class _Source:
     """Whether its last answer was that it lacks the next batches."""
     begins: Beginning | None = None
     """Where its history begins, if that is the reason."""
+    page_bytes: int = 4 * _LEAST_PAGE_BYTES
     redactions: Redactions = ()
     redactions_hash: bytes = b""
 
@@ -66,14 +73,15 @@ class HistoryFetch:
         self._executor, self._checkpointer = executor, checkpointer
         self._bytes_per_s = bytes_per_s
         self._filler = HoleFiller(executor, checkpointer)
-        # By the marker of a hole: the sources by replica, and when the hole was first seen.
+        # By the marker of a hole: the sources by replica.
         self._sources: dict[int, dict[int, _Source]] = {}
-        self._seen_us: dict[int, int] = {}
         self._serial = 0
         self._asked: PeerSession | None = None
         self._answer: HistoryPart | None = None
         self._joined = VersionVector()
         self._is_running = self._is_due = self._has_news = False
+        self.held_since_us: Callable[[int], int] = lambda _: 0
+        """Returns since when a member has announced an unbroken history; 0 for all of it."""
         self.lacking_deltas = 0
         """The deltas that are still to be fetched."""
         self.fetched_bytes = 0
@@ -107,7 +115,7 @@ class HistoryFetch:
                 words = f"fetching history failed and will be repeated: {error}"
                 executor.alarm(Alarm("history", words, {"code": error.code}))
                 self._is_due, has_worked = True, False
-                yield Pause(_ABSENT_US)
+                yield Pause(_RETRY_US)
             if not has_worked:
                 self._tell_news()
             if self._is_due and not has_worked:
@@ -130,7 +138,6 @@ class HistoryFetch:
         spans = [span for hole in holes for span in hole.lacking.values()]
         self.lacking_deltas = sum([last - first + 1 for first, last in spans])
         self._sources = {hole.marker: self._sources_of(hole) for hole in holes}
-        self._seen_us = {hole.marker: self._seen_us.get(hole.marker, now_us) for hole in holes}
         for hole in [] if has_erasure_due(executor) else holes[::-1]:
             sources = [*self._sources[hole.marker].values()]
             if due := [one for one in sources if one.due_us <= now_us]:
@@ -157,19 +164,19 @@ class HistoryFetch:
 
     def _longest(self, hole: Hole, sources: list[_Source]) -> _Source | None:
         """Return the source with the longest history, once it is clear that all begin later."""
-        engine = self._executor.engine
-        absent = engine.epoch.members - engine.epoch.leaving - engine.sync.by_replica.keys()
-        has_waited = self._executor.elapsed_us() >= self._seen_us[hole.marker] + _ABSENT_US
-        if not all(one.is_exhausted for one in sources) or not (
-            has_waited or absent <= {engine.replica_id}
-        ):
-            return None
         later = [
-            (sum(one.begins.vector.values()), one.pause_us, number)
+            (sum(one.begins.vector.values()), one.pause_us, number, one.begins.at_us)
             for number, one in enumerate(sources)
             if one.begins is not None and one.begins.vector.dominates(hole.filled)
         ]
-        return sources[min(later)[-1]] if later else None
+        if not later or not all(one.is_exhausted for one in sources):
+            return None
+        *_, number, at_us = min(later)
+        engine, cuts = self._executor.engine, self._checkpointer.cuts
+        absent = engine.epoch.members - engine.epoch.leaving - {engine.replica_id}
+        absent -= engine.sync.by_replica.keys()
+        has_more = any(self.held_since_us(one) < at_us - cuts.spacing_us for one in absent)
+        return None if has_more and not cuts.has_expired(at_us) else sources[number]
 
     def _fetch(self, hole: Hole, source: _Source) -> Procedure[None]:
         """Ask a source for the next page of a hole, and store it."""
@@ -236,7 +243,9 @@ class HistoryFetch:
         executor, session, engine = self._executor, source.session, self._executor.engine
         self._serial, self._asked, self._answer = self._serial + 1, session, None
         asked = after, through, self._erasures(), kept_from, source.redactions_hash
-        request, wait_us = HistoryRequest(self._serial, *asked), engine.sync.config.request_us
+        began_us = executor.elapsed_us()
+        request = HistoryRequest(self._serial, *asked, source.page_bytes)
+        wait_us = engine.sync.config.request_us
         due_us, pause_us = executor.now_us() + wait_us, _POLL_US
         executor.attempt(lambda: [session.send(request)] if _is_open(executor, session) else [])
         while self._answer is None and _is_open(executor, session):
@@ -244,8 +253,17 @@ class HistoryFetch:
                 break
             yield Pause(pause_us)
             pause_us = min(pause_us + pause_us // 4, _SECOND_US)
-        part, self._asked, self._answer = self._answer, None, None
+        part = self._take_answer()
+        took_us = executor.elapsed_us() - began_us - 2 * (session.round_trip_us or 0)
+        if took_us > _PAGE_US:
+            source.page_bytes = max(source.page_bytes // 2, _LEAST_PAGE_BYTES)
+        elif took_us < _PAGE_US // 2 and part is not None and part.batches:
+            source.page_bytes = min(2 * source.page_bytes, PAGE_BYTES)
         return part or HistoryPart(request.serial, HistoryAnswer.BUSY)
+
+    def _take_answer(self) -> HistoryPart | None:
+        part, self._asked, self._answer = self._answer, None, None
+        return part
 
     def _store(
         self, add: Procedure[Hole | None], part: HistoryPart, source: _Source, known: VersionVector

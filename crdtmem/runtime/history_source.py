@@ -21,12 +21,12 @@ from crdtmem.replica.effects import Alarm, ReadHistory
 from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.executor import Executor, InStore, Procedure
 from crdtmem.runtime.history_cuts import read_beginning
-from crdtmem.runtime.history_expiry import read_space_beginnings
+from crdtmem.runtime.history_expiry import SpaceBeginnings, read_space_beginnings
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH, content_digest
 from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
 
-_PAGE_BYTES: Final = 512 << 10
+PAGE_BYTES: Final = 512 << 10
 _PAGE_SLICES: Final = 20
 _RECORD_BYTES: Final = 16
 """What a batch takes in a message beside its data."""
@@ -35,6 +35,10 @@ _RECORD_BYTES: Final = 16
 def redactions_hash(part: HistoryPart) -> bytes:
     """Return the hash by which a request names the redactions of an earlier answer."""
     return content_digest(pack(part.body()[-1])) if part.redactions else b""
+
+
+def _telling(serial: int, redacted: SpaceBeginnings) -> HistoryPart:
+    return HistoryPart(serial, HistoryAnswer.REDACTIONS, redactions=(*redacted.items(),))
 
 
 def has_erasure_due(executor: Executor) -> bool:
@@ -52,6 +56,8 @@ class HistorySource:
         # The beginning for which checkpoints were written, so that the compaction can reach it.
         self._hastened: VersionVector | None = None
         self._is_hastening = False
+        # The beginnings of the spaces that were hashed last, and their hash.
+        self._hashed: tuple[object, bytes] = None, b""
 
     def requested(self, effect: ReadHistory) -> None:
         """Begin to answer a request, unless one of this peer is being answered."""
@@ -82,15 +88,19 @@ class HistorySource:
         if has_erasure_due(executor) or not joined.dominates(request.erasures):
             return busy
         rewritten = executor.rewritten
-        part = yield from self._read(request, engine.replica.limits.batch_bytes)
-        redacted = yield InStore(partial(read_space_beginnings, executor.store))
+        limit_bytes = min(request.limit_bytes, engine.replica.limits.batch_bytes, PAGE_BYTES)
+        part = yield from self._read(request, limit_bytes)
+        if executor.space_beginnings is None:
+            read = partial(read_space_beginnings, executor.store)
+            executor.space_beginnings = yield InStore(read)
+        redacted = executor.space_beginnings
         if has_erasure_due(executor) or (edition, rewritten) != (self._edition, executor.rewritten):
             return busy
-        told = HistoryPart(
-            request.serial, HistoryAnswer.REDACTIONS, redactions=(*redacted.items(),)
-        )
-        if not part.batches or redactions_hash(told) == request.redactions:
+        if self._hashed[0] is not redacted:
+            self._hashed = redacted, redactions_hash(_telling(0, redacted))
+        if not part.batches or self._hashed[1] == request.redactions:
             return replace(part, edition=edition)
+        told = _telling(request.serial, redacted)
         if (size := len(pack(told.body()))) > engine.replica.limits.batch_bytes:
             raise LimitExceeded(
                 f"the beginnings of {len(redacted)} spaces take {size} bytes, more than a batch",
@@ -105,7 +115,7 @@ class HistorySource:
 
     def _read(self, request: HistoryRequest, limit_bytes: int) -> Procedure[HistoryPart]:
         store, through = self._executor.store, request.through
-        part, page = partial(HistoryPart, request.serial), _Page(min(limit_bytes, _PAGE_BYTES))
+        part, page = partial(HistoryPart, request.serial), _Page(limit_bytes)
         begins: Beginning = yield InStore(partial(read_beginning, store))
         cut = begins.vector.meet(through)
         if request.after.dominates(cut) and not request.kept_from:

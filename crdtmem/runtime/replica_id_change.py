@@ -120,6 +120,9 @@ def set_aside(store: Store, retirement: Retirement) -> str | None:
     """
     if not retirement.is_beyond:
         return None
+    for replica in store.heads():
+        # Deletes the kept batches: they form no chain, so a rescue would list each as unclear.
+        store.cut_history(replica, 0)
     store.drop_checkpoints()
     survey = _Survey(retirement.cuts)
     survey.walk(store)

@@ -529,7 +529,8 @@ class HistoryRequest(Message):
 
     With ``kept_from``, it requests those that are kept from before the beginning of the history,
     from that position on. The receiver has to have finished the erasures that ``erasures`` covers.
-    ``redactions`` is the hash of the last ``HistoryPart.redactions`` from the receiver.
+    ``redactions`` is the hash of the last ``HistoryPart.redactions`` from the receiver. Only a
+    single batch may exceed ``limit_bytes``.
     """
 
     CODE: ClassVar[int] = 74
@@ -540,20 +541,23 @@ class HistoryRequest(Message):
     erasures: VersionVector
     kept_from: int
     redactions: bytes
+    limit_bytes: int
 
     def body(self) -> tuple[Any, ...]:
         """Return the fields, the vectors as flat lists."""
         vectors = self.after.flat(), self.through.flat(), self.erasures.flat()
-        return self.serial, *vectors, self.kept_from, self.redactions
+        return self.serial, *vectors, self.kept_from, self.redactions, self.limit_bytes
 
     @classmethod
     def parse(cls, parts: tuple[Any, ...]) -> Self:
         """Check the fields."""
-        serial, after, through, erasures, kept_from, redactions = parts
+        serial, after, through, erasures, kept_from, redactions, limit_bytes = parts
         check(number(kept_from) < 1 << 63, "a position")
         vectors = vector_in(after), vector_in(through), vector_in(erasures)
         check(all(last < (1 << 63) - 1 for one in vectors for last in one.values()), "a sequence")
-        return cls(number(serial), *vectors, kept_from, byte_string(redactions))
+        return cls(
+            number(serial), *vectors, kept_from, byte_string(redactions), number(limit_bytes)
+        )
 
 
 class HistoryAnswer(IntEnum):
@@ -593,7 +597,11 @@ class HistoryPart(Message):
     def body(self) -> tuple[Any, ...]:
         """Return the fields, the vectors as flat lists."""
         begins = None if self.begins is None else (self.begins[0].flat(), *self.begins[1:])
-        redactions = [(space, vector.flat()) for space, vector in self.redactions]
+        # Many spaces share few vectors, so each vector is sent once.
+        groups: dict[tuple[int, ...], list[SpaceName]] = {}
+        for space, vector in self.redactions:
+            groups.setdefault(tuple(vector.flat()), []).append(space)
+        redactions = [*groups.items()]
         rest = self.batches, begins, self.position, self.edition, redactions
         return self.serial, int(self.answer), *rest
 
@@ -606,8 +614,10 @@ class HistoryPart(Message):
             vector, order, at_us = array(begins)
             begins = vector_in(vector), number(order), number(at_us)
         spaces = tuple([
-            (tuple(map(text, array(space))), vector_in(vector))
-            for space, vector in array(redactions)
+            (tuple(map(text, array(space))), vector)
+            for numbers, named in array(redactions)
+            for vector in (vector_in(numbers),)
+            for space in array(named)
         ])  # fmt: skip
         rest = timed, begins, number(position), byte_string(edition), spaces
         return cls(number(serial), number(answer), *rest)

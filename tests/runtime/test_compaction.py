@@ -12,6 +12,8 @@ from crdtmem import HistoryGap, Memory, StoreFailed
 from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.runtime import compaction
 from crdtmem.runtime.checkpoints import Checkpointer
+from crdtmem.runtime.replica_id_change import Retirement, set_aside
+from crdtmem.runtime.rescue_writes import sort_out
 from tests.history.past_worlds import small_index
 from tests.support.away import between, send_batches, send_snapshot, two_memories
 
@@ -167,5 +169,28 @@ def test_repeated_compaction_does_not_take_its_own_deletions_for_a_gap(monkeypat
             before = await away.joined()
             await away.space("s").put("city", "second city")
             assert await away.space("s").register("city").get(as_of=before) == "first city"
+
+    asyncio.run(story())
+
+
+def test_rescue_lists_no_kept_batch_as_unclear():
+    async def story() -> None:
+        async with old_memory("memory:") as memory:
+            for number in range(3):
+                await memory.space("s").put("hot", number)
+                await memory.space("s").put(f"old {number}", number)
+            await cut(memory)
+            await memory.space("s").put("valid", 1)
+            engine, store = memory.engine, memory.runtime.store
+            valid, tips = engine.state.vector.copy(), dict(engine.replica.tips)
+            await memory.space("s").put("lost", 1)
+
+            def retire():
+                set_aside(store, Retirement("evicted", dict(valid), engine.state.vector.copy()))
+                return sort_out(store, {engine.replica_id}, valid, tips)
+
+            chains = await memory.runtime.in_store(retire)
+            assert chains
+            assert not any(chain.unclear for chain in chains)
 
     asyncio.run(story())

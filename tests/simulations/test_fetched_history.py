@@ -22,6 +22,7 @@ from simulations.node_services import finish
 from simulations.random_plans import draw_plan
 from simulations.runner import run
 from simulations.workloads.base import operation, write
+from simulations.workloads.bulky import noise
 from simulations.year.cluster import DAY_US, HOUR_US, AgingCluster
 from simulations.year.past import Past, require_gone, text, texts_in
 from simulations.year.run import Year
@@ -67,7 +68,7 @@ class Scene(AgingCluster):
 @pytest.fixture
 def tiny_pages(monkeypatch):
     """Send one batch a page, and rest a tenth of a second after each."""
-    monkeypatch.setattr(history_source, "_PAGE_BYTES", 1)
+    monkeypatch.setattr(history_source, "PAGE_BYTES", 1)
     monkeypatch.setattr(history_fetch.HistoryFetch.__init__, "__defaults__", (1_500,))
     with small_index():
         yield
@@ -212,6 +213,67 @@ def test_gap_that_no_member_can_fill_stays_and_is_asked_for_ever_more_rarely(mon
     assert 2 <= len(asked) <= 2 * 7
 
 
+def test_absent_member_with_the_longer_history_is_waited_for():
+    scene = Scene()
+    scene.write_and_cut()
+    scene.pass_time(3 * DAY_US)
+    for _ in range(3):
+        brief = checkpoints.Checkpointer(scene.a.executor, sync_log_bytes=0, retention_us=1)
+        scene.a.enter(lambda brief=brief: scene.a.executor.start(brief.checkpoint()))
+        scene.world.run(1)
+    scene.put(scene.a, "later", 7)
+    scene.replace(scene.c)
+    scene.b.stop()
+    scene.world.run(100)
+    assert scene.gaps(scene.c)
+    scene.b.start()
+    scene.settle()
+    scene.past.require_readable(scene.c, len(KEYS) + 1)
+
+
+def test_pages_are_small_on_a_thin_link(monkeypatch):
+    scene, limits = Scene(), []
+    for number in range(60):
+        scene.do(
+            scene.a, *write(operation("s", "register", "k", "set", noise(Random(number), 3_000)))
+        )
+    scene.write_and_cut()
+    scene.replace(scene.c)
+    answer = history_source.HistorySource._answer
+
+    def note(source, engine, request):
+        limits.append(request.limit_bytes)
+        return answer(source, engine, request)
+
+    monkeypatch.setattr(history_source.HistorySource, "_answer", note)
+    for machine in (scene.a, scene.b):
+        scene.world.network.link(machine.name, scene.c.name).bytes_per_s = 20_000
+    scene.settle()
+    assert len(limits) > 10
+    assert max(limits) <= 16 << 10
+
+
+@pytest.mark.smoke
+def test_erased_document_leaves_the_snapshot_of_a_replaced_node():
+    scene, edit = Scene(), {"space": ["s"], "key": "notes", "position": 0, "delete": 0}
+    scene.do(scene.a, "edit", {**edit, "insert": text(100)})
+    scene.write_and_cut()
+    scene.replace(scene.c)
+    scene.settle()
+    scene.c.stop()
+    scene.b.stop()
+    scene.do(scene.a, "edit", {**edit, "insert": text(101), "about": ["ann"]})
+    scene.a.stop()
+    scene.b.start()
+    scene.world.run(2)
+    scene.do(scene.b, "erase", {"subject": "ann"})
+    scene.a.start()
+    scene.world.run(15)
+    scene.settle()
+    scene.c.start()
+    scene.check(gone=[100, 101])
+
+
 def test_batches_out_of_order_are_not_stored(monkeypatch):
     scene, add = Scene(), hole_filler.HoleFiller.add_history
     scene.write_and_cut()
@@ -329,7 +391,7 @@ def test_gap_is_filled_although_the_node_has_expired_a_space_further_than_its_so
 
 @pytest.mark.parametrize("page_bytes", [1, 1 << 20])
 def test_fetched_values_whose_removal_has_expired_here_are_not_stored(monkeypatch, page_bytes):
-    monkeypatch.setattr(history_source, "_PAGE_BYTES", page_bytes)
+    monkeypatch.setattr(history_source, "PAGE_BYTES", page_bytes)
     scene = Scene()
     scene.c.stop()
     for number in (100, 101):

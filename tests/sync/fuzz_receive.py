@@ -93,7 +93,7 @@ def corpus() -> tuple[bytes, ...]:
             Credit(1_000),
             EventsRequest(1, ("s",), "calls", VersionVector(), VersionVector({1: 9})),
             EventsPart(1, ((1, 7, b"event"),), True, False),
-            HistoryRequest(1, VersionVector(), VersionVector({1: 9}), VersionVector(), 0, b""),
+            HistoryRequest(1, VersionVector(), VersionVector({1: 9}), VersionVector(), 0, b"", 99),
             HistoryPart(1, 3, ((5, b"batch"),), (VersionVector({1: 4}), 7, 8), 2, b"edition"),
             HistoryPart(2, 4, redactions=((("s",), VersionVector({1: 3})),)),
             Gap(1, 500),

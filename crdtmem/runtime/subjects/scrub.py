@@ -156,6 +156,9 @@ class _Survey:
             load_chunk(state, rest[0])
             for table, key, field, (dot, _, stamp) in state.entries():
                 self._held.update((dot,))
+                if dot in self.gone:
+                    # Its fetched batch, earlier in the log, is redacted.
+                    self._add(table.space, (dot,))
                 if not (stamp.metadata or self._by_place or self._erased_keys):
                     continue
                 if self._is_erased(
