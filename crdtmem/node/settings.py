@@ -53,6 +53,7 @@ from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node import shadowing as shadowing
 from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
 from crdtmem.runtime.admission import Bounds
+from crdtmem.wall_clock import now_us
 from gossip.config import Config, profile
 from gossip.errors import ConfigError as MeshConfigError
 
@@ -685,13 +686,15 @@ class MemorySettings(Section):
 
 
 def _time(value: Any) -> Any:
-    """Return a time as text; TOML reads one without quotes as a date."""
+    """Return a past time as text; TOML reads one without quotes as a date."""
     text = value.isoformat() if isinstance(value, date) else value
     if text and isinstance(text, str):
         try:
-            microseconds(text)
+            at_us = microseconds(text)
         except InvalidValue as error:
             raise ValueError(f"{error.message}: {error.hint}") from error
+        if at_us > now_us() + 86_400_000_000:
+            raise ValueError("it lies in the future, and would silence the alarms of later gaps")
     return text
 
 

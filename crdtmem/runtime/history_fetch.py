@@ -4,8 +4,9 @@ A snapshot has only what was live at its end. This module asks a member for the 
 (``history_source``), and ``hole_filler`` stores them where the log has left room. It stays with one
 member while that has more, and asks a member that lacks the next batch again after growing pauses.
 
-If the history of every member begins later, the history here begins where the longest one does. An
-older part that this replica holds is given up for that only once it is beyond the retention, and
+If every member has a gap there too, the snapshot of that gap is copied, and fetching goes on after
+it. If the history of every member begins later, the history here begins where the longest one does.
+An older part that this replica holds is given up for that only once it is beyond the retention, and
 an absent member that has announced more of the retention is waited for.
 
 The work is bounded: one page is under way at a time, smaller on a thin link. A pause after it
@@ -28,7 +29,7 @@ from crdtmem.replica.effects import Alarm, FillHistory
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure
 from crdtmem.runtime.history_source import PAGE_BYTES, has_erasure_due, redactions_hash
-from crdtmem.runtime.hole_filler import HoleFiller, Redactions
+from crdtmem.runtime.hole_filler import HoleFiller, MarkerCopy, Redactions
 from crdtmem.runtime.holes import Hole, read_holes
 from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
 from crdtmem.sync.session import PeerSession
@@ -38,6 +39,7 @@ BYTES_PER_S: Final = 8 << 20
 _SECOND_US: Final = 1_000_000
 _POLL_US: Final = 2_000
 _LONGEST_PAUSE_US: Final = 600 * _SECOND_US
+_SKIP_US: Final = 8 * _SECOND_US
 _RETRY_US: Final = 60 * _SECOND_US
 
 _LEAST_PAGE_BYTES: Final = 4 << 10
@@ -59,6 +61,8 @@ class _Source:
     """Whether its last answer was that it lacks the next batches."""
     begins: Beginning | None = None
     """Where its history begins, if that is the reason."""
+    was_asked_to_skip: bool = False
+    """Whether it was asked for the snapshot of its own gap, since that answer."""
     page_bytes: int = 4 * _LEAST_PAGE_BYTES
     redactions: Redactions = ()
     redactions_hash: bytes = b""
@@ -75,6 +79,8 @@ class HistoryFetch:
         self._filler = HoleFiller(executor, checkpointer)
         # By the marker of a hole: the sources by replica.
         self._sources: dict[int, dict[int, _Source]] = {}
+        # By the marker of a hole: its first free ordinal, which shows whether a page was stored.
+        self._free: dict[int, int] = {}
         self._serial = 0
         self._asked: PeerSession | None = None
         self._answer: HistoryPart | None = None
@@ -138,6 +144,7 @@ class HistoryFetch:
         spans = [span for hole in holes for span in hole.lacking.values()]
         self.lacking_deltas = sum([last - first + 1 for first, last in spans])
         self._sources = {hole.marker: self._sources_of(hole) for hole in holes}
+        self._free = {hole.marker: hole.free for hole in holes}
         for hole in [] if has_erasure_due(executor) else holes[::-1]:
             sources = [*self._sources[hole.marker].values()]
             if due := [one for one in sources if one.due_us <= now_us]:
@@ -150,6 +157,12 @@ class HistoryFetch:
                     yield from self._begin_later(hole, longest)
                     return True
                 longest.begins = None
+            # A source may be fetching these batches itself, so it is asked a few times first.
+            is_lacking = all(one.is_exhausted and one.pause_us >= _SKIP_US for one in sources)
+            untried = [one for one in sources if not one.was_asked_to_skip]
+            if is_lacking and untried:
+                yield from self._skip(hole, untried[0])
+                return True
         return False
 
     def _sources_of(self, hole: Hole) -> dict[int, _Source]:
@@ -185,7 +198,7 @@ class HistoryFetch:
         erasures = self._erasures()
         part = yield from self._ask(source, hole.filled, through, 0)
         source.begins = None if part.begins is None else Beginning(*part.begins)
-        source.is_exhausted = part.answer != HistoryAnswer.BUSY
+        source.is_exhausted, source.was_asked_to_skip = part.answer != HistoryAnswer.BUSY, False
         if part.batches and part.answer == HistoryAnswer.BATCHES:
             add = self._filler.add_history(hole, part.batches, source.redactions)
             stored = yield from self._store(add, part, source, erasures)
@@ -215,6 +228,23 @@ class HistoryFetch:
         else:
             source.pause_us = source.due_us = 0
 
+    def _skip(self, hole: Hole, source: _Source) -> Procedure[None]:
+        """Copy the snapshot of a gap that the source has too, to get the history after it."""
+        source.was_asked_to_skip = True
+        position, copy, executor = 1, MarkerCopy(hole), self._executor
+        current: Hole | None = hole
+        while position and current is not None:
+            erasures = self._erasures()
+            part = yield from self._ask(source, hole.filled, hole.through, position, skips=True)
+            if part.answer != HistoryAnswer.MARKERS or not part.batches:
+                break
+            add = self._filler.add_markers(current, part.batches, source.redactions, copy)
+            current, position = (yield from self._store(add, part, source, erasures)), part.position
+        if copy.ordinals:
+            yield from self._checkpointer.alone(_discard(executor, copy.ordinals))
+        elif current not in (None, hole):
+            del self._sources[hole.marker]
+
     def _put_off(self, source: _Source) -> None:
         """Ask a source again in a second, or if it lacks the batches, after a growing pause."""
         longer_us = min(2 * source.pause_us, _LONGEST_PAUSE_US) if source.is_exhausted else 0
@@ -227,24 +257,34 @@ class HistoryFetch:
         return VersionVector(map(unpack_dot, sorted(dots)))
 
     def _ask(
-        self, source: _Source, after: VersionVector, through: VersionVector, kept_from: int
+        self,
+        source: _Source,
+        after: VersionVector,
+        through: VersionVector,
+        kept_from: int,
+        skips: bool = False,
     ) -> Procedure[HistoryPart]:
         """Return the answer of a source to a request; ``BUSY`` if none comes in time."""
-        part = yield from self._request(source, after, through, kept_from)
+        part = yield from self._request(source, after, through, kept_from, skips)
         if part.answer == HistoryAnswer.REDACTIONS:
             source.redactions, source.redactions_hash = part.redactions, redactions_hash(part)
-            part = yield from self._request(source, after, through, kept_from)
+            part = yield from self._request(source, after, through, kept_from, skips)
         is_changing = part.answer == HistoryAnswer.REDACTIONS
         return HistoryPart(part.serial, HistoryAnswer.BUSY) if is_changing else part
 
     def _request(
-        self, source: _Source, after: VersionVector, through: VersionVector, kept_from: int
+        self,
+        source: _Source,
+        after: VersionVector,
+        through: VersionVector,
+        kept_from: int,
+        skips: bool = False,
     ) -> Procedure[HistoryPart]:
         executor, session, engine = self._executor, source.session, self._executor.engine
         self._serial, self._asked, self._answer = self._serial + 1, session, None
         asked = after, through, self._erasures(), kept_from, source.redactions_hash
         began_us = executor.elapsed_us()
-        request = HistoryRequest(self._serial, *asked, source.page_bytes)
+        request = HistoryRequest(self._serial, *asked, source.page_bytes, skips)
         wait_us = engine.sync.config.request_us
         due_us, pause_us = executor.now_us() + wait_us, _POLL_US
         executor.attempt(lambda: [session.send(request)] if _is_open(executor, session) else [])
@@ -284,18 +324,23 @@ class HistoryFetch:
             source.pause_us = _LONGEST_PAUSE_US
             raise
         size = sum([len(data) for _, data in part.batches])
-        if hole is not None:
+        if hole is not None and hole.free != self._free.get(hole.marker):
+            self._free[hole.marker] = hole.free
             self.fetched_bytes += size
             self._has_news = True
             if not hole.lacking:
                 self._tell_news()
-        elif (yield InStore(executor.store.checkpoint)) is None:
+        elif hole is None and (yield InStore(executor.store.checkpoint)) is None:
             # A change of the replica id drops all checkpoints, and only covered records may change.
             yield from self._checkpointer.checkpoint_when_free()
         joined, self._joined = self._joined, executor.engine.state.vector.copy()
         rest_us = 0 if joined == self._joined else min(_REST * busy_us, 10 * _SECOND_US)
         yield Pause(max(rest_us, size * _SECOND_US // self._bytes_per_s))
         return hole
+
+
+def _discard(executor: Executor, ordinals: list[int]) -> Procedure[None]:
+    yield InStore(partial(executor.store.discard, ordinals))
 
 
 def _is_open(executor: Executor, session: PeerSession) -> bool:

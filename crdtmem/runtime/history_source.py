@@ -8,16 +8,20 @@ knows, so an erased byte is never sent.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.batch import decode_batch
+from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, LimitExceeded
 from crdtmem.replica.effects import Alarm, ReadHistory
+from crdtmem.replica.install_snapshot import Kind
 from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.executor import Executor, InStore, Procedure
 from crdtmem.runtime.history_cuts import read_beginning
@@ -28,6 +32,9 @@ from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
 
 PAGE_BYTES: Final = 512 << 10
 _PAGE_SLICES: Final = 20
+_BATCHES_BACK: Final = 1_000
+"""The most batches between an installation and the first one after it that a member lacks."""
+
 _RECORD_BYTES: Final = 16
 """What a batch takes in a message beside its data."""
 
@@ -116,6 +123,8 @@ class HistorySource:
     def _read(self, request: HistoryRequest, limit_bytes: int) -> Procedure[HistoryPart]:
         store, through = self._executor.store, request.through
         part, page = partial(HistoryPart, request.serial), _Page(limit_bytes)
+        if request.skips:
+            return (yield from self._read_markers(request, page))
         begins: Beginning = yield InStore(partial(read_beginning, store))
         cut = begins.vector.meet(through)
         if request.after.dominates(cut) and not request.kept_from:
@@ -125,7 +134,7 @@ class HistorySource:
                 yield from page.read(store, min(filter(None, starts)), choose)
             return part(HistoryAnswer.BATCHES, (*page.batches,))
         starts = yield InStore(partial(_starts, store, cut, through))
-        if not (starts and all(starts)):
+        if not any(starts):
             return part(HistoryAnswer.BATCHES)
         if not (yield InStore(partial(read_compacted, store))).vector.dominates(begins.vector):
             return part(HistoryAnswer.BUSY if self._hasten(begins) else HistoryAnswer.BATCHES)
@@ -134,6 +143,25 @@ class HistorySource:
             return part(HistoryAnswer.BEGINS_LATER, begins=point)
         yield from page.read(store, request.kept_from, partial(_take_kept, begins.vector, through))
         return part(HistoryAnswer.KEPT, (*page.batches,), point, page.next_ordinal)
+
+    def _read_markers(self, request: HistoryRequest, page: _Page) -> Procedure[HistoryPart]:
+        """Return the next markers of the installation that has left the gap after a vector."""
+        store, first = self._executor.store, request.kept_from
+        if first == 1:
+            steps = _installations_before_next(store, request.after, request.through)
+            first = 0
+            while (found := (yield InStore(partial(next, steps, None)))) is not None:
+                first = found or first
+        if not first:
+            return HistoryPart(request.serial, HistoryAnswer.BATCHES)
+
+        def take(record: LogRecord) -> bool | None:
+            is_next = record.kind != KIND_BATCH and not _is_install(record)
+            return is_next or (record.ordinal == first and request.kept_from == 1) or None
+
+        yield from page.read(store, first, take)
+        markers = (*page.batches,)
+        return HistoryPart(request.serial, HistoryAnswer.MARKERS, markers, None, page.next_ordinal)
 
     def _hasten(self, begins: Beginning) -> bool:
         """Write the checkpoints that the compaction waits for, once; return whether they run."""
@@ -173,7 +201,7 @@ class _Page:
         for _ in range(_PAGE_SLICES):
             records = yield InStore(partial(read_slice, store, self.next_ordinal - 1))
             for record in records or (None,):
-                if record is None or record.kind != KIND_BATCH or (takes := choose(record)) is None:
+                if record is None or (takes := choose(record)) is None:
                     self.next_ordinal = 0
                     return
                 if takes:
@@ -184,8 +212,10 @@ class _Page:
                 self.next_ordinal = record.ordinal + 1
 
 
-def _take_next(reached: VersionVector, through: VersionVector, record: LogRecord) -> bool:
+def _take_next(reached: VersionVector, through: VersionVector, record: LogRecord) -> bool | None:
     """Return whether a batch continues a vector within ``through``, and add it to the vector."""
+    if record.kind != KIND_BATCH:
+        return None
     replica = record.replica
     is_next = record.first_sequence == reached.get(replica, 0) + 1
     if is_next and record.last_sequence <= through.get(replica, 0):
@@ -195,7 +225,7 @@ def _take_next(reached: VersionVector, through: VersionVector, record: LogRecord
 
 
 def _take_kept(begins: VersionVector, through: VersionVector, record: LogRecord) -> bool | None:
-    if record.last_sequence > begins.get(record.replica, 0):
+    if record.kind != KIND_BATCH or record.last_sequence > begins.get(record.replica, 0):
         return None
     return record.last_sequence <= through.get(record.replica, 0)
 
@@ -206,3 +236,41 @@ def _starts(store: Store, after: VersionVector, through: VersionVector) -> list[
         next((one.ordinal for one in store.read_held(replica, first, first, limit_bytes=1)), 0)
         for replica, (first, _) in through.beyond(after).items()
     ]
+
+
+def _is_install(record: LogRecord) -> bool:
+    return record.kind != KIND_BATCH and unpack(record.data)[1] == "install"
+
+
+def _installations_before_next(
+    store: Store, after: VersionVector, through: VersionVector
+) -> Iterator[int]:
+    """Walk back from the first batch that is held beyond a gap, a record at a time.
+
+    Yields the ordinal of each installation there that a log at ``after`` can take, and else 0.
+    """
+    later = [
+        one.ordinal
+        for replica, span in through.beyond(after).items()
+        for one in store.read_held(replica, *span, limit_bytes=1)
+        if one.first_sequence > span[0] or _lacks_dependency(one, after)
+    ]
+    ordinal, batches = min(later, default=0), 0
+    while batches < _BATCHES_BACK and (ordinal := store.ordinal_before(ordinal)):
+        (record,) = store.read_ordinals([ordinal])
+        batches += record.kind == KIND_BATCH
+        if not _is_install(record):
+            yield 0
+            continue
+        _, _, kind, _, header, base, _ = unpack(record.data)
+        vector = decode_header(header).vector
+        if after.dominates(vector):
+            return
+        is_based = kind == Kind.WHOLE or after.dominates(VersionVector.from_flat(base))
+        fits = kind != Kind.CORRECTION and is_based and through.dominates(vector)
+        yield ordinal if fits else 0
+
+
+def _lacks_dependency(record: LogRecord, joined: VersionVector) -> bool:
+    batch = decode_batch(record.data, known_fields=NESTED, from_log=True)
+    return not joined.dominates(batch.header.dependencies)

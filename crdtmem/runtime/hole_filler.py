@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch, superseded_dots
+from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -25,9 +26,11 @@ from crdtmem.crdt.features import features_in
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.redaction import SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame
+from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.replica.subjects.eraser import LATE
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.compaction import (
@@ -50,7 +53,7 @@ from crdtmem.runtime.history_expiry import (
 )
 from crdtmem.runtime.holes import Hole, note_hole, read_holes
 from crdtmem.store import LogRecord, Store
-from crdtmem.store.base import KIND_BATCH, content_digest
+from crdtmem.store.base import KIND_BATCH, KIND_MARKER, content_digest
 from crdtmem.sync.messages import HistoryPart
 
 Redactions = Sequence[tuple[SpaceName, VersionVector]]
@@ -131,6 +134,18 @@ class HoleFiller:
             yield InStore(partial(note_hole, store, hole))
         return hole
 
+    def add_markers(
+        self, hole: Hole, page: Timed, redactions: Redactions, copy: MarkerCopy
+    ) -> Procedure[Hole | None]:
+        """Store markers of a source's own gap; after the last, the hole goes on beyond that gap."""
+        if hole.is_cleared or (own := (yield from self._prepare(hole, redactions))) is None:
+            return None
+        if (yield from self._redaction(hole, own, redactions)).has_expired:
+            # The chunks may have these values.
+            return None
+        added: Hole | None = yield InStore(partial(copy.add, self._executor.store, hole, page))
+        return added
+
     def _prepare(self, hole: Hole, redactions: Redactions) -> Procedure[SpaceBeginnings | None]:
         """Take over the redactions of a source, and return all; ``None`` if that has to wait."""
         executor, theirs = self._executor, dict(redactions)
@@ -200,6 +215,63 @@ class HoleFiller:
             self._checkpointer.note_written()
 
 
+class MarkerCopy:
+    """Copies an installation of a source into a hole, which that parts in two.
+
+    The first part is the source's gap, and another member may still fill it. Until the last marker
+    is there, no reader counts the installation.
+    """
+
+    def __init__(self, hole: Hole) -> None:
+        self._before = hole
+        self._assembler = Assembler(None)
+        self.ordinals: list[int] = []
+        """The markers that are stored of an installation that is not complete."""
+
+    def add(self, store: Store, hole: Hole, page: Timed) -> Hole | None:
+        """Store the next markers. Raises ``MalformedFrame`` unless they fit the hole."""
+        before, room = self._before, sum(hole.through.values()) - sum(hole.filled.values())
+        first = hole.free + (0 if self.ordinals else _skipped_deltas(page[0][1], hole))
+        if hole not in read_holes(store) or first + len(page) + room > hole.marker:
+            return None
+        at_us = max(_last_arrival(store, hole), min(page[0][0], hole.until_us))
+        *unfinished, installation = [self._assembler.feed(data) for _, data in page]
+        if any(unfinished) or not (installation is None or _fits(installation, hole)):
+            raise MalformedFrame("a member has sent a snapshot that does not fit the gap")
+        records = [
+            LogRecord(0, 0, 0, content_digest(data), data, ordinal, at_us, KIND_MARKER)
+            for ordinal, (_, data) in enumerate(page, first)
+        ]
+        store.insert(records, is_history=True)
+        ordinals = [*self.ordinals, *[record.ordinal for record in records]]
+        hole = hole._replace(free=ordinals[-1] + 1, is_begun=True)
+        if installation is None:
+            note_hole(store, hole)
+        else:
+            hole = hole._replace(filled=installation.vector(hole.filled))
+            gap = before._replace(marker=ordinals[0], through=hole.filled, until_us=at_us)
+            expire_again(store)
+            note_hole(store, hole, gap)
+        self.ordinals = ordinals if installation is None else []
+        return hole
+
+
+def _skipped_deltas(install: bytes, hole: Hole) -> int:
+    """Return the deltas of a hole that the first marker of an installation covers."""
+    try:
+        spans = decode_header(unpack(install)[4]).vector.beyond(hole.filled).values()
+    except (TypeError, ValueError, IndexError, KeyError) as error:
+        raise MalformedFrame(f"a snapshot marker with the wrong shape: {error}") from error
+    return sum([last - first + 1 for first, last in spans])
+
+
+def _fits(installation: Installation, hole: Hole) -> bool:
+    vector = installation.header.vector
+    is_new = hole.through.dominates(vector) and not hole.filled.dominates(vector)
+    is_based = installation.kind is Kind.WHOLE or hole.filled.dominates(installation.base)
+    return is_new and is_based and installation.kind is not Kind.CORRECTION
+
+
 class _Redaction:
     """Redacts the entries whose removals have lost their places, for one slice of batches.
 
@@ -212,6 +284,11 @@ class _Redaction:
         self._beginnings, self._expired = beginnings, expired
         self.has_rewritten = self.has_erased = False
         self._staying: set[int] = set()
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether the source may have values that have expired here."""
+        return bool(self._expired)
 
     def orphans_entry(self, batch: Batch) -> bool:
         """Return whether an emptied delta supersedes an entry that ``redact_log`` had to leave.

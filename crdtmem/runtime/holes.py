@@ -48,8 +48,8 @@ def open_hole(store: Store, before: VersionVector, after: VersionVector, now_us:
     """Reserve ordinals, in the open transaction, if the next installation skips any batches."""
     if before.dominates(after):
         return
-    # A batch has at least one delta. The fetching may begin again, with all kept batches.
-    count = min(4 * sum(after.values()), _MOST_ORDINALS)
+    # A batch has at least one delta. The rest is room for kept batches and for a source's markers.
+    count = min(8 * sum(after.values()), _MOST_ORDINALS)
     free = store.reserve(count)
     hole = Hole(free + count, free, before.copy(), after.copy(), now_us)
     _put(store, [*read_holes(store), hole][-_MOST_HOLES:])
@@ -64,10 +64,11 @@ def read_holes(store: Store) -> list[Hole]:
     ]
 
 
-def note_hole(store: Store, hole: Hole) -> None:
-    """Commit the open transaction with the new state of a hole; one that is full is forgotten."""
-    holes = [hole if one.marker == hole.marker else one for one in read_holes(store)]
-    _put(store, [one for one in holes if one.lacking])
+def note_hole(store: Store, hole: Hole, *parted: Hole) -> None:
+    """Commit the open transaction with the new state of a hole, and with holes parted from it."""
+    holes = [*parted, *[hole if one.marker == hole.marker else one for one in read_holes(store)]]
+    holes.sort(key=lambda one: one.marker)
+    _put(store, [one for one in holes if one.lacking][-_MOST_HOLES:])
     store.sync()
 
 

@@ -243,7 +243,7 @@ class Store(Protocol):
         """
 
     def insert(self, records: Sequence[LogRecord], *, is_history: bool) -> None:
-        """Add batches at reserved ordinals to the open transaction, with their times of arrival.
+        """Add records at reserved ordinals to the open transaction, with their times of arrival.
 
         ``read`` never serves them, and ``read_history`` only with ``is_history``: the floors move
         accordingly. Raises ``InvalidValue`` unless every whole checkpoint covers the ordinals, and

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.errors import Closed, InvalidValue, StoreError, StoreReadOnly
-from crdtmem.store.base import LogRecord
+from crdtmem.store.base import KIND_BATCH, LogRecord
 from crdtmem.store.error_translation import again
 from crdtmem.store.identity_file import SUFFIX, secret_of
 from crdtmem.store.open_transaction import PendingWrites, require_covered
@@ -64,7 +64,7 @@ class StoreEngine(ABC):
         self._require_writable()
         require_covered([record.ordinal for record in records], self._covered_ordinal)
         spans: dict[int, tuple[int, int]] = {}
-        for record in records:
+        for record in [one for one in records if one.kind == KIND_BATCH]:
             first, _ = spans.get(record.replica, (record.first_sequence, 0))
             spans[record.replica] = first, record.last_sequence
         for replica, (first, last) in spans.items():

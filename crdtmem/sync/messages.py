@@ -528,9 +528,9 @@ class HistoryRequest(Message):
     """Requests the batches that ``through`` covers and ``after`` does not, in the order of a log.
 
     With ``kept_from``, it requests those that are kept from before the beginning of the history,
-    from that position on. The receiver has to have finished the erasures that ``erasures`` covers.
-    ``redactions`` is the hash of the last ``HistoryPart.redactions`` from the receiver. Only a
-    single batch may exceed ``limit_bytes``.
+    from that position on; with ``skips`` too, the markers of the receiver's own gap there.
+    The receiver has to have finished the erasures that ``erasures`` covers. ``redactions`` is the
+    hash of its last ``HistoryPart.redactions``. Only a single record may exceed ``limit_bytes``.
     """
 
     CODE: ClassVar[int] = 74
@@ -542,21 +542,23 @@ class HistoryRequest(Message):
     kept_from: int
     redactions: bytes
     limit_bytes: int
+    skips: bool = False
 
     def body(self) -> tuple[Any, ...]:
         """Return the fields, the vectors as flat lists."""
         vectors = self.after.flat(), self.through.flat(), self.erasures.flat()
-        return self.serial, *vectors, self.kept_from, self.redactions, self.limit_bytes
+        return self.serial, *vectors, self.kept_from, self.redactions, self.limit_bytes, self.skips
 
     @classmethod
     def parse(cls, parts: tuple[Any, ...]) -> Self:
         """Check the fields."""
-        serial, after, through, erasures, kept_from, redactions, limit_bytes = parts
+        serial, after, through, erasures, kept_from, redactions, limit_bytes, skips = parts
+        check(type(skips) is bool, "a flag")
         check(number(kept_from) < 1 << 63, "a position")
         vectors = vector_in(after), vector_in(through), vector_in(erasures)
         check(all(last < (1 << 63) - 1 for one in vectors for last in one.values()), "a sequence")
         return cls(
-            number(serial), *vectors, kept_from, byte_string(redactions), number(limit_bytes)
+            number(serial), *vectors, kept_from, byte_string(redactions), number(limit_bytes), skips
         )
 
 
@@ -573,6 +575,8 @@ class HistoryAnswer(IntEnum):
     """It has batches from before ``begins``; more are at ``position``, unless that is 0."""
     REDACTIONS = 4
     """It has only ``redactions``; the request has to be repeated with their hash."""
+    MARKERS = 5
+    """It has markers in place of batches; more are at ``position``, unless that is 0."""
 
 
 @hashable_dataclass(slots=True)

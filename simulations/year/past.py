@@ -86,12 +86,12 @@ class Past:
         if any(one != listed[0] for one in listed):
             raise SafetyViolation("past", f"the members list other versions of {place}: {listed}")
 
-    def require_readable(self, machine: Machine, places_per_moment: int) -> None:
-        """Fail unless a machine has no gap, and reads drawn places of each moment as they were."""
+    def require_readable(self, machine: Machine, places_per_moment: int, gaps: int = 0) -> None:
+        """Fail unless a machine has so many gaps, and reads drawn places of each moment rightly."""
         reader = self.reader(machine)
         finish(reader.catch_up())
-        if gaps := finish(reader.gaps()):
-            raise SafetyViolation("past", f"{machine.name} has the gaps {gaps}")
+        if len(found_gaps := finish(reader.gaps())) != gaps:
+            raise SafetyViolation("past", f"{machine.name} has the gaps {found_gaps}")
         for at_us, vector, entries in self._moments:
             days = (machine.clock.now_us() - at_us) / 86_400e6
             for place in self._random.sample(sorted(entries), min(places_per_moment, len(entries))):

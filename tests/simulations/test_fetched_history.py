@@ -200,10 +200,9 @@ def test_fetched_history_expires_when_it_does_at_its_source():
 def test_gap_that_no_member_can_fill_stays_and_is_asked_for_ever_more_rarely(monkeypatch):
     scene, asked = Scene(), []
 
-    def lack(_source, _engine, request):
-        asked.append(request)
-        return HistoryPart(request.serial, HistoryAnswer.BATCHES)
-        yield
+    def lack(source, engine, request):
+        asked.extend([] if request.skips else [request])
+        return _refuse(source, engine, request)
 
     monkeypatch.setattr(history_source.HistorySource, "_answer", lack)
     scene.write_and_cut()
@@ -211,6 +210,39 @@ def test_gap_that_no_member_can_fill_stays_and_is_asked_for_ever_more_rarely(mon
     scene.world.run(70)
     assert scene.gaps(scene.c)
     assert 2 <= len(asked) <= 2 * 7
+
+
+def _refuse(_source, _engine, request):
+    return HistoryPart(request.serial, HistoryAnswer.BATCHES)
+    yield
+
+
+@pytest.mark.parametrize("how", [pytest.param("new", marks=pytest.mark.smoke), "away"])
+def test_history_after_a_lost_part_outlives_its_nodes(monkeypatch, tiny_pages, how):
+    scene = Scene()
+    scene.write_and_cut()
+    with monkeypatch.context() as patched:
+        patched.setattr(history_source.HistorySource, "_answer", _refuse)
+        if how == "away":
+            scene.b.stop()
+            scene.c.stop()
+            scene.write_and_cut()
+        for machine in (scene.b, scene.c):
+            machine.start() if how == "away" else scene.replace(machine)
+        scene.world.run(5)
+        scene.settle(fills=False)
+        scene.past.forget(scene.a.clock.now_us())
+        scene.write_and_cut()
+        scene.replace(scene.a)
+    for machine in scene.machines:
+        if machine is not scene.a:
+            scene.replace(machine)
+        scene.world.run(45)
+        machine.crash()
+        machine.start()
+        scene.world.run(30)
+        scene.past.require_readable(machine, len(KEYS), gaps=1)
+        require_gone(machine, set())
 
 
 def test_absent_member_with_the_longer_history_is_waited_for():
