@@ -705,7 +705,12 @@ class Replica(ReadSide):
                 self.state.prolonged |= PROLONGS in segment.stamp.metadata
                 if own:
                     self.expiry.note(segment, self.state)
-            if space[-1] in SHELVING_LABELS and table and may_shelve(space, segment.datatype):
+            if (
+                table
+                and space
+                and space[-1] in SHELVING_LABELS
+                and may_shelve(space, segment.datatype)
+            ):
                 keys = segment.keys
                 self._shelver.note(table, (keys,) if type(keys) is str else keys)
         if has_facts:
