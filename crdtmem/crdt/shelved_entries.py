@@ -42,7 +42,7 @@ _parsed_blocks: Final[deque[ref[Block]]] = deque()
 
 def may_shelve(space: SpaceName, datatype: int) -> bool:
     """Return whether a table may hold shelved entries."""
-    return datatype == REGISTER and (space[-1] == TASKS_LABEL or space == AUDIT_SPACE)
+    return datatype == REGISTER and (space[-1:] == (TASKS_LABEL,) or space == AUDIT_SPACE)
 
 
 def kind_of_settled(space: SpaceName, key: str, slot: Any) -> str | None:

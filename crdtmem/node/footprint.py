@@ -13,7 +13,6 @@ from collections import Counter, deque
 from collections.abc import Generator
 from contextlib import suppress
 from pathlib import Path
-from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -69,6 +68,9 @@ class Growth:
             self.bytes_per_day = None
             return
         held, third = list(samples), max(1, len(samples) // 3)
+        # Imported late, since it would delay the start of a node.
+        from statistics import median
+
         (early_us, early), (late_us, late) = (
             map(median, zip(*part, strict=True)) for part in (held[:third], held[-third:])
         )
@@ -161,7 +163,7 @@ def _unpacked_by_kind(state: State) -> Generator[None, None, Counter[str]]:
     found = Counter[str]()
     for tables in sliced(state.packing.unpacked(), _TABLES_PER_SLICE):
         for table in [one for one in tables if one.packed is None]:
-            if table.datatype == REGISTER and table.space[-1] == TASKS_LABEL:
+            if table.datatype == REGISTER and table.space[-1:] == (TASKS_LABEL,):
                 found["tasks"] += sampled_weight(table)
             else:
                 found["audit_log" if table.space == AUDIT_SPACE else "tables"] += sampled_weight(

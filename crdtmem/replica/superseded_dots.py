@@ -95,7 +95,7 @@ class SupersededDots:
         if not state.expiring and isinstance(kind, MapType) and are_lone(segment.fields or ()):
             # No upkeep replaces plain values of a map.
             return
-        is_of_tasks = segment.datatype == REGISTER and segment.space[-1] == TASKS_LABEL
+        is_of_tasks = segment.datatype == REGISTER and segment.space[-1:] == (TASKS_LABEL,)
         for dot, key, field, value, superseded in segment.deltas():
             place = table.slots.get(key)
             # No write names the dot of a request about a task after that has expired.

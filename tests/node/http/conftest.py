@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
+from crdtmem import connect_sync
 from tests.node.http.hostile import (
     CONNECTIONS,
     GROWTH_BYTES,
@@ -36,6 +37,9 @@ def hostile_node(
             wire.send(put(length(b'{"value":"Rome"}'), b'{"value":"Rome"}'))
             assert wire.answer()[0] == 200
         serves(started)
+        with connect_sync(started.url) as memory:
+            # Opens the files of the log's index, which the node would do after ten seconds.
+            memory.space("team").register("city").history()
         wait_until(lambda: not clients_of(psutil.Process(started.pid)), "connections that ended")
         yield started
         log = started.log()
