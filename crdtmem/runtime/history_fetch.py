@@ -46,7 +46,7 @@ _LEAST_PAGE_BYTES: Final = 4 << 10
 _PAGE_US: Final = 250_000
 """About how long a page may take beyond the round trip, since new writes may wait behind it."""
 
-_REST: Final = 6
+_REST: Final = 5
 """While writes arrive, the pause after a page is so many times as long as it took to store."""
 
 

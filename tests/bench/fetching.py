@@ -1,78 +1,97 @@
 """Measures how soon a new member has the whole history, and what that costs writes meanwhile.
 
-One client writes single values at a node, one after the other, so that each is a batch of its own.
-An erasure then cuts the node's sync log, so a second node joins by a snapshot and has to fetch the
-history. The client goes on writing at full speed, and for some time after the history is there.
+Callers write single values at a node: one caller, so that each write is a batch of its own, or many
+at once. An erasure then cuts the node's sync log, so a second node joins by a snapshot and has to
+fetch the history. The callers go on at full speed, and for some time after the history is there.
 """
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
-from crdtmem import connect_sync
+from crdtmem import connect
 from tests.bench.report import Row, show_progress
 from tests.support.cluster import member_in
-from tests.support.waiting import wait_until
 
-_KEYS: Final = 1_000
+_KEYS: Final = 2_000
 _SPEED: Final = 0.8
+_PATIENCE_MS: Final = 600_000
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The writes in the history, and the seconds of writing after it was fetched."""
+    """The writes in the history by the number of callers, and the seconds of writing afterwards."""
 
-    writes: int = 1_000_000
+    writes: tuple[tuple[int, int], ...] = ((50, 1_000_000), (1, 100_000))
     after_s: float = 20.0
 
     @classmethod
     def quick(cls) -> Self:
-        """Return a plan that takes about a minute."""
-        return cls(50_000, 5.0)
+        """Return a plan that takes under a minute."""
+        return cls(((50, 100_000),), 5.0)
 
 
-def _write_until(space: Any, is_done: Callable[[int], bool]) -> tuple[int, float]:
+async def _write_until(
+    space: Any, callers: int, is_done: Callable[[int], Awaitable[bool]]
+) -> tuple[int, float]:
     """Write until a condition on the number of writes holds; return that, and the seconds."""
     began, count = time.monotonic(), 0
-    while not is_done(count):
-        for number in range(count, count + _KEYS):
-            space.put(f"key {number % _KEYS}", number)
+
+    async def write(first: int) -> None:
+        for number in range(first, _KEYS, callers):
+            await space.put(f"key {number}", count + number)
+
+    while not await is_done(count):
+        await asyncio.gather(*map(write, range(callers)))
         count += _KEYS
     return count, time.monotonic() - began
 
 
+async def _measured(folder: Path, callers: int, writes: int, after_s: float) -> list[Row]:
+    async def has_written(count: int) -> bool:
+        return count >= writes
+
+    async def has_history(_: int) -> bool:
+        return not (await there.space("load").register("ticket").history()).missing
+
+    async def is_over(count: int) -> bool:
+        # With the same read, so that both rates pay for it.
+        return await has_history(count) and time.monotonic() >= end
+
+    with member_in(folder / "eu", "eu") as old:
+        async with connect(old.url, timeout_ms=_PATIENCE_MS) as memory:
+            show_progress(f"{writes} writes by {callers} callers")
+            space = memory.space("load")
+            _, writing_s = await _write_until(space, callers, has_written)
+            await memory.session(about="ann").space("load").put("ticket", "of ann")
+            erasure = await memory.erase("ann", reason="asked")
+            while not (await memory.receipt(erasure))["acknowledgements"]:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+            show_progress("a new member")
+            with member_in(folder / "us", "us", f"--join={old.ready['listen']}") as new:
+                async with connect(new.url, timeout_ms=_PATIENCE_MS) as there:
+                    await there.wait_for(await memory.joined(), timeout_ms=_PATIENCE_MS)
+                    during, fetching_s = await _write_until(space, callers, has_history)
+                    assert during, "the member has joined without a snapshot"
+                    end = time.monotonic() + after_s
+                    after, after_s = await _write_until(space, callers, is_over)
+    name, costs_us = f"{callers} callers", (1e6 * fetching_s / during, 1e6 * after_s / after)
+    return [
+        Row(f"{name}: history of {writes} writes", fetching_s, "s", "writing it", writing_s),
+        Row(f"{name}: a write meanwhile", costs_us[0], "us", "afterwards", costs_us[1], _SPEED),
+    ]
+
+
 def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the suite; return its rows, and what they were measured on."""
-    with (
-        tempfile.TemporaryDirectory() as name,
-        member_in(Path(name, "eu"), "eu") as old,
-        connect_sync(old.url, timeout_ms=600_000) as memory,
-    ):
-        show_progress(f"{plan.writes} writes")
-        space = memory.space("load")
-        _, writing_s = _write_until(space, lambda count: count >= plan.writes)
-        memory.session(about="ann").space("load").put("ticket", "of ann")
-        erasure = memory.erase("ann", reason="asked")
-        wait_until(lambda: memory.receipt(erasure)["acknowledgements"], "erasure", timeout_s=600)
-        show_progress("a new member")
-        joined = memory.joined()
-        with (
-            member_in(Path(name, "us"), "us", f"--join={old.ready['listen']}") as new,
-            connect_sync(new.url, timeout_ms=600_000) as there,
-        ):
-            there.wait_for(joined, timeout_ms=600_000)
-            ticket = there.space("load").register("ticket")
-            assert ticket.history().missing, "the member has joined without a snapshot"
-            during, fetching_s = _write_until(space, lambda _: not ticket.history().missing)
-            end = time.monotonic() + plan.after_s
-            after, after_s = _write_until(space, lambda _: time.monotonic() >= end)
-    costs_us = 1e6 * fetching_s / during, 1e6 * after_s / after
-    return [
-        Row("the whole history at a new member", fetching_s, "s", "writing it", writing_s),
-        Row("a write meanwhile", costs_us[0], "us", "afterwards", costs_us[1], _SPEED),
-    ], {"writes": plan.writes}
+    rows: list[Row] = []
+    for callers, writes in plan.writes:
+        with tempfile.TemporaryDirectory() as name:
+            rows += asyncio.run(_measured(Path(name), callers, writes, plan.after_s))
+    return rows, {}
