@@ -120,9 +120,7 @@ def set_aside(store: Store, retirement: Retirement) -> str | None:
     """
     if not retirement.is_beyond:
         return None
-    for replica in store.heads():
-        # Deletes the kept batches: they form no chain, so a rescue would list each as unclear.
-        store.cut_history(replica, 0)
+    _discard_kept(store, retirement.cuts)
     store.drop_checkpoints()
     survey = _Survey(retirement.cuts)
     survey.walk(store)
@@ -137,6 +135,25 @@ def set_aside(store: Store, retirement: Retirement) -> str | None:
     if not survey.vector:
         report += "; no record of the log is valid, so the state is fetched again from peers"
     return report
+
+
+def _discard_kept(store: Store, cuts: Mapping[int, int]) -> None:
+    """Delete the kept batches within the cuts: a rescue would list each of them as unclear.
+
+    Those beyond a cut stay, since they hold live values that no other member has.
+    """
+    if store.checkpoint() is None:
+        # An earlier attempt has done this, and dropped the checkpoints.
+        return
+    sync, history = store.floors(), store.history_floors()
+    for replica, cut in cuts.items():
+        end = min(cut, sync.get(replica, 1) - 1, history.get(replica, 1) - 1)
+        while kept := [
+            record.ordinal
+            for record in store.read_held(replica, 1, end, limit_bytes=1 << 20)
+            if record.last_sequence <= end
+        ]:
+            store.discard(kept)
 
 
 def encode_account(store: Store, replica: int, last: int) -> bytes:
