@@ -18,6 +18,7 @@ from typing import Any, Final, Self
 from crdtmem import connect
 from tests.bench.report import Row, show_progress
 from tests.support.cluster import member_in
+from tests.support.waiting import every
 
 _KEYS: Final = 2_000
 _SPEED: Final = 0.8
@@ -71,8 +72,9 @@ async def _measured(folder: Path, callers: int, writes: int, after_s: float) -> 
             _, writing_s = await _write_until(space, callers, has_written)
             await memory.session(about="ann").space("load").put("ticket", "of ann")
             erasure = await memory.erase("ann", reason="asked")
-            while not (await memory.receipt(erasure))["acknowledgements"]:  # noqa: ASYNC110
-                await asyncio.sleep(0.5)
+            async for _ in every(0.5):
+                if (await memory.receipt(erasure))["acknowledgements"]:
+                    break
             show_progress("a new member")
             with member_in(folder / "us", "us", f"--join={old.ready['listen']}") as new:
                 async with connect(new.url, timeout_ms=_PATIENCE_MS) as there:
