@@ -14,6 +14,7 @@ then a failure, unless the run is the short one and the test is marked ``deep``.
 from __future__ import annotations
 
 import json
+import re
 import sys
 import uuid
 from collections import Counter
@@ -33,6 +34,7 @@ SECONDS: Final = "seconds"
 
 _LEFT_OUT: Final = ".left-out"
 _LAST_LINES: Final = 12
+_ERROR: Final = re.compile(r"[ |]*(FAULT |[\w.]*(Error|Exception|Failure|Fault)\b)")
 _MOST_FORGOTTEN: Final = 20
 
 _LISTS: Final[dict[str, tuple[Verdict, ...]]] = {
@@ -88,11 +90,13 @@ def read(step: Path) -> list[Outcome]:
 
 
 def _last_words(step: Path) -> str:
-    """Return the end of a step's output, since the start of a long log is often cut off."""
+    """Return a step's last errors and last lines, since a long log is often cut off."""
     if not (step / OUTPUT).exists():
         return "it has printed nothing"
     lines = (step / OUTPUT).read_text(encoding="utf-8", errors="replace").splitlines()
-    return "its output ends with:" + "".join(f"\n    {line:.600}" for line in lines[-_LAST_LINES:])
+    errors = [line for line in lines[:-_LAST_LINES] if _ERROR.match(line)]
+    shown = [*errors[-_LAST_LINES:], *lines[-_LAST_LINES:]]
+    return "its output ends with:" + "".join(f"\n    {line:.600}" for line in shown)
 
 
 def _durations(steps: Iterable[Path]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtmem.api.export import from_json
+from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.bridge.comparing import Difference, VerificationReport
 from crdtmem.integrations.bridge.follower import Follower
 from crdtmem.integrations.bridge.postgres.target import PostgresTarget
@@ -100,12 +101,21 @@ def follow(step: Step) -> None:
     step.expect(_differences(step), [])
 
 
+def _writes_between(before: Context, after: Context) -> int:
+    return sum(after.vector.values()) - sum(before.vector.values())
+
+
 @rule
 def damage_followed_rows(step: Step) -> None:
     """Change rows behind the bridge's back: a verification mends as many, and the next one none."""
+    before = step.cluster.context(step.region)
     follow(step)
     if step.product.is_followed:
         damaged = _rows(step, step.one_of(*_DAMAGES) + " RETURNING 1")
-        step.expect(_verified(step).outcomes["mended"], len(damaged))
+        mended = _verified(step).outcomes["mended"]
+        # Nodes write by themselves, for example to move rights of budgets. The follower then writes
+        # that row from the change feed, and the verification finds it whole.
+        rewritten = _writes_between(before, step.cluster.context(step.region))
+        assert len(damaged) - rewritten <= mended <= len(damaged), (mended, len(damaged), rewritten)
         _compare_rows(step)
         step.expect(_verified(step).differences, [])
