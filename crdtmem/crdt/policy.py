@@ -39,6 +39,9 @@ ERASURES_SPACE: Final[SpaceName] = ("crdtmem", "erasures")
 HIDDEN_SPACES: Final = frozenset({SYSTEM_SPACE, IMPORTS_SPACE, AUDIT_SPACE, ERASURES_SPACE})
 """Spaces that lists of spaces, exports and feeds of all spaces leave out."""
 
+API_KEY_PREFIX: Final = "api_key:"
+"""The beginning of the keys of the system space that hold API keys."""
+
 POLICIES_BELOW: Final = "policies-below"
 """The feature of policies that count for the spaces below their own."""
 

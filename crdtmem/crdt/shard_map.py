@@ -6,10 +6,12 @@ raises its version by one. Addresses may change without a new version.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.placement import Placement, shard_number
+from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.errors import ConfigError
 
 SHARDS: Final = "shards"
@@ -90,6 +92,16 @@ class ShardMap(NamedTuple):
         """Return the map as plain values."""
         sites = {str(number): site.as_value() for number, site in self.sites.items()}
         return {"version": self.version, "place": self.placement.as_value(), "shard": sites}
+
+    def holders(self, spaces: Iterable[SpaceName]) -> list[int]:
+        """Return the shards that may store a record, such as an API key, that names some prefixes.
+
+        These run only in regions that store the spaces themselves.
+        """
+        prefixes = [() if space in HIDDEN_SPACES else space for space in spaces]
+        owners = {one for prefix in prefixes for one in self.placement.owners_below(prefix)}
+        regions = {region for number in owners for region in self.sites[number].nodes}
+        return [number for number, site in self.sites.items() if site.nodes.keys() <= regions]
 
 
 def require_names(table: Any, where: str, known: tuple[str, ...]) -> None:

@@ -140,6 +140,19 @@ def note_ends(store: Store, new: Mapping[SpaceName, ExpiryPoint]) -> SpaceBeginn
     return read_space_beginnings(store)
 
 
+def forget_ends(store: Store, is_gone: Callable[[SpaceName], bool], heir: SpaceName) -> None:
+    """Remove the names of some spaces durably. ``heir`` takes their beginnings over."""
+    ends = _ends(store)
+    if gone := [ends.pop(space) for space in list(ends) if is_gone(space)]:
+        vector = VersionVector()
+        gone += [ends[heir]] if heir in ends else []
+        for end in gone:
+            vector.join(end.vector)
+        ends[heir] = ExpiryPoint(max(end.ordinal for end in gone), vector)
+        store.put_metadata({SPACES_BEGIN: _packed(ends), _LAST_EXPIRY: None})
+        store.sync()
+
+
 def expire_again(store: Store) -> None:
     """Make the next expiry due, in the open transaction: the log has got older records."""
     store.put_metadata({_LAST_EXPIRY: None})

@@ -18,11 +18,12 @@ import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE, SYSTEM_SPACE, policy_space
-from crdtmem.crdt.space_names import space_text
-from crdtmem.errors import CrdtmemError
+from crdtmem.crdt.space_names import parse_space, space_text
+from crdtmem.errors import CrdtmemError, InvalidValue
 from crdtmem.memory import Memory
 from crdtmem.node.access.audit_retention import AuditRetention, record_of
 from crdtmem.node.access.grant import Grant
@@ -36,6 +37,9 @@ if TYPE_CHECKING:
 
 MOST_LISTED: Final = 5_000
 """The most records that one request lists."""
+
+ELSEWHERE: Final = "a space of another shard"
+"""Replaces the details that name a tenant which may not be stored in this shard's regions."""
 
 _READ: Final = "read"
 _DONE: Final = "done"
@@ -147,6 +151,21 @@ AUDITED: Final[Mapping[str, tuple[str, Callable[[Any], str | None]]]] = {
 Where that function returns ``None``, the request is not recorded."""
 
 
+def spaces_in(action: str, details: str) -> list[list[SpaceName]]:
+    """Return the spaces in a record's details; those of one API key form one list."""
+    if action == "policy":
+        texts = [[one] for one in details.split(", ")]
+    elif action == "create key":
+        texts = [one.split(", ") for one in details.rsplit(", space ", 1)[1:]]
+    else:
+        first = details.split(", ")[0]
+        texts = [[first.removeprefix("space ")]] if first.startswith("space ") else []
+    try:
+        return [] if details == ELSEWHERE else [[*map(parse_space, some)] for some in texts]
+    except InvalidValue:
+        return []  # The request named no space, and was refused.
+
+
 def _forwarded_property(name: str) -> Any:
     """Return a property that gets and sets the attribute ``name`` of the wrapped request."""
     return property(
@@ -245,6 +264,10 @@ class Audit:
 
         ``grant`` is ``None`` for the node's owner. Returns a function that adds the result.
         """
+        if (shard := self._memory.engine.replica.shard) is not None:
+            named = spaces_in(action, details)
+            if any(shard.number not in shard.map.holders(spaces) for spaces in named):
+                details = ELSEWHERE
         author, key_id = ("", "") if grant is None else (grant.author, grant.key_id)
         by = "the node's owner" if grant is None else f"{author!r} with key {key_id}"
         done = f"{action} {details}" if details else action

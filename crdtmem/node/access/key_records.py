@@ -23,7 +23,7 @@ from crdtmem.crdt.codec import check_label, thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import Entry, as_siblings
-from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.policy import API_KEY_PREFIX, SYSTEM_SPACE
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.memory import Memory
@@ -34,7 +34,6 @@ from crdtmem.replica.transaction import Committed, Operation, Transaction, check
 MOST_KEYS: Final = 10_000
 """Most records of keys in a cluster, those of ended keys included."""
 
-_PREFIX: Final = "api_key:"
 _KEPT_US: Final = 30 * 24 * 3_600 * 1_000_000
 _OPERATIONS_PER_COMMIT: Final = 1_000
 _MOST_SPACES: Final = 64
@@ -139,7 +138,7 @@ class KeyRecords:
     def slot(self, key_id: str) -> Any:
         """Return the slot of a key's register, which is a new object after each change."""
         table = self._memory.engine.replica.state.find(SYSTEM_SPACE, REGISTER)
-        return None if table is None else table.slots.get(_PREFIX + key_id)
+        return None if table is None else table.slots.get(API_KEY_PREFIX + key_id)
 
     def find(self, key_id: str) -> KeyRecord | None:
         """Return the record of a key; ``None`` if there is none or one version is unreadable."""
@@ -177,8 +176,8 @@ class KeyRecords:
     def __iter__(self) -> Iterator[KeyRecord]:
         table = self._memory.engine.replica.state.find(SYSTEM_SPACE, REGISTER)
         for key in () if table is None else list(table.slots):
-            if key.startswith(_PREFIX):
-                record = self.find(key.removeprefix(_PREFIX))
+            if key.startswith(API_KEY_PREFIX):
+                record = self.find(key.removeprefix(API_KEY_PREFIX))
                 if record is not None:
                     yield record
 
@@ -271,14 +270,14 @@ class KeyRecords:
                 "key was revoked or expired",
             )
         operations = [
-            Operation(SYSTEM_SPACE, REGISTER, _PREFIX + key_id, "delete", ())
+            Operation(SYSTEM_SPACE, REGISTER, API_KEY_PREFIX + key_id, "delete", ())
             for key_id in ended[:_OPERATIONS_PER_COMMIT]
         ]
         await commit_as_node(self._memory, operations)
 
     async def _write(self, *records: KeyRecord) -> None:
         operations = [
-            Operation(SYSTEM_SPACE, REGISTER, _PREFIX + one.key_id, "set", (_encoded(one),))
+            Operation(SYSTEM_SPACE, REGISTER, API_KEY_PREFIX + one.key_id, "set", (_encoded(one),))
             for one in records
         ]
         await commit_as_node(self._memory, operations)

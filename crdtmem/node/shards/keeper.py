@@ -23,6 +23,7 @@ from crdtmem.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.settings import Settings
 from crdtmem.node.shards.copy_source import is_founder, node_name
+from crdtmem.node.shards.foreign_names import forget_source, make_ready_for
 from crdtmem.node.shards.hand_over import copy_path
 from crdtmem.node.shards.shard_file import read_shard_file
 from crdtmem.replica.shard import Handover, Shard
@@ -189,12 +190,15 @@ class ShardKeeper:
         if engine.epoch.lowest_live_member() != engine.replica_id:
             return False
         if handover is not None and shard.drop_id not in engine.replica.erased.erasures:
+            await forget_source(self._memory, shard._replace(map=self.map(shard)))
             self._drop_policies(shard)
             await drop_other_tenants(self._memory.runtime, shard)
             _log.info("dropping the tenants that are not those of shard %d", shard.number)
         # Members admit nodes by the regions in the record, also members that have no file.
         newest = self.map(shard).sites
         sites = {number: newest.get(number, site) for number, site in shard.map.sites.items()}
+        if not await make_ready_for(self._memory, shard, sites):
+            return True
         if sites != shard.map.sites and self.shard is shard:
             moved = shard._replace(map=shard.map._replace(sites=sites))
             await commit_as_node(self._memory, [moved.record()])

@@ -323,13 +323,14 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
     return further
 
 
-async def drop_other_tenants(runtime: Runtime, shard: Shard) -> None:
+async def drop_other_tenants(runtime: Runtime, shard: Shard, identity: str = "") -> None:
     """Erase all that a shard does not own after a split, with its history, on every member."""
     secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
-    reason = f"tenants that are not those of shard {shard.number} since a split"
+    since = "before it gets a further region" if identity else "since a split"
+    reason = f"tenants that are not those of shard {shard.number} {since}"
     value = record_value(secret, unused_subject, (), reason, "crdtmem", runtime.now_us())
     value["keeps"] = shard.map.placement.as_value(), shard.number
-    await _submit(runtime, value, (), identity=shard.drop_id)
+    await _submit(runtime, value, (), identity=identity or shard.drop_id)
 
 
 def _hashing_secret(engine: Engine) -> bytes:

@@ -52,7 +52,13 @@ from crdtmem.replica.install_snapshot import redacted_marker
 from crdtmem.replica.subjects.erased import ErasedSubjects, drop_operation_ids
 from crdtmem.replica.subjects.eraser import LATE
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
-from crdtmem.runtime.history_expiry import ExpiryPoint, HistoryExpiry
+from crdtmem.runtime.history_expiry import (
+    ExpiryPoint,
+    HistoryExpiry,
+    forget_ends,
+    read_space_beginnings,
+)
+from crdtmem.runtime.subjects.dropped_names import NAMING_SPACES, is_dropped, superseded_names
 from crdtmem.runtime.subjects.receipts import acknowledgement
 from crdtmem.runtime.subjects.waits import STORE, note_wait
 from crdtmem.store import LogRecord, Store
@@ -171,6 +177,8 @@ class _Survey:
         _, datatype, keys, _, values, _, own = part
         if values is None or (self._by_place and NESTED[datatype]):
             return True
+        if self._by_place and self._erased.drops and space in NAMING_SPACES:
+            return True
         if (shared and self._erased.names_erased_person(shared)) or (
             own and self._erased.names_erased_person(own)
         ):
@@ -188,6 +196,9 @@ class _Survey:
             if not segment.space:
                 # It was redacted before, and its removals may have arrived since.
                 self.gone.add_run(segment.first, segment.count)
+            if self._by_place and segment.space in NAMING_SPACES:
+                if named := [*superseded_names(self._erased, segment)]:
+                    self._add(segment.space, named)
             if segment.space in HIDDEN_SPACES or not segment.space:
                 continue
             place = main_space_of(segment.space), segment.datatype
@@ -396,6 +407,9 @@ class SubjectScrub:
         ends[ERASURES_SPACE] = ExpiryPoint(through, joined)
         point = Beginning(joined, order, executor.now_us())
         yield from self._expiry.redact(ordinals, survey.redacted, ends, point)
+        if erased.drops:
+            yield InStore(partial(forget_ends, store, partial(is_dropped, erased), ERASURES_SPACE))
+            executor.space_beginnings = yield InStore(partial(read_space_beginnings, store))
         kept = _Survey(copy(erased), joined)
         yield InStore(partial(kept.feed_quarantine, store))
         steps = store.rewrite_quarantined(kept.redact_quarantined_record)
