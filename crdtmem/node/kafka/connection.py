@@ -248,7 +248,7 @@ class Connection:
         self._caller.shards.is_certified = False
 
     def _accept(self, credential: Credential) -> None:
-        self._credential = credential
+        self._credential, self._caller.shards.spaces = credential, credential.grant.spaces
         self._share.belong_to(credential.grant.key_id)
         self._node.gate.watch_key(self, credential, lambda: self.cut_off("its API key has ended"))
 

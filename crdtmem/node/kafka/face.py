@@ -18,6 +18,7 @@ from crdtmem.node.access.gate import no_key_yet
 from crdtmem.node.http.tls import Certificate, TlsServer
 from crdtmem.node.kafka.connection import Connection
 from crdtmem.node.kafka.service import Service
+from crdtmem.node.kafka.shards import told_apart
 from crdtmem.node.settings import parse_address
 from gossip.transport.tcp import stop_accepting
 
@@ -70,6 +71,7 @@ class KafkaFace:
         self._connections: dict[asyncio.Task[None], Connection] = {}
         self._loops: list[asyncio.Task[None]] = []
         self._due = asyncio.Event()
+        self._lacking: set[str] = set()
 
     @property
     def url(self) -> str:
@@ -160,13 +162,26 @@ class KafkaFace:
             if not (engine.epoch.is_member and engine.replica.writable):
                 continue
             try:
-                if self._settings.opens_stand_ins:
-                    for region in sorted(service.directory.regions - service.listeners.keys()):
-                        await self._listen(region, 0)
+                await self._open_stand_ins()
                 await service.directory.announce(dict(service.listeners), service.claims.held)
             except CrdtmemError as error:
                 _log.debug("the Kafka listeners are not announced yet: %s", error)
             await asyncio.sleep(len(service.claims.held) / _CLAIMS_PER_S)
+
+    async def _open_stand_ins(self) -> None:
+        """Give each further client region a free port, or say which one the settings lack."""
+        service = self.service
+        needed = told_apart(self._node) - service.listeners.keys()
+        if self._settings.opens_stand_ins:
+            for region in sorted((service.directory.regions | needed) - service.listeners.keys()):
+                await self._listen(region, 0)
+        elif needed - self._lacking:
+            self._lacking = needed
+            _log.warning(
+                "kafka.stand_ins has no port for %s: Kafka's clients from there count as clients "
+                "of %s at this node, and cannot use a shard that is not open to %s",
+                ", ".join(sorted(needed)), *[self._node.settings.region] * 2,
+            )  # fmt: skip
 
     def reload(self) -> None:
         """Load a renewed certificate."""

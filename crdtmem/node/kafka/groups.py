@@ -34,7 +34,12 @@ async def find_coordinator(caller: Caller, request: Request) -> Body:
             code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             return {**_NO_BROKER, "error_code": code, "error_message": NO_TRANSACTIONS}
         if shard is not None:
-            return {**_NO_BROKER, "error_code": Code.COORDINATOR_NOT_AVAILABLE}
+            why = f"shard {shard} coordinates groups; it is away, or does not know this API key"
+            return {
+                **_NO_BROKER,
+                "error_code": Code.COORDINATOR_NOT_AVAILABLE,
+                "error_message": why,
+            }
         node_id, host, port, _ = brokers_for(caller).leader(name)
         return {"node_id": node_id, "host": host, "port": port}
 

@@ -1,8 +1,8 @@
 """Passes the part of a request that concerns other shards to a node of each.
 
 Records never pass through here: Metadata sends a client to the shard of each topic. But any broker
-may be asked for the metadata or the settings of any topic, and all groups have their coordinator in
-the first shard, while commits are stored with their topics.
+may be asked for the metadata or the settings of any topic, and a client's groups have their
+coordinator in the first shard that knows its API key, while commits are stored with their topics.
 
 A node asks as a Kafka client, with the API key of its own client, so it gains no rights. Its client
 id names that client's region, and tells the other node not to pass the request on.
@@ -16,6 +16,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.node.kafka.names import place_of
 from crdtmem.node.kafka.wire.codec import Malformed, read_response, write_request
 from crdtmem.node.kafka.wire.codes import Refusal
@@ -37,6 +39,20 @@ _log = logging.getLogger("crdtmem.kafka")
 _Link = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
+def told_apart(node: NodeParts) -> set[str]:
+    """Return the client regions that need a listener here, because some shard has ``open_to``.
+
+    A client asks the brokers of all shards, which know its region only by their listener.
+    """
+    if (shard := node.shards.shard) is None:
+        return set()
+    sites = node.shards.map(shard).sites
+    if all(site.open_to is None for site in sites.values()):
+        return set()
+    regions = {region for site in sites.values() for region in site.nodes}
+    return set(filter(sites[shard.number].is_open_to, regions))
+
+
 class OtherShards:
     """The connections to other shards on behalf of one client."""
 
@@ -45,6 +61,9 @@ class OtherShards:
         self._links: dict[int, _Link] = {}
         self.token = ""
         """The client's API key."""
+        self.spaces: tuple[SpaceName, ...] = ()
+        """The prefixes that the key covers; empty for all."""
+        self._holders: tuple[object, object, list[int]] = None, None, []
         self.is_certified = False
         """Whether the client has shown only a certificate, with which this node cannot ask."""
         self.client_region = ""
@@ -57,12 +76,18 @@ class OtherShards:
         shard = self._node.shards.shard
         if shard is None or self.is_passed_on or self.is_certified:
             return []
-        sites = shard.map.sites.items()
+        known = self._node.shards.map(shard)
         return [
             one
-            for one, site in sites
-            if one != shard.number and site.is_open_to(self.client_region)
+            for one in self._with_key(known)
+            if one != shard.number and known.sites[one].is_open_to(self.client_region)
         ]
+
+    def _with_key(self, known: ShardMap) -> list[int]:
+        """Return the shards that may store the client's API key, and its groups' names."""
+        if self._holders[0] is not known or self._holders[1] != self.spaces:
+            self._holders = known, self.spaces, known.holders(self.spaces or [()])
+        return self._holders[2]
 
     @property
     def is_coordinated_elsewhere(self) -> bool:
@@ -75,15 +100,20 @@ class OtherShards:
         """The shard that coordinates this client's groups; ``None`` for this one."""
         shard = self._node.shards.shard
         first = min(self.numbers, default=None)
-        return first if shard is not None and first is not None and first < shard.number else None
+        if shard is None or first is None:
+            return None
+        # The source of a split still has the keys of the tenants that have left its regions.
+        is_holder = shard.number in self._with_key(self._node.shards.map(shard))
+        return None if is_holder and shard.number < first else first
 
     def owner(self, topic: str) -> int | None:
         """Return the other shard of a topic; ``None`` if this node answers for it."""
         shard = self._node.shards.shard
         try:
-            owner = None if shard is None else shard.map.placement.owner(place_of(topic).space)
+            space = place_of(topic).space
         except Refusal:
             return None  # This node refuses the name as well as any other.
+        owner = None if shard is None else self._node.shards.map(shard).placement.owner(space)
         return owner if owner in self.numbers else None
 
     async def divide(

@@ -8,7 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from crdtmem.membership.membership import StateWait
+from crdtmem.node.access.audit import ELSEWHERE
 from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.node.node import Node
 from tests.node.kafka.broker import (
     NOTHING_ASSIGNED,
     TOPIC,
@@ -344,5 +346,64 @@ def test_group_goes_on_at_the_same_offsets_after_a_split() -> None:
             await new.put(b"c")
             offsets = {at: max(one, 0) for at, one in (await old.committed(8)).items()}
             assert await new.values(offsets=offsets) == [b"b", b"c"]
+
+    asyncio.run(scene())
+
+
+async def _resident_shard(brokers: Brokers, open_to: tuple[str, ...] | None) -> list[Node]:
+    """Start shard 0 in us, and shard 1 with the tenant ``team`` in eu."""
+    fleet = brokers.fleet
+    fleet.write_file(
+        {"": [0], "team": 1}, {0: fleet.site(0, ["us"]), 1: fleet.site(1, ["eu"], open_to)}
+    )
+    nodes = [await fleet.start(*at, kafka__listen="127.0.0.1:0") for at in ((0, "us"), (1, "eu"))]
+    await fleet.until_recorded()
+    listed = tuple(f"{at}={address_of(node)}" for at, node in enumerate(nodes))
+    for node in nodes:
+        kafka = node.settings.kafka.model_copy(update={"shards": listed})
+        node.settings = node.settings.model_copy(update={"kafka": kafka})
+    return nodes
+
+
+async def _coordinator(client: KafkaClient) -> str:
+    found = await client.ask("FindCoordinator", 3, key="g")
+    return f"{found['host']}:{found['port']}"
+
+
+def test_group_of_a_resident_key_is_coordinated_in_its_own_shard() -> None:
+    async def scene() -> None:
+        async with brokers_of() as brokers:
+            us, eu = await _resident_shard(brokers, None)
+            key = await make_key(await brokers.fleet.client(1), "write", "team")
+            client = await brokers.connect(address_of(eu), key)
+            offset = await client.put(b"x") + 1
+            assert await _coordinator(client) == address_of(eu)
+            member = await client.join()
+            generation = {"generation_id_or_member_epoch": member["generation_id"]}
+            codes = await client.commit({0: offset}, member_id=member["member_id"], **generation)
+            assert (codes, (await client.committed())[0]) == ({Code.NONE}, offset)
+            assert [one["group_id"] for one in (await client.ask("ListGroups"))["groups"]] == ["g"]
+            assert not service_of(us).requests
+
+    asyncio.run(scene())
+
+
+def test_coordinator_abroad_passes_on_the_commits_of_a_closed_shard_for_its_region_only() -> None:
+    async def scene() -> None:
+        async with brokers_of() as brokers:
+            us, eu = await _resident_shard(brokers, ())
+            await eventually(lambda: "eu" in service_of(us).listeners, "listener for eu")
+            key = await make_key(await brokers.fleet.client(1))
+            client = await brokers.connect(address_of(eu), key)
+            offset = await client.put(b"x") + 1
+            coordinator = await brokers.connect(await _coordinator(client), key)
+            assert await coordinator.commit({0: offset}) == {Code.NONE}
+            assert (await coordinator.committed())[0] == offset
+            assert await coordinator.leader() == address_of(eu)
+            american = await brokers.connect(address_of(us), key)
+            assert Code.NONE not in await american.commit({0: offset})
+            assert "us" not in service_of(eu).listeners
+            await eventually(lambda: us.audit.latest(9, "read"), "audit record")
+            assert [one["details"] for one in us.audit.latest(9, "read")] == [ELSEWHERE]
 
     asyncio.run(scene())
