@@ -19,7 +19,7 @@ from crdtmem.cli.base import ask, client_options, connector, json_option, node_o
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json, print_result
 from crdtmem.cli.shards import local
-from crdtmem.cli.shards.proxy import Proxy, proxy_config
+from crdtmem.cli.shards.proxy import Proxy, cluster_domain, proxy_config
 from crdtmem.cli.shards.split import SplitRun
 from crdtmem.cli.shards.survey import problems_of, survey
 from crdtmem.cli.tables import draw_table
@@ -300,15 +300,19 @@ def _locked(path: Path) -> Iterator[None]:
     "--ca", default="", metavar="PATH",
     help="The authorities that sign the nodes' certificates. Default: those of the system.",
 )  # fmt: skip
+@click.option(
+    "--connections", type=click.IntRange(0, 500_000), default=0,
+    help="The most clients at once. Default: 512 for each shard, and at least 4,000.",
+)  # fmt: skip
 @json_option
-def proxy_command(path: Path, as_json: bool, **proxy: str) -> None:
+def proxy_command(path: Path, as_json: bool, **proxy: Any) -> None:
     """Print a configuration of HAProxy that sends each HTTP request to the shard of its space.
 
     A path without a space goes to the first shard, and /shard/N/PATH to shard N. Print it again,
-    and reload HAProxy, whenever the file changes.
+    and reload HAProxy, whenever the file changes. Reload it also for a renewed certificate.
 
     \b
     crdtmem shards proxy --file memory/shards.toml > haproxy.cfg
     """
-    text = proxy_config(read_shard_file(path).map, Proxy(**proxy))
+    text = proxy_config(read_shard_file(path).map, Proxy(**proxy, domain=cluster_domain()))
     print_result({"config": text}, text.rstrip("\n"), as_json=as_json)

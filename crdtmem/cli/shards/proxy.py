@@ -1,14 +1,16 @@
 """Writes the configuration with which HAProxy sends each HTTP request to the shard of its space.
 
 The proxy hashes the bytes of a label as they come, so a name with decomposed accents may reach
-another shard. That shard refuses it, and names the right one.
+another shard, which costs a further hop.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -23,6 +25,9 @@ SPACE_ROUTES: Final = (
 )  # fmt: skip
 """The beginnings of the paths whose next part is a space."""
 
+MEM0_WITHOUT_SPACE: Final = "^/mem0/(v[0-9]/(?!v[0-9]/|api/)|api/v1/(orgs|webhooks)/)"
+"""The paths of mem0's API that stand for the space ``mem0``; a space may be called ``v1`` too."""
+
 _SLOT: Final = f"crc32,mul({SPREAD}),mod({2**32}),div({2**32 // SLOTS})"
 _PLAIN: Final = re.compile(r"[\w./:@\[\]+-]+", re.ASCII)
 _DEFAULTS: Final = """\
@@ -36,15 +41,33 @@ defaults
     timeout tunnel 1h
     option redispatch
     default-server check inter 2s init-addr libc,none"""
+_FOLLOWED: Final = "resolvers system resolve-prefer ipv4"
+_NODE_CONNECTIONS: Final = 512
+"""What a node takes with the default settings: 256 clients of HTTP, and as many WebSockets."""
+
+_LEAST_CONNECTIONS: Final = 4_000
 
 
 class Proxy(NamedTuple):
-    """The proxy of a region. ``certificate`` is its own, and ``ca`` signs those of the nodes."""
+    """The proxy of a region. ``certificate`` is its own, and ``ca`` signs those of the nodes.
+
+    ``connections`` is 0 for as many as the nodes take. ``domain`` completes the names of Services
+    in Kubernetes, since HAProxy's own resolver tries no search domains.
+    """
 
     region: str
     listen: str
     certificate: str = ""
     ca: str = ""
+    connections: int = 0
+    domain: str = ""
+
+
+def cluster_domain(resolver: Path = Path("/etc/resolv.conf")) -> str:
+    """Return the domain of the Kubernetes cluster in which this process runs; empty outside."""
+    text = resolver.read_text(errors="replace") if os.access(resolver, os.R_OK) else ""
+    found = re.search(r"^search\b.*?\ssvc\.([\w.-]+)", text, re.MULTILINE | re.ASCII)
+    return found[1].rstrip(".") if found else ""
 
 
 def proxy_config(known: ShardMap, proxy: Proxy) -> str:
@@ -60,7 +83,11 @@ def proxy_config(known: ShardMap, proxy: Proxy) -> str:
         )
     tls = f" ssl crt {_plain(proxy.certificate)}" if proxy.certificate else ""
     lines = [f"# Version {known.version} of the file of shards, for {_plain(proxy.region)}."]
-    lines += ["global", "    ssl-load-extra-del-ext", _DEFAULTS, "frontend crdtmem"]
+    # Without a bound HAProxy sizes its tables by the limit of files, in a container a billion.
+    most = proxy.connections or max(_LEAST_CONNECTIONS, _NODE_CONNECTIONS * len(known.sites))
+    lines += ["global", f"    maxconn {most}", "    no strict-limits", "    ssl-load-extra-del-ext"]
+    # A feed would keep the process from before a reload for ever.
+    lines += ["    hard-stop-after 1h", _DEFAULTS, "frontend crdtmem"]
     first = next((at for at, site in known.sites.items() if site.is_open_to(proxy.region)), None)
     routes = [
         f"bind {_plain(proxy.listen)}{tls}",
@@ -75,6 +102,8 @@ def proxy_config(known: ShardMap, proxy: Proxy) -> str:
             f"backend shard-{number}",
             *(f"    {one}" for one in _backend(number, site, proxy)),
         ]
+    if any(_FOLLOWED in line for line in lines):
+        lines += ["resolvers system", "    parse-resolv-conf"]
     return "\n".join(lines) + "\n"
 
 
@@ -91,6 +120,7 @@ def _variables(placement: Placement) -> Iterator[str]:
         f'http-request set-var(txn.space) \'path,regsub("{pattern}","\\2")\' '
         f"if {{ path_reg '{pattern}' }}"
     )
+    yield f"http-request set-var(txn.space) str(mem0) if {{ path_reg '{MEM0_WITHOUT_SPACE}' }}"
     for at in range(1, max(map(len, placement.rules)) + 2):
         label = f'var(txn.space),field({at},","),url_dec'
         yield f"http-request set-var(txn.label{at}) '{label},hex'"
@@ -144,5 +174,16 @@ def _backend(number: int, site: Site, proxy: Proxy) -> Iterator[str]:
         host, port = _plain(url.hostname or ""), url.port or (443 if url.scheme == "https" else 80)
         ca = _plain(proxy.ca) if proxy.ca else "@system-ca"
         tls = f" ssl verify required ca-file {ca} verifyhost {host} sni str({host})"
-        options = (tls if url.scheme == "https" else "") + (" backup" if at else "")
-        yield f"server node-{at} {f'[{host}]' if ':' in host else host}:{port}{options}"
+        options, backup = tls if url.scheme == "https" else "", " backup" if at else ""
+        if name := _name_in_dns(host, proxy.domain):
+            # The next line keeps the address of the start, for a name that only libc finds.
+            yield f"server node-{at}-dns {name}:{port}{options} {_FOLLOWED}{backup}"
+            backup = " backup"
+        yield f"server node-{at} {f'[{host}]' if ':' in host else host}:{port}{options}{backup}"
+
+
+def _name_in_dns(host: str, domain: str) -> str:
+    """Return the name under which HAProxy follows a host's address; empty for a fixed address."""
+    if ":" in host or host.replace(".", "").isdecimal() or is_loopback(host):
+        return ""
+    return f"{host}.{domain}" if domain and host.endswith(".svc") else host
