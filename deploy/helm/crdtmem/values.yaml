@@ -29,6 +29,11 @@ mesh:
   advertise: ""
   # -- A Service for each pod, for other regions: LoadBalancer or NodePort. Empty for none.
   serviceType: ""
+  # -- Where UDP passes: `same` in that Service. Some clouds refuse a load balancer for TCP and UDP: `separate`
+  #    adds a Service POD-udp, to which your annotations have to give the same address. With `none`, replication
+  #    works by TCP alone, and failures are detected later.
+  udpService: same
+  # -- $(POD_NAME) stands for the pod's name.
   serviceAnnotations: {}
 
 # -- Memory of a node, which holds all regions' data in it. The node may take nine tenths: beyond 85 % of
@@ -56,11 +61,14 @@ backup:
 settings: {}
 #  history.retention_days: 7
 
-# Clients within the pod need no keys: agents run as further containers. Clients of other pods come over
-# TLS, with an API key each.
+# Agents run as further containers of the pod, and without shards they need no keys. Clients of other pods
+# come over TLS, with an API key each.
 clients:
   # -- Containers beside each node. They get its socket as /run/crdtmem/node.sock, and run under its
   #    user id, which alone may open the socket.
+  #    With shards, a client goes to the other shards over TLS, so a sidecar needs an API key: put one into
+  #    CRDTMEM_KEY, from a Secret. The chart gives it the authority, and names that file in CRDTMEM_CLIENT__CA.
+  #    Commands read both variables; a program passes them as `key=` and `ca=` to `connect`.
   sidecars: []
   # -- Further volumes of the pod, for them.
   volumes: []
@@ -72,6 +80,7 @@ clients:
   tlsSecret: ""
   # -- Secret with an API key for operators under the key `key`:
   #    crdtmem keys generate key && kubectl create secret generic crdtmem-admin --from-file=key
+  #    Shards need it: their nodes show it to each other.
   adminKeySecret: ""
 
 # Kafka's clients: see ../../../docs/kafka-clients.md. They come over TLS, with an API key each, and begin
@@ -100,16 +109,20 @@ shards:
   number: 0
   # -- The further shards that run in this region, each as a StatefulSet RELEASE-sN. Each needs a ring
   #    and nodes to join of its own, and may set found, cluster, replicas, memoryMiB, cpu, storage and mesh.
+  #    It inherits mesh.advertise only if that has $(POD_NAME).
   more: []
   #  - {number: 1, existingSecret: ring-1, join: ["memory-s1-0.memory-s1-mesh:7420"], found: true}
 
 # HAProxy in front of all shards, for clients of HTTP, as the Service RELEASE-proxy. The certificate of
-# clients.tlsSecret has to name that Service, and those of all shards.
+# clients.tlsSecret has to name that Service, and those of all shards. The proxy loads a renewed one by itself.
 proxy:
   enabled: false
   image: haproxy:2.6
   replicas: 2
-  # -- The key in clients.tlsSecret with the authority of the nodes' certificates. Empty for the image's.
+  # -- Clients at once, for each replica; further ones wait. Each 8 add 1 MiB to its memory limit, beyond 512.
+  connections: 4000
+  # -- The key in clients.tlsSecret with the authority of the nodes' certificates. The nodes and sidecars trust
+  #    it too, also without the proxy. Empty for the image's authorities, which also count if the Secret lacks the key.
   ca: ca.crt
 
 networkPolicy:
@@ -117,7 +130,8 @@ networkPolicy:
   # -- Peers that may reach port 7420, in the words of a NetworkPolicy. Empty for all: what nodes say is
   #    sealed, and other regions come from outside.
   meshFrom: []
-  # -- Peers that may reach the HTTP API. Empty for all pods of this Kubernetes cluster.
+  # -- Peers that may reach the HTTP API and the proxy. Empty for all pods of this Kubernetes cluster. The shards
+  #    and proxies of this namespace always reach the nodes; name those of other regions here.
   clientsFrom: []
   # -- Peers that may reach Kafka's ports. Empty for all pods of this Kubernetes cluster, or for all peers
   #    with kafka.advertise.

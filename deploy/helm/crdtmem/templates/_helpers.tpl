@@ -6,6 +6,28 @@
 {{- .Release.Name -}}
 {{- end -}}
 
+{{/* Adds the defaults that `helm upgrade --reuse-values` leaves out. Each template begins with this. */}}
+{{- define "crdtmem.defaults" -}}
+{{- range $name, $default := .Files.Get "defaults.yaml" | fromYaml }}
+{{- if not (hasKey $.Values $name) }}
+{{- $_ := set $.Values $name $default }}
+{{- else if kindIs "map" $default }}
+{{- $given := get $.Values $name }}
+{{- range $part, $value := $default }}
+{{- if not (hasKey $given $part) }}{{ $_ := set $given $part $value }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* The key of clients.tlsSecret with the authority by which shards trust each other. Empty for the image's. */}}
+{{- define "crdtmem.ca" -}}
+{{- if and .Values.shards.file .Values.clients.tlsSecret -}}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace .Values.clients.tlsSecret -}}
+{{- if or (not $secret) (get ($secret.data | default dict) .Values.proxy.ca) }}{{ .Values.proxy.ca }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "crdtmem.selector" -}}
 app.kubernetes.io/name: crdtmem
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -43,6 +65,9 @@ admission.memory_bytes: {{ div (mul .Values.memoryMiB 9) 10 }} MiB
 shards.file: /etc/crdtmem/shards/shards.toml
 shards.number: {{ .Values.shards.number }}
 {{- end }}
+{{- with include "crdtmem.ca" . }}
+client.ca: /etc/crdtmem/tls/{{ . }}
+{{- end }}
 {{- with .Values.clients }}
 {{- if .httpPort }}
 http.listen: {{ ternary "0.0.0.0" "127.0.0.1" (ne .tlsSecret "") }}:{{ .httpPort }}
@@ -79,6 +104,7 @@ kafka.tls.key: /etc/crdtmem/kafka-tls/tls.key
 {{- define "crdtmem.eachShard" -}}
 {{- $root := index . 0 -}}
 {{- $template := index . 1 -}}
+{{- include "crdtmem.defaults" $root -}}
 {{- $context := dict "Chart" $root.Chart "Release" $root.Release "Values" $root.Values "ShardFile" (printf "%s-shards" $root.Release.Name) -}}
 {{ include $template $context }}
 {{- range $root.Values.shards.more }}
@@ -87,6 +113,8 @@ kafka.tls.key: /etc/crdtmem/kafka-tls/tls.key
 {{- $_ := set $values "found" false }}
 {{- $_ := set $values.clients "sidecars" list }}
 {{- $_ := set $values.shards "number" .number }}
+{{- /* An address without the pod's name leads to a node of the release's own shard. */}}
+{{- if not (contains "$(POD_NAME)" $values.mesh.advertise) }}{{ $_ := set $values.mesh "advertise" "" }}{{ end }}
 {{- $_ := set $values "cluster" (printf "%s-s%d" $values.cluster (int .number)) }}
 {{- $release := dict "Name" (printf "%s-s%d" $root.Release.Name (int .number)) "Namespace" $root.Release.Namespace "Service" $root.Release.Service }}
 ---

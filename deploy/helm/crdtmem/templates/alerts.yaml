@@ -1,3 +1,4 @@
+{{- include "crdtmem.defaults" . -}}
 {{- if .Values.alerts.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

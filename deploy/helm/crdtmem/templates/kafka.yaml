@@ -1,3 +1,4 @@
+{{- include "crdtmem.defaults" . -}}
 {{- if .Values.kafka.port }}
 {{- $name := include "crdtmem.name" . }}
 {{- $kafka := .Values.kafka }}

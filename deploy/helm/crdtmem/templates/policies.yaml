@@ -33,6 +33,12 @@ spec:
       from:
         {{- if .Values.networkPolicy.clientsFrom }}
         {{- toYaml .Values.networkPolicy.clientsFrom | nindent 8 }}
+        {{- if .Values.shards.file }}
+        # The proxy and the other shards, which may be releases of their own.
+        - podSelector:
+            matchExpressions:
+              - {key: app.kubernetes.io/name, operator: In, values: [crdtmem, crdtmem-proxy]}
+        {{- end }}
         {{- else }}
         - namespaceSelector: {}
         {{- end }}

@@ -1,3 +1,4 @@
+{{- include "crdtmem.defaults" . -}}
 {{- if .Values.shards.file }}
 {{- $name := include "crdtmem.name" . -}}
 # Nodes read the file again when it changes, so a split restarts none of them.
@@ -48,7 +49,8 @@ spec:
             - >-
               crdtmem shards proxy --file /etc/crdtmem/shards/shards.toml --region {{ .Values.region }}
               --listen 0.0.0.0:{{ .Values.clients.httpPort }} --certificate /etc/crdtmem/tls/tls.crt
-              {{- with .Values.proxy.ca }} --ca /etc/crdtmem/tls/{{ . }}{{ end }} > /run/haproxy/haproxy.cfg
+              --connections {{ int .Values.proxy.connections }}
+              {{- with include "crdtmem.ca" . }} --ca /etc/crdtmem/tls/{{ . }}{{ end }} > /run/haproxy/haproxy.cfg
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -59,14 +61,26 @@ spec:
       containers:
         - name: haproxy
           image: {{ .Values.proxy.image }}
-          command: [haproxy, -db, -f, /run/haproxy/haproxy.cfg]
+          # HAProxy reads certificates only when it loads its configuration, which USR2 repeats.
+          command:
+            - sh
+            - -c
+            - |
+              sh -c '
+                loaded=$0
+                while sleep 2; do
+                  found=$(cat /etc/crdtmem/tls/* | cksum)
+                  test "$found" = "$loaded" || kill -USR2 $PPID
+                  loaded=$found
+                done' "$(cat /etc/crdtmem/tls/* | cksum)" &
+              exec haproxy -W -db -f /run/haproxy/haproxy.cfg
           ports:
             - {name: https, containerPort: {{ .Values.clients.httpPort }}, protocol: TCP}
           readinessProbe:
             tcpSocket: {port: https}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-            limits: {memory: 512Mi}
+            limits: {memory: {{ max 512 (div (int .Values.proxy.connections) 8) }}Mi}
           securityContext: *restricted
           volumeMounts:
             - {name: config, mountPath: /run/haproxy, readOnly: true}
@@ -84,10 +98,30 @@ metadata:
   name: {{ $name }}-proxy
   labels: {{- include "crdtmem.labels" . | nindent 4 }}
 spec:
+  # Each proxy has its own node of a shard, so a client stays with one proxy.
+  sessionAffinity: ClientIP
   selector:
     app.kubernetes.io/name: crdtmem-proxy
     app.kubernetes.io/instance: {{ $name }}
   ports:
     - {name: https, port: {{ .Values.clients.httpPort }}, targetPort: https, protocol: TCP}
+{{- if and .Values.networkPolicy.enabled .Values.networkPolicy.clientsFrom }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-proxy
+  labels: {{- include "crdtmem.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: crdtmem-proxy
+      app.kubernetes.io/instance: {{ $name }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {port: {{ .Values.clients.httpPort }}, protocol: TCP}
+      from: {{- toYaml .Values.networkPolicy.clientsFrom | nindent 8 }}
+{{- end }}
 {{- end }}
 {{- end }}

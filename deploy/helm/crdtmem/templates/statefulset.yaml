@@ -1,6 +1,7 @@
 {{- include "crdtmem.eachShard" (list . "crdtmem.statefulset") }}
 {{- define "crdtmem.statefulset" }}
 {{- $name := include "crdtmem.name" . }}
+{{- $ca := include "crdtmem.ca" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -80,7 +81,12 @@ spec:
           startupProbe:
             httpGet: {path: /livez, port: probes}
             periodSeconds: 5
+            {{- if and .Values.found .Values.shards.file }}
+            # A day: the first node of a new shard waits for its source, and copies that store.
+            failureThreshold: 17280
+            {{- else }}
             failureThreshold: 60
+            {{- end }}
           livenessProbe:
             httpGet: {path: /livez, port: probes}
             periodSeconds: 10
@@ -147,7 +153,17 @@ spec:
         {{- end }}
         {{- range .Values.clients.sidecars }}
         - {{- $mounts := append (.volumeMounts | default list) (dict "name" "socket" "mountPath" "/run/crdtmem") }}
-          {{- toYaml (merge (dict "volumeMounts" $mounts) (omit . "volumeMounts")) | nindent 10 }}
+          {{- $sidecar := deepCopy . }}
+          {{- if $ca }}
+          {{- $mounts = append $mounts (dict "name" "shards-ca" "mountPath" "/etc/crdtmem/shards-ca" "readOnly" true) }}
+          {{- $variables := .env | default list }}
+          {{- $named := list }}
+          {{- range $variables }}{{ $named = append $named .name }}{{ end }}
+          {{- if not (has "CRDTMEM_CLIENT__CA" $named) }}
+          {{- $_ := set $sidecar "env" (append $variables (dict "name" "CRDTMEM_CLIENT__CA" "value" "/etc/crdtmem/shards-ca/ca.crt")) }}
+          {{- end }}
+          {{- end }}
+          {{- toYaml (set $sidecar "volumeMounts" $mounts) | nindent 10 }}
         {{- end }}
       volumes:
         - name: ring
@@ -155,6 +171,14 @@ spec:
         {{- with .Values.clients.tlsSecret }}
         - name: tls
           secret: {secretName: {{ . | quote }}}
+        {{- end }}
+        {{- if and $ca .Values.clients.sidecars }}
+        # Sidecars get the authority alone, not the node's private key.
+        - name: shards-ca
+          secret:
+            secretName: {{ .Values.clients.tlsSecret | quote }}
+            items: [{key: {{ $ca | quote }}, path: ca.crt}]
+            optional: true
         {{- end }}
         {{- if .Values.kafka.port }}
         - name: kafka-tls
