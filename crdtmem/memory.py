@@ -43,6 +43,8 @@ from crdtmem.api.places import (
 )
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
+from crdtmem.api.shards.answers import unmerged_erasure
+from crdtmem.api.shards.one_store import one_shard_fields, warn_of_other_shards
 from crdtmem.api.span_summary import trace_calls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
@@ -208,6 +210,8 @@ class Memory(MemoryBase, FormerNames):
           Hugging Face hub, or a folder. It is loaded now, and the store keeps the choice. By
           default the model that was chosen last, or else ``"static"``.
 
+        The store of a shard shows and changes that shard alone, and a warning is logged.
+
         Raises ``StoreLocked`` if the store is open elsewhere, other ``StoreError``s if it is
         damaged, newer than this version or cannot be written, ``UnknownName`` or ``ConfigError``
         for a wrong URL, ``UnknownName`` for a model that cannot be loaded, and ``InvalidValue`` for
@@ -258,6 +262,7 @@ class Memory(MemoryBase, FormerNames):
         memory.runtime.apply(engine.start(memory.runtime.now_us(), found=found))
         memory.runtime.checkpointer.note_written()
         memory._finish_earlier_erasures()
+        warn_of_other_shards(one_shard_fields(engine.replica.shard))
         if model is not None:
             try:
                 await memory.recall_indexer.model()
@@ -617,7 +622,10 @@ class Memory(MemoryBase, FormerNames):
         from crdtmem.runtime.subjects.waits import own_wait_reason
 
         self.runtime.check_alive()
-        return erasures_of(self.engine, own_wait_reason(self.runtime))
+        shard = self.engine.replica.shard
+        others = [] if shard is None else shard.others
+        listed = erasures_of(self.engine, own_wait_reason(self.runtime))
+        return [unmerged_erasure(row, others) for row in listed]
 
     async def receipt(self, identity: str, *, subject: str = "") -> dict[str, Any]:
         from crdtmem.runtime.subjects.requests import signed_receipt

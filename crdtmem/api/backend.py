@@ -336,7 +336,8 @@ class Backend(Protocol):
         """Return all erasures of persons, the newest first.
 
         Each is a dict with its ``id``, ``reason``, ``requested_by`` and ``time_us``, the progress
-        of its ``members``, and whether it is ``complete``.
+        of its ``members``, and whether it is ``complete``. The store of one shard cannot know that,
+        and says false: its dicts also have ``complete_in_shard`` and ``unchecked_shards``.
         """
 
     async def receipt(self, identity: str, *, subject: str = "") -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""Collects the entries that the preview of an erasure lists."""
+"""Collects the entries that the preview of an erasure lists, and those derived from them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -30,3 +30,20 @@ async def entries_about(
             matched = tuple(dict.fromkeys([*known.matched, *one.matched]))
             entries[one.space, one.key, one.dot] = replace(known, matched=matched)
     return list(entries.values())
+
+
+async def derived_entries(
+    citing: Callable[[frozenset[str]], Awaitable[list[Mention]]], sources: frozenset[str]
+) -> list[Mention]:
+    """Return the entries that name any of ``sources`` as evidence, transitively.
+
+    ``citing`` returns the entries that name some sources directly.
+    """
+    from crdtmem.replica.subjects.mentions import sources_of
+
+    found: dict[str, Mention] = {}
+    while sources:
+        new = {one.dot: one for one in await citing(sources) if one.dot not in found}
+        found |= new
+        sources = sources_of(new.values())
+    return list(found.values())

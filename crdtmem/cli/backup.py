@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from crdtmem.api.shards.one_store import one_shard_note
 from crdtmem.cli.base import ask, json_option, node_options
 from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import call_with_progress
@@ -26,7 +27,7 @@ def backup_command(path: Path, as_json: bool, **where: Any) -> None:
     """Copy a running node's store to the new file PATH, on the node's machine.
 
     The copy is consistent. A node that opens it as its store gets a new replica id. `crdtmem
-    restore` verifies it and makes a store of it.
+    restore` verifies it and makes a store of it. With shards, it holds the node's shard alone.
 
     \b
     crdtmem backup /backups/monday.db
@@ -37,7 +38,10 @@ def backup_command(path: Path, as_json: bool, **where: Any) -> None:
         return call_with_progress(client, "backup", target, title="copying", quiet=as_json)
 
     report = ask(backup, **where)
-    print_result(report, f"{report['path']}: {size_text(report['bytes'])}", as_json=as_json)
+    text = f"{report['path']}: {size_text(report['bytes'])}"
+    if note := one_shard_note("this backup", report):
+        text += f"\n{note}: back up a node of each shard"
+    print_result(report, text, as_json=as_json)
 
 
 @click.command("restore")

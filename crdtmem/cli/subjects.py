@@ -11,7 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.api.shards.answers import LACKING
+from crdtmem.api.shards.answers import (
+    BY_SHARD,
+    LACKING,
+    UNCHECKED,
+    is_complete_in_shard,
+    shards_text,
+    why_part_is_not_enough,
+)
+from crdtmem.api.shards.one_store import ONLY_SHARD, OTHER_SHARDS
 from crdtmem.api.subject_entries import entries_about
 from crdtmem.cli.base import ask, node_options
 from crdtmem.cli.exit_codes import (
@@ -58,6 +66,7 @@ async def _entries_with_names(
 
 
 _UNTIL_ERASED = "this goes on only while each store is open; --wait all waits for it"
+_ERASE_AT_NODE = "erase the person again at a running node, which reaches all shards"
 
 
 def _show(found: Sequence[Mention]) -> None:
@@ -91,14 +100,21 @@ def subject_command(name: str, words: tuple[str, ...], as_json: bool, **where: A
     \b
     crdtmem subject alice --find "Alice Miller" --find alice@example.org
     """
-    found = ask(lambda client: entries_about(client, name, words), **where)
+
+    async def search(client: Client) -> tuple[list[Mention], dict[str, Any]]:
+        found = await entries_about(client, name, words)
+        greeting = {} if client.nodes.current is None else client.nodes.current.greeting
+        return found, {one: greeting[one] for one in (ONLY_SHARD, OTHER_SHARDS) if one in greeting}
+
+    found, shard = ask(search, **where)
     if as_json:
-        print_json({"subject": name, "entries": [one.as_value() for one in found]})
+        print_json({"subject": name, "entries": [one.as_value() for one in found], **shard})
     elif found:
         _show(found)
     else:
         more = "" if words else "; --find WORDS lists what does not name the person"
-        click.echo(f"nothing is held about {name}{more}")
+        place = f" on shard {shard[ONLY_SHARD]}" if shard else ""
+        click.echo(f"nothing is held about {name}{place}{more}")
 
 
 @click.command("erase")
@@ -186,15 +202,24 @@ def erase_command(
             name, reason=reason or "", requested_by=requested_by, places=others, derived=derived,
             replace=replace,
         )  # fmt: skip
-        return await _wait_for_erasure(
-            client, identity, where["timeout_ms"] if wait == "all" else 0
-        )
+        wait_ms = where["timeout_ms"] if wait == "all" else 0
+        erasure = await _wait_for_erasure(client, identity, wait_ms)
+        if wait_ms and UNCHECKED in erasure:
+            raise ConditionFailed(
+                f"the bytes have left this shard, but the erasure {identity} has not reached "
+                f"{shards_text(erasure[UNCHECKED])}",
+                hint=_ERASE_AT_NODE,
+                shards=erasure[UNCHECKED],
+            )
+        return erasure
 
     erasure = ask(erase, **where)
     entries = counted(len(found), "entry") if is_listed else "the entries, which were not counted"
     text = f"erased {entries}; the receipt: crdtmem receipt {erasure['id']}"
     if waiting := _not_yet_erased(erasure):
         text += f"\nbytes are still to be erased on {', '.join(waiting)} ({_UNTIL_ERASED})"
+    if UNCHECKED in erasure:
+        text += f"\nnothing was erased on {shards_text(erasure[UNCHECKED])}: {_ERASE_AT_NODE}"
     print_result({**erasure, "entries": len(found) if is_listed else None}, text, as_json=as_json)
 
 
@@ -254,7 +279,7 @@ def _reasons(erasure: dict[str, Any]) -> list[str]:
 
 
 async def _wait_for_erasure(client: Client, identity: str, wait_ms: int) -> dict[str, Any]:
-    """Wait until an erasure is complete, and return its status.
+    """Wait until an erasure is complete on the shards that a client reaches; return its status.
 
     Raises ``ConditionFailed`` after ``wait_ms``. If that is 0, the status is returned at once.
     """
@@ -262,7 +287,7 @@ async def _wait_for_erasure(client: Client, identity: str, wait_ms: int) -> dict
     until_s = loop.time() + wait_ms / 1_000
     while True:
         erasure = next(one for one in await client.erasures() if one["id"] == identity)
-        if erasure["complete"] or not wait_ms:
+        if is_complete_in_shard(erasure) or not wait_ms:
             return erasure
         if loop.time() > until_s:
             later = f"see `crdtmem receipt {identity}` later, or raise --timeout-ms"
@@ -339,11 +364,15 @@ def receipt_command(
     ]
     rows += [(members.get(name, ""), name, "not yet") for name in made["pending"]]
     click.echo(draw_table(rows, ("member", "replica", "bytes erased")))
-    for name, why in made.get("waits", {}).items():
+    waits = dict(made.get("waits", {}))
+    # A program of version 0.4.0 that hosts the store of a shard does not say this itself.
+    if lacking := why_part_is_not_enough(made):
+        waits["shards"] = lacking
+    for name, why in waits.items():
         click.echo(f"waits for {members.get(name) or name}: {why}")
     _show_not_covered(made)
-    click.echo("pending" if made["pending"] or made.get("waits") else "complete")
-    if not made["pending"]:
+    click.echo("pending" if made["pending"] or waits else "complete")
+    if not made["pending"] and "shards" not in waits:
         click.echo(f"fingerprint of the keys: {mark_of(keys_in(made))}")
 
 
@@ -387,7 +416,9 @@ async def _member_public_keys(client: Client) -> dict[str, str]:
 
 def _summary(receipt: dict[str, Any]) -> str:
     by = f", requested by {receipt['requested_by']}" if receipt["requested_by"] else ""
-    return f"erasure {receipt['id']} of {local_time(receipt['time_us'])}: {receipt['reason']}{by}"
+    signed = [part["shard"] for part in receipt.get(BY_SHARD, [receipt]) if "shard" in part]
+    made = local_time(receipt["time_us"]) + (f" on {shards_text(signed)}" if signed else "")
+    return f"erasure {receipt['id']} of {made}: {receipt['reason']}{by}"
 
 
 def _list_erasures(listed: Sequence[dict[str, Any]], *, as_json: bool) -> None:
@@ -405,6 +436,8 @@ def _list_erasures(listed: Sequence[dict[str, Any]], *, as_json: bool) -> None:
     for one in listed:
         for reason in _reasons(one):
             click.echo(f"{one['id']} {reason}")
+    if others := {number for one in listed for number in one.get(UNCHECKED, ())}:
+        click.echo(f"not asked: {shards_text(others)}; a running node lists the erasures of all")
 
 
 # ------------------------------------------------------------------ the check with canaries

@@ -428,34 +428,18 @@ class RoutedCalls(Router):
 
     async def _erase(self, _: Work[Any], subject: str, *values: Any) -> str:
         """Erase at every shard that answers, and finish earlier erasures of the same person."""
+        from crdtmem.client.routed_erasure import RoutedErasure
+
+        reason, by, places, derived, replaced = values[:5]
         identity = new_erasure_id(now_us(), secrets.randbits(32))
-        try:
-            await self._erase_everywhere(identity, subject, *values[:-1])
-        except Unreachable as error:
-            raise Unreachable(
-                f"the erasure {identity} has not reached every shard: {error.message}",
-                hint="erase the person again once all shards are back",
-                **error.details,
-            ) from error
+        await RoutedErasure(self, subject, places).run(identity, reason, by, derived, replaced)
         for earlier in await self._erasures():
             receipt = methodcaller("receipt", earlier["id"], subject=subject)
             with suppress(UnknownName):  # It is that of another person.
                 if LACKING in earlier and await self._where_known(receipt):
                     said = earlier["reason"], earlier["requested_by"]
-                    await self._erase_everywhere(earlier["id"], subject, *said, [], False, ())
+                    await RoutedErasure(self, subject, ()).run(earlier["id"], *said, False, ())
         return identity
-
-    async def _erase_everywhere(self, identity: str, subject: str, *values: Any) -> None:
-        reason, by, places, derived, replaced = values
-        names = tuple(replaced)
-
-        def erase(client: ShardClient) -> Awaitable[Any]:
-            assert self.map is not None
-            owner = self.map.placement.owner
-            own = [place for place in places if owner(tuple(place[0])) == client.nodes.shard]
-            return client.answer("erase", subject, reason, by, own, derived, names, identity)
-
-        await self.each(_all, erase)
 
     # ------------------------------------------------------------------ API keys and the audit log
 

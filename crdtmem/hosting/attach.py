@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtmem.api.opening import Opening
+from crdtmem.api.shards.one_store import warn_of_other_shards
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS
@@ -41,6 +42,9 @@ def attach(
 
     A store that can only be read, such as one on a read-only file system, is read as it is at this
     moment; writes raise ``StoreReadOnly``.
+
+    The store of a shard that no node has open shows and changes that shard alone, and a warning is
+    logged.
 
     ``model`` is the embedding model of recall, as in ``Memory.open``. Only the first process can
     change it: if the host or node has another model, ``ConfigError`` is raised.
@@ -212,7 +216,8 @@ class _Attached(Client):
     async def open(self) -> None:
         """Make the first connection, to another host if this one ends meanwhile."""
         self.nodes.check_owner()
-        await self.nodes.live(asyncio.get_running_loop().time() + self.nodes.timeout_ms / 1_000)
+        deadline_s = asyncio.get_running_loop().time() + self.nodes.timeout_ms / 1_000
+        warn_of_other_shards((await self.nodes.live(deadline_s)).greeting)
 
     async def _ask(self, *args: Any, **kwargs: Any) -> Any:
         """Call the host; without one, the error says why this process cannot open the store."""

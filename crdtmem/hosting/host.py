@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Never
 
+from crdtmem.api.shards.one_store import one_shard_fields
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import ConfigError, CrdtmemError
 from crdtmem.hosting.inspection import Inspection
@@ -198,6 +199,7 @@ class Host:
             "pid": os.getpid(),
             "limits": limits.for_clients(),
             **({} if tracer() is None else {"traces": True}),
+            **one_shard_fields(self.memory.engine.replica.shard),
             **self._greeting_fields,
         }
 

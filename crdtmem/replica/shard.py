@@ -69,6 +69,11 @@ class Shard(NamedTuple):
         """Whether the shard is known from its record, and not only from a file."""
         return bool(self.dots)
 
+    @property
+    def others(self) -> list[int]:
+        """The numbers of the other shards in the record. Later splits of these are not in it."""
+        return [number for number in self.map.sites if number != self.number]
+
     def record(self) -> Operation:
         """Return the write of the record. It replaces no record that has arrived meanwhile."""
         value: dict[str, Any] = {"map": self.map.as_value()}

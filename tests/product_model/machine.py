@@ -23,6 +23,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     shards,
     users,
     verdicts,
+    visitors,
 )
 from tests.product_model.step import COSTLY, RULES, SHOP, Step
 

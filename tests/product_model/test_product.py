@@ -77,7 +77,7 @@ def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> 
     # Each rule takes its choices in turn, until it has used them all.
     names = [name for name in RULES if name not in COSTLY for _ in range(7)]
     play(record, [*names, *sorted(COSTLY)], labels=SHOP, key=None, turns=Counter())
-    play(Record(KNOWN_FAULTS, [Socket], shards=True), ["split_shard"])
+    play(Record(KNOWN_FAULTS, [Socket], shards=True), ["erase_visitor", "split_shard"])
     lacking = sorted(VERBS.keys() - verbs) + sorted(public_methods() - CALLED)
     assert not lacking, "add rules for these to tests/product_model/rules"
     assert "Recollection.instead_of" in record.fields.filled()

@@ -1,4 +1,8 @@
-"""Merges the answers of several shards into the answer that one cluster would have given."""
+"""Merges the answers of several shards into the answer that one cluster would have given.
+
+An erasure is complete only on all shards. So the answer of a single shard, such as that of a store
+which is opened directly, never calls it complete: see ``unmerged_erasure``.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,16 @@ BY_SHARD: Final = "by_shard"
 
 LACKING: Final = "lacking_shards"
 """The field of a listed erasure with the shards that it has not reached."""
+
+UNCHECKED: Final = "unchecked_shards"
+"""The field of an erasure that a single shard has listed, with the other shards."""
+
+COMPLETE_IN_SHARD: Final = "complete_in_shard"
+"""The field beside ``UNCHECKED`` that says whether the answering shard has done its part."""
+
+_OF_ONE_SHARD: Final = UNCHECKED, COMPLETE_IN_SHARD
+
+MISSED_COPIES_REASON: Final = "copies that erasures of an earlier version have missed"
 
 Row = dict[str, Any]
 
@@ -37,6 +51,55 @@ def _of_shard(rows: Iterable[Mapping[str, Any]], number: int) -> list[Row]:
     return [{**row, "node": f"{row['node']} of shard {number}"} for row in rows]
 
 
+def shards_text(numbers: Iterable[int]) -> str:
+    """Return words such as ``shard 1`` or ``shards 1, 2``."""
+    listed = [str(number) for number in sorted(numbers)]
+    return f"shard{'s' * (len(listed) > 1)} {', '.join(listed)}"
+
+
+def _concerns_one_shard(erasure: Mapping[str, Any]) -> bool:
+    """Return whether crdtmem made an erasure for one shard: after a split, or after an upgrade.
+
+    ``requested_by`` alone does not tell, since a caller may give any text for it.
+    """
+    is_own = erasure["id"].startswith("shard-") or erasure["reason"] == MISSED_COPIES_REASON
+    return bool(is_own and erasure["requested_by"] == "crdtmem")
+
+
+def is_complete_in_shard(erasure: Mapping[str, Any]) -> bool:
+    """Return whether a listed erasure is complete on the shards that were asked."""
+    return bool(erasure.get(COMPLETE_IN_SHARD, erasure["complete"]))
+
+
+def unmerged_erasure(row: Row, others: Sequence[int]) -> Row:
+    """Return a shard's row of an erasure for a caller that does not ask the ``others``."""
+    if not others or _concerns_one_shard(row):
+        return row
+    return {**row, "complete": False, COMPLETE_IN_SHARD: row["complete"], UNCHECKED: list(others)}
+
+
+def shards_without_part(parts: Sequence[Mapping[str, Any]]) -> set[int]:
+    """Return the shards that some receipts name, and whose own receipt is not among them.
+
+    A shard names those that it came from or gave tenants to, so no shard can go unnamed.
+    """
+    if _concerns_one_shard(parts[0]):
+        return set()
+    named = {number for part in parts for number in part.get("shards", ())}
+    return named - {part.get("shard") for part in parts}
+
+
+def why_part_is_not_enough(part: Mapping[str, Any]) -> str:
+    """Return why the receipt of a single shard proves too little; empty if it is the whole."""
+    others = shards_without_part([part])
+    if not others:
+        return ""
+    return (
+        f"this is only the part of shard {part['shard']}, and lacks {shards_text(others)}: "
+        "`crdtmem receipt ID` at a running node asks all shards"
+    )
+
+
 def merged_erasures(listed: Mapping[int, Sequence[Row]]) -> list[Row]:
     """Return the erasures of all shards, the newest first.
 
@@ -49,18 +112,17 @@ def merged_erasures(listed: Mapping[int, Sequence[Row]]) -> list[Row]:
     merged = []
     for parts in by_id.values():
         rows = list(parts.values())
-        is_local = rows[0]["requested_by"] == "crdtmem"
-        lacking = [] if is_local else sorted(listed.keys() - parts.keys())
+        lacking = [] if _concerns_one_shard(rows[0]) else sorted(listed.keys() - parts.keys())
         members = [one for at, row in parts.items() for one in _of_shard(row["members"], at)]
         texts = ("archive_waits", "copies_wait", "unmarked")
         merged.append(
             {
-                **rows[0],
+                **{name: one for name, one in rows[0].items() if name not in _OF_ONE_SHARD},
                 **{name: max(row[name] for row in rows) for name in texts},
                 "time_us": min(row["time_us"] for row in rows),
                 "members": members,
                 "in_archive": any(row["in_archive"] for row in rows),
-                "complete": all(row["complete"] for row in rows) and not lacking,
+                "complete": all(map(is_complete_in_shard, rows)) and not lacking,
                 **({LACKING: lacking} if lacking else {}),
             }
         )
@@ -70,13 +132,12 @@ def merged_erasures(listed: Mapping[int, Sequence[Row]]) -> list[Row]:
 def merged_receipt(parts: Sequence[Mapping[str, Any]]) -> Row:
     """Return one receipt that shows those of all shards, and has them whole under ``BY_SHARD``.
 
-    Each signed part names the shards that it knew, so a missing part shows as a wait.
+    Each signed part names the shards that it knew, so a missing part shows as a wait. A check
+    of a receipt repeats this merge, also in version 0.4.0: so its result must not change.
     """
     first = parts[0]
-    lacking = {number for part in parts for number in part["shards"]}
-    lacking -= lacking if first["requested_by"] == "crdtmem" else {part["shard"] for part in parts}
-    waits = {name: why for part in parts for name, why in part["waits"].items()}
-    if lacking:
+    waits = {name: why for part in parts for name, why in part["waits"].items() if name != "shards"}
+    if lacking := shards_without_part(parts):
         waits["shards"] = f"shard {min(lacking)} has not got the erasure: erase the person again"
     left = [(part["not_covered"], part["shard"]) for part in parts]
     return {

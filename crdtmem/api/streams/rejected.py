@@ -13,7 +13,7 @@ from typing import Any, Final
 from crdtmem.api.streams.groups import StreamPlace
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.streams.consumer import Taken
-from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.streams.event import REJECTED_KIND, Event
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import joined
 from crdtmem.crdt.subjects import with_persons
@@ -52,7 +52,7 @@ async def reject(
     options = Options(metadata=with_persons({ORIGIN: event.dot}, event.about))
 
     def copy(value: Any, **more: Any) -> Operation:
-        arguments = value, "rejected", event.key, {**headers, **more}
+        arguments = value, REJECTED_KIND, event.key, {**headers, **more}
         name = place.name + REJECTED_SUFFIX
         return Operation(place.space, STREAM, name, "publish", arguments, options)
 

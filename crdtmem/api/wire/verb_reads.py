@@ -67,7 +67,7 @@ class _UnlessVerbIsUnknown:
         return is_closed or isinstance(error, UnknownName)
 
 
-_UNLESS_UNKNOWN: Final = _UnlessVerbIsUnknown()
+UNLESS_UNKNOWN: Final = _UnlessVerbIsUnknown()
 
 
 def _node_wait_ms(timeout_ms: int, *contexts: AnyContext | None) -> int:
@@ -140,7 +140,7 @@ class VerbReads(InternalBackend):
         space, datatype = space_name(space), code_of(datatype)
         member = check_member(datatype, member)
         when = at_least, as_of, _node_wait_ms(timeout_ms, at_least, as_of)
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             reading: Reading = await self._answer("member", space, datatype, key, member, *when)
             return reading
         whole = await self.read(
@@ -160,7 +160,7 @@ class VerbReads(InternalBackend):
     ) -> Reading:
         space = space_name(space)
         when = after, at_least, _node_wait_ms(timeout_ms, at_least)
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             reading: Reading = await self._answer("updates", space, key, *when)
             return reading
         whole = await self.read(space, DOCUMENT, key, at_least=at_least, timeout_ms=timeout_ms)
@@ -183,7 +183,7 @@ class VerbReads(InternalBackend):
         space = space_name(space)
         position = check_page(last, before)
         when = at_least, as_of, _node_wait_ms(timeout_ms, at_least, as_of)
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             reading: Reading = await self._answer("log", space, key, last, before, *when)
             return reading
         whole = await self.read(
@@ -211,7 +211,7 @@ class VerbReads(InternalBackend):
         selected = None if buckets is None else checked_buckets(buckets, last)
         read: EventsRead
         if selected is not None:
-            with _UNLESS_UNKNOWN:  # Otherwise all buckets are read, and filtered here.
+            with UNLESS_UNKNOWN:  # Otherwise all buckets are read, and filtered here.
                 given = limit, wait_ms, key, order, tuple(selected)
                 read = await self._answer("bucket_events", *place, *given)
                 return read
@@ -331,7 +331,7 @@ class VerbReads(InternalBackend):
         from crdtmem.crdt.subjects import subjects_of
 
         named = [encode_mention(place) for place in places]
-        body = subject, reason, requested_by, named, derived, subjects_of(replace), ""
+        body = subject, reason, requested_by, named, derived, subjects_of(replace), "", ()
         identity: str = await self._answer("erase", *body)
         return identity
 
@@ -355,7 +355,7 @@ class VerbReads(InternalBackend):
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         from crdtmem.api.wire.queries import encode_fact_query
 
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             return int(await self._answer("count_facts", *encode_fact_query(space, query)))
         return await super().count_facts(space, query)
 
@@ -374,12 +374,12 @@ class VerbReads(InternalBackend):
         )
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             return list(await self._answer("streams_with_key", space, key))
         return await super().streams_with_key(space, key)
 
     async def erasures_digest(self) -> int:
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             return int(await self._answer("erasures_digest"))
         return 0
 
@@ -405,7 +405,7 @@ class _VerbTaskReads(TaskReads):
         self._waits = 0
 
     async def _ask(self, verb: str, older: Callable[..., Awaitable[Any]], *given: Any) -> Any:
-        with _UNLESS_UNKNOWN:
+        with UNLESS_UNKNOWN:
             answer, context = await self._backend._answer(verb, *given)
             self._backend._saw(context)
             return answer

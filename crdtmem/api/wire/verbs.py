@@ -31,7 +31,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.version_vector import Context
 
-_MOST_NAMES: Final = 100_000
+MOST_NAMES: Final = 100_000
 _MOST_KEYS: Final = 1_000_000
 _LONGEST_WAIT_MS: Final = 24 * 3_600_000
 
@@ -181,7 +181,7 @@ def _dots(dots: Any) -> Any:
 
 
 def _names(listed: Any) -> frozenset[str]:
-    fits = type(listed) in (list, tuple) and len(listed) <= _MOST_NAMES
+    fits = type(listed) in (list, tuple) and len(listed) <= MOST_NAMES
     require(fits and all(type(one) is str for one in listed), "a list of names")
     return frozenset(listed)
 
@@ -597,8 +597,12 @@ _DECLARED: Final = (
          asked_by="revoke_api_key"),
     Verb("erase", Access.OPERATOR, Merge.ERASE, Arg("subject", TEXT), Arg("reason", TEXT),
          Arg("requested_by", TEXT), Arg("places"), Arg("derived", FLAG), Arg("replace", NAMES),
-         Arg("id", TEXT, ""), lengths=(6, 7),
+         Arg("id", TEXT, ""), Arg("sources", NAMES, ()), lengths=(6, 7, 8),
          answer="the id of the erasure, which is the same on all shards", asked_by="erase"),
+    Verb("erasure_sources", Access.OPERATOR, Routing.NODE, Arg("subject", TEXT), Arg("places"),
+         Arg("sources", NAMES),
+         answer="events [dot or id of a fact, …] of all that `derived` erases here; their number",
+         no_route="only the router of a client needs it"),
     Verb("receipt", Access.OPERATOR, Merge.RECEIPT, Arg("id", TEXT), Arg("subject", TEXT),
          answer="a map: what the members signed", asked_by="receipt"),
     Verb("erasures", Access.OPERATOR, Merge.ERASURES,

@@ -47,6 +47,9 @@ UNDONE: Final = "undoes"
 PART_OF: Final = "part_of"
 """The header of an event into which a fork copied the first part of another: that event's dot."""
 
+REJECTED_KIND: Final = "rejected"
+"""The kind of the copy of an event that a group has rejected; its header ``dot`` names that."""
+
 _AUTHOR: Final = 3
 """The position of the author in the data of an event."""
 

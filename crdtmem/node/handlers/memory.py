@@ -101,6 +101,7 @@ _KEYS_PER_EVENT: Final = 5_000
 _MOST_SPACES_NAMED: Final = 64
 _SPACES_PER_PAGE: Final = 10_000
 _SPACES_PER_SLICE: Final = 2_000
+_NAMES_PER_EVENT: Final = 2_000
 _CONFLICTS_PER_EVENT: Final = 100
 _FIELDS: Final = (type(None), str, bytes, int)
 _RECORDS_PER_EVENT: Final = 500
@@ -759,6 +760,7 @@ class _MemoryVerbs:
         derived: bool,
         replace: frozenset[str],
         identity: str,
+        sources: Iterable[str],
     ) -> Work:
         from crdtmem.api.wire.queries import decode_mention
         from crdtmem.runtime.subjects.requests import erase_subject
@@ -768,8 +770,21 @@ class _MemoryVerbs:
         return erase_subject(
             self._memory.runtime, self._memory.turns, subject,
             reason=reason, requested_by=requested_by, places=named, derived=derived,
-            replace=replace, identity=identity,
+            replace=replace, identity=identity, sources=frozenset(sources),
         )  # fmt: skip
+
+    async def erasure_sources(
+        self, request: VerbRequest, subject: str, places: Any, sources: frozenset[str]
+    ) -> int:
+        from crdtmem.api.wire.queries import decode_mention
+        from crdtmem.runtime.subjects.requests import erasure_sources
+
+        memory, named = self._memory, [*map(decode_mention, places)]
+        search = erasure_sources(memory.runtime, memory.turns, subject, named, sources)
+        names = await kept_alive(request, search)
+        for part in in_parts(names, _NAMES_PER_EVENT):
+            await request.emit(part)
+        return len(names)
 
     def receipt(self, _: VerbRequest, identity: str, subject: str) -> Work:
         return self._memory.receipt(identity, subject=subject)

@@ -16,6 +16,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
+from crdtmem.node.handlers.erasure_parts import with_erasure_parts
 from crdtmem.node.handlers.request import Handler, Quick, VerbRequest
 from crdtmem.replica.shard import Shard
 
@@ -61,7 +62,7 @@ class ShardGuard:
             for name, handler in handlers.items()
             if VERBS[name].names_space
         }
-        return {**handlers, **checked}, {
+        return {**with_erasure_parts(self._memory, handlers), **checked}, {
             name: partial(self._answer, answer) for name, answer in quick.items()
         }
 

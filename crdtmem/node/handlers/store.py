@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.conflicts import open_conflicts
+from crdtmem.api.shards.one_store import one_shard_fields
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.redaction import previous_hash_of
@@ -145,7 +146,7 @@ class _StoreVerbs:
             size = await asyncio.to_thread(lambda: Path(path).stat().st_size)
             await note_backup(runtime, path)
             self._backed_up()
-            return {"path": path, "bytes": size}
+            return {"path": path, "bytes": size, **one_shard_fields(runtime.engine.replica.shard)}
 
         report: dict[str, Any] = await _with_progress(request, copy)
         return report

@@ -145,6 +145,7 @@ class ShardKeeper:
         handover, engine = shard.handover, self._memory.engine
         drops = [] if handover is None else erasures_of(engine)
         split = handover and {
+            "from": shard_of_replica(handover.members[0]) if handover.members else shard.number,
             "to": handover.target,
             "heir": handover.heir,
             "paused_ms": handover.paused_us // 1_000,

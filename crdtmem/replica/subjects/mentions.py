@@ -35,7 +35,15 @@ from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.slices import sliced, sorted_in_slices
-from crdtmem.crdt.streams.event import PART_OF, Event, EventRow, event_of
+from crdtmem.crdt.streams.event import (
+    PART_OF,
+    REJECTED_KIND,
+    UNDO,
+    UNDONE,
+    Event,
+    EventRow,
+    event_of,
+)
 from crdtmem.crdt.streams.publication import given_parts
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
@@ -246,12 +254,31 @@ def is_sought(
     return covered and (among is None or among(name))
 
 
+def original_of(event: Event) -> str:
+    """Return the dot of the event from which crdtmem has copied data into this one, or ``""``.
+
+    A rejected copy has the key and value of its original, an undo event the key, and the first
+    event of a fork a part of the value.
+    """
+    header = {REJECTED_KIND: "dot", UNDO: UNDONE}.get(event.kind, PART_OF)
+    dot = event.headers.get(header)
+    is_copy = type(dot) is str and bool(event.kind != UNDO or event.key)
+    return str(dot) if is_copy else ""
+
+
+def event_mention(row: EventRow, event: Event) -> Mention:
+    """Return the mention of an event that holds data of another event that was found."""
+    found = _event_mention(row, event, MentionQuery(sources=frozenset([event.dot])))
+    assert found is not None
+    return replace(found, matched=("value",))
+
+
 class EventSearch:
     """A search through events, which come in the order of their streams.
 
     Consecutive events of bare text or bytes, such as the tokens of an answer, are also read as one
-    text, so a name is found where it spans several. If a fork copied a part of a found event, the
-    copy is found too.
+    text, so a name is found where it spans several. The copies of an event that words have found
+    are found too: see ``original_of``.
     """
 
     def __init__(self, query: MentionQuery) -> None:
@@ -272,7 +299,7 @@ class EventSearch:
                 self.found[event.dot] = found
             if not query.words:
                 continue
-            if str(event.headers.get(PART_OF)) in self.found:
+            if original_of(event) in self.found:
                 self._note_partial_match(row)
             if type(event.value) in (str, bytes) and not (event.kind or event.key):
                 self._search_across_events(row, event.value)
@@ -301,15 +328,17 @@ class EventSearch:
     def _note_partial_match(self, row: EventRow) -> None:
         """Note an event whose value has only a part of the words."""
         event = event_of(row)
-        found = _event_mention(row, event, MentionQuery(sources=frozenset([event.dot])))
-        assert found is not None
-        self.found.setdefault(event.dot, replace(found, matched=("value",)))
+        self.found.setdefault(event.dot, event_mention(row, event))
 
 
 def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> Mention | None:
     place = row.space, StreamType.name, row.stream, event.key or None
     stamp = event.author, event.region, event.at_us, event.dot, event.about
     content = event.value, *given_parts(event.key, event.headers)
+    headers: Any = event.headers
+    while event.kind == REJECTED_KIND and type(headers := headers.get("headers")) is dict:
+        # The headers of the original tell whether the key is binary.
+        content += given_parts(event.key, headers)[2:]
     return _mention_if_words_match(query, place, content, stamp)
 
 
@@ -341,7 +370,8 @@ def _key_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Menti
     name = DATATYPES_BY_CODE[table.datatype].name
     for name_of_field, entry in _entries(table, key):
         if _is_admitted(entry, query):
-            place = main_space_of(table.space), name, key, _shown_field(table, name_of_field)
+            shown = shown_field(table.datatype, name_of_field)
+            place = main_space_of(table.space), name, key, shown
             value = _with_next_part(table, key, name_of_field, entry[1], query)
             if found := _mention_if_words_match(query, place, value, _stamp_of(entry)):
                 yield found
@@ -426,14 +456,14 @@ def _mention_if_words_match(
     )  # fmt: skip
 
 
-def _shown_field(table: Table, field: Field | None) -> Any:
+def shown_field(datatype: int, field: Field | None) -> Any:
     """Return a field as a ``Mention`` shows it: a set's element, a map's path, or a name."""
-    if field is None or type(field) is int or table.datatype == LogType.code:
+    if field is None or type(field) is int or datatype == LogType.code:
         return None
-    if table.datatype == StreamType.code:
+    if datatype == StreamType.code:
         # The name of a group or an attribute, behind the letter of its kind.
         return None if field in CUTS or type(field) is not str else field[1:]
-    if table.datatype == MapType.code:
+    if datatype == MapType.code:
         member = parse_field(field)
         return None if member is None else list(member.path)
     return field_element(field)

@@ -1,8 +1,7 @@
 """Turns the mentions that an erasure is given into the places that it removes.
 
 A mention names one entry. What has no meaning without that entry goes with it: the rest of a fact
-or document, the twins of a fact's verdicts, all parts of a blob, and the record and contents of a
-file.
+or document, all parts of a blob, and the record and contents of a file.
 """
 
 from __future__ import annotations
@@ -21,12 +20,10 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings, parse_dot
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import FIELD_PREFIX, other_of
 from crdtmem.replica.fact_walks import fact_parts
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.subjects.erased import Chosen, Found
-from crdtmem.replica.subjects.mentions import Mention
+from crdtmem.replica.subjects.mentions import Mention, shown_field
 from crdtmem.replica.subjects.unmarked_copies import Copy
 
 _BLOB_DATATYPES: Final = REGISTER, MapType.code
@@ -54,27 +51,9 @@ def places_of(
             found.append((*key, _place_of(mention, _dots_at(views, *key))))
         yield
     for key in whole:
-        dots = _dots_at(views, *key)
-        found.append((*key, {None: [], **dots}))
-        if key[1] == FactType.code:
-            found += _twins_of(views, users, key, filter(None, map(other_of, dots)))
+        found.append((*key, {None: [], **_dots_at(views, *key)}))
         yield
     return found
-
-
-def _twins_of(
-    views: TableViews, users: UserSpaces, fact: _Key, others: Iterable[str]
-) -> Iterator[Found]:
-    """Yield the places in which other facts store their verdicts on a fact."""
-    field = FIELD_PREFIX + fact[2]
-    for other in others:
-        for space in fact_parts(views, users, main_space_of(fact[0]), other):
-            yield (
-                space,
-                fact[1],
-                other,
-                {field: _dots_at(views, space, fact[1], other).get(field, [])},
-            )
 
 
 def place_of_copy(views: TableViews, copy: Copy) -> Found:
@@ -96,6 +75,10 @@ def _place_of(mention: Mention, dots: Chosen) -> Chosen:
         # Each event is a place of its own, also those that only the store holds. A cut stays, or
         # the events before it would return.
         return {sought: [], EVENT: [dot for dot in held.get(EVENT, ()) if dot == sought]}
+    if not held and mention.field is not None:
+        # The field holds another version here, as at the source of a split that has not ended.
+        code = code_of(mention.datatype)
+        held = {name: dots[name] for name in dots if shown_field(code, name) == mention.field}
     return held if dots else {None: []}
 
 

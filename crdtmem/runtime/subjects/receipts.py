@@ -9,6 +9,9 @@ A receipt contains the public keys of the members, and can be checked without a 
 replace all keys together with the signatures, so an auditor should note the *fingerprint* of the
 keys beforehand and compare it.
 
+With shards, each signs a receipt of its own, a *part*, which names the shards that there were. A
+receipt is valid only with the parts of all these.
+
 Source: Ed25519, RFC 8032.
 """
 
@@ -19,7 +22,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
-from crdtmem.api.shards.answers import BY_SHARD, merged_receipt
+from crdtmem.api.shards.answers import BY_SHARD, merged_receipt, why_part_is_not_enough
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.stream import BEGIN, StreamType
@@ -140,7 +143,8 @@ def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any
     """Return the erasures as plain maps, the newest first, each with the progress of all members.
 
     ``erased_us`` is when a member had erased the bytes; until then it is ``None``, and ``waits``
-    says why. ``own_wait_reason`` is why this replica cannot erase bytes now.
+    says why. ``own_wait_reason`` is why this replica cannot erase bytes now. With shards,
+    ``complete`` speaks of this shard alone.
     """
     erased, epoch = engine.replica.erased, engine.epoch
     waits, archived = _store_blockers(engine, own_wait_reason), in_archive(engine)
@@ -305,8 +309,11 @@ def faults_of(receipt: Any, keys: Mapping[str, str] | None = None, mark: str = "
     replica, or their fingerprint as ``mark``.
     """
     try:
-        check = _faults_of_shards if BY_SHARD in receipt else _faults
-        return list(check(receipt, keys, mark))
+        if BY_SHARD in receipt:
+            return list(_faults_of_shards(receipt, keys, mark))
+        faults = list(_faults(receipt, keys, mark))
+        lacking = why_part_is_not_enough(receipt) if "shards" in receipt else ""
+        return [*faults, lacking] if lacking else faults
     except KeyError as error:
         return [f"this is no receipt: it lacks {error}"]
     except (TypeError, ValueError, AttributeError):

@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Gene
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from crdtmem.api.shards.answers import MISSED_COPIES_REASON, why_part_is_not_enough
+from crdtmem.api.subject_entries import derived_entries
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes import DATATYPES
@@ -23,7 +25,7 @@ from crdtmem.crdt.datatypes.stream import BEGIN, EVENT, StreamType
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.slices import sliced, sorted_in_slices
-from crdtmem.crdt.streams.event import EventRow
+from crdtmem.crdt.streams.event import EventRow, event_of
 from crdtmem.crdt.subjects import (
     BACKUPS,
     ERASURE,
@@ -49,8 +51,10 @@ from crdtmem.replica.subjects.mentions import (
     EventSearch,
     Mention,
     MentionQuery,
+    event_mention,
     is_sought,
     mentions,
+    original_of,
     sources_of,
 )
 from crdtmem.replica.subjects.unmarked_copies import Copy
@@ -229,15 +233,18 @@ async def erase_subject(
     derived: bool = False,
     replace: Iterable[str] = (),
     identity: str = "",
+    sources: frozenset[str] = frozenset(),
 ) -> str:
     """Erase a subject, and the places of some mentions; return the id of the erasure.
 
     With ``derived``, facts that name an erased entry as their evidence are erased too,
     transitively. The names in ``replace`` become pseudonyms in the entries that stay: as authors,
     keys, fields and elements of sets. ``identity`` is the id of the same erasure on other shards;
-    nothing is done if this one has it already.
+    nothing is done if this one has it already. ``sources`` are the names of what it removes there,
+    for ``derived``: see ``erasure_sources``.
 
-    Raises ``ConditionFailed`` while a member runs a version that cannot carry out erasures.
+    Raises ``ConditionFailed`` while a member runs a version that cannot carry out erasures, and
+    the errors of ``find_events`` if events have to be searched.
     """
     (name,) = subjects_of(subject)
     reason, requested_by = plain(reason), plain(requested_by)
@@ -249,9 +256,10 @@ async def erase_subject(
     if identity in runtime.engine.replica.erased.erasures:
         return identity
     found = await places_about(runtime, turns, name)
-    places = list(places)
+    places = await _with_event_copies(runtime, places)
     if derived:
-        places += await _derived_mentions(runtime, turns, name, places)
+        sources |= sources_of([*places, *await _own_entries(runtime, turns, name)])
+        places += await _derived_from(runtime, turns, sources)
     # Imported here, since it loads the library of documents.
     from crdtmem.runtime.subjects.places import place_of_copy, places_of
 
@@ -316,8 +324,7 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
         views = TableViews(runtime.engine.state)
         named = [place_of_copy(views, copy) for copy in copies]
         secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
-        reason = "copies that erasures of an earlier version have missed"
-        hashes = _hashes_of(secret, named)
+        reason, hashes = MISSED_COPIES_REASON, _hashes_of(secret, named)
         value = record_value(secret, unused_subject, hashes, reason, "crdtmem", runtime.now_us())
         further.append(await _submit(runtime, value, named))
     return further
@@ -389,23 +396,70 @@ def _pseudonymize_authors(engine: Engine) -> Generator[None, None, None]:
     engine.replica.facts.forget()
 
 
-async def _derived_mentions(
-    runtime: Runtime, turns: Turns, subject: str, places: Iterable[Mention]
-) -> list[Mention]:
-    """Return the entries that cite a subject's entries or ``places`` as evidence, transitively."""
-    found: dict[str, Mention] = {}
+async def _with_event_copies(runtime: Runtime, places: Iterable[Mention]) -> list[Mention]:
+    """Return places together with the events that hold copies of theirs: see ``original_of``.
+
+    Raises the errors of ``find_events``.
+    """
+    found = list(places)
+    spaces = {one.space for one in found if one.datatype == StreamType.name}
+    if not spaces:
+        return found
+    copies: dict[tuple[SpaceName, str], list[Mention]] = {}
+
+    async def note(rows: Iterable[EventRow]) -> None:
+        for some in sliced(rows, _EVENTS_AT_ONCE):
+            for row in [row for row in some if row.data and row.space in spaces]:
+                if original := original_of(event := event_of(row)):
+                    copies.setdefault((row.space, original), []).append(event_mention(row, event))
+            await asyncio.sleep(0)
+
+    await require_events(runtime, None, spaces.__contains__)
+    async for rows in archived_events(runtime, None, spaces.__contains__):
+        await note(rows)
+    async for rows in stored_events(runtime):
+        await note(rows)
+    # The loop goes on over what it adds, since a group may reject a rejected copy.
+    for one in found:
+        found += copies.pop((one.space, one.dot), ())
+    return found
+
+
+async def _own_entries(runtime: Runtime, turns: Turns, subject: str) -> list[Mention]:
+    """Return the entries and events that are marked with a subject."""
     query = MentionQuery(about=subject)
-    sources = sources_of([*places, *await find_mentions(runtime, turns, query)])
-    while sources:
-        based = await find_mentions(runtime, turns, MentionQuery(sources=sources))
-        new = {one.dot: one for one in based if one.dot not in found}
-        found |= new
-        sources = sources_of(new.values())
-    return list(found.values())
+    marked = await find_mentions(runtime, turns, query)
+    return marked + await find_events(runtime, query, None, None)
 
 
-async def signed_receipt(runtime: Runtime, identity: str, subject: str) -> dict[str, Any]:
-    """Return the receipt of an erasure. Raises ``UnknownName``, also for another subject."""
+async def _derived_from(runtime: Runtime, turns: Turns, sources: frozenset[str]) -> list[Mention]:
+    """Return the entries that cite any of ``sources`` as evidence, transitively."""
+    return await derived_entries(
+        lambda some: find_mentions(runtime, turns, MentionQuery(sources=some)), sources
+    )
+
+
+async def erasure_sources(
+    runtime: Runtime, turns: Turns, subject: str, places: Iterable[Mention], sources: frozenset[str]
+) -> list[str]:
+    """Return the names by which facts may cite what an erasure with ``derived`` removes here.
+
+    The names are dots and ids of facts, so a shard may tell them to a client of any region.
+    ``subject`` may be empty, and ``sources`` are the names that other shards have returned.
+    """
+    gone = await _with_event_copies(runtime, places)
+    gone += await _own_entries(runtime, turns, subject) if subject else []
+    gone += await _derived_from(runtime, turns, sources_of(gone) | sources)
+    return sorted(sources_of(gone))
+
+
+async def signed_receipt(
+    runtime: Runtime, identity: str, subject: str, *, is_merged: bool = False
+) -> dict[str, Any]:
+    """Return the receipt of an erasure. Raises ``UnknownName``, also for another subject.
+
+    The receipt of a shard waits for the other shards, unless it ``is_merged`` with theirs.
+    """
     erasure = runtime.engine.replica.erased.erasures.get(identity)
     if erasure is not None and subject and not erasure.names(subject):
         raise UnknownName(
@@ -413,6 +467,8 @@ async def signed_receipt(runtime: Runtime, identity: str, subject: str) -> dict[
             hint=f"names count by letter and case; {LIST_ERASURES_HINT}",
         )
     receipt = receipt_of(runtime.engine, identity, own_wait_reason(runtime))
+    if not is_merged and (lacking := why_part_is_not_enough(receipt)):
+        receipt["waits"]["shards"] = lacking
     key, signature = await runtime.in_store(partial(runtime.sign, statement_of(receipt)))
     return {**receipt, "key": key.hex(), "signature": signature.hex()}
 

@@ -1,23 +1,29 @@
 """Finds the copies of erased entries that are not marked with the subject.
 
-Copies, such as summaries of streams and results of tasks, lack the mark in two cases: a version
-before 0.4.0 made them (see ``earlier_versions``), or the original named no subject itself and was
-found by a search for words. Both are traced through the log.
+Copies, such as summaries of streams, results of tasks and verdicts, lack the mark in two cases:
+a version before 0.4.0 made them (see ``earlier_versions``), or the original named no subject itself
+and was found by a search for words. Both are traced through the log.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.batch import SpaceName, decode_batch
+from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.entries import Field, as_siblings
+from crdtmem.crdt.packed import Packed
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.summary import is_summary, stream_of
-from crdtmem.crdt.table import State
-from crdtmem.crdt.table_walks import walk
+from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table_walks import TABLES_PER_SLICE, walk
+from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.verdicts import FIELD_PREFIX
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.subjects.unmarked_copies import Copy, UnmarkedCopies
@@ -49,7 +55,7 @@ async def unmarked_copies(runtime: Runtime, person: str | None) -> list[Copy]:
 
 
 async def copies_of(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -> list[Copy]:
-    """Return the data derived from the mentioned places: summaries of streams, results of tasks."""
+    """Return what stems from mentioned places: summaries, results of tasks, verdicts on facts."""
     streams = {(one.space, one.key) for one in places if one.datatype == StreamType.name}
     found = await turns.run(_summaries(runtime.engine.state, streams))
     search = UnmarkedCopies.of_tasks(
@@ -59,7 +65,60 @@ async def copies_of(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -
     )
     if search.keys:
         await _read_log(runtime, search.note_copies, None)
-    return [*found, *search.found]
+    return [*found, *search.found, *await _verdicts_on(runtime, turns, places)]
+
+
+async def _verdicts_on(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -> list[Copy]:
+    """Return the fields in which other facts store verdicts on mentioned facts, or once did.
+
+    A fact does not know them all: ``compatible`` has no twin. Each has the id of the fact and the
+    digest of its claim, which confirm a guess of the text.
+    """
+    fields: dict[SpaceName, set[Field]] = {}
+    for one in places:
+        if one.datatype == FactType.name:
+            fields.setdefault(one.space, set()).add(FIELD_PREFIX + one.key)
+    if not fields:
+        return []
+    found = await turns.run(_fact_fields(runtime.engine.state, fields))
+
+    def note(data: bytes) -> None:
+        if FIELD_PREFIX.encode() not in data:
+            return
+        for segment in decode_batch(data, known_fields=NESTED, from_log=True).segments:
+            if segment.datatype == FACT and (named := fields.get(main_space_of(segment.space))):
+                found.extend(
+                    Copy(segment.space, FACT, key, field)
+                    for _, key, field, _, _ in segment.deltas()
+                    if field in named
+                )
+
+    await _read_log(runtime, note, None)
+    return list(dict.fromkeys(found))
+
+
+def _fact_fields(
+    state: State, fields: Mapping[SpaceName, set[Field]]
+) -> Generator[None, None, list[Copy]]:
+    """Return the places of the facts that have some fields, which are given by main space."""
+
+    def sieve(table: Table, packed: Packed) -> Iterator[bool]:
+        named = fields[main_space_of(table.space)]
+        return (not named.isdisjoint(columns.fields or ()) for columns in packed.columns())
+
+    tables: list[Table] = []
+    for some in sliced(list(state.tables.values()), TABLES_PER_SLICE):
+        tables += [
+            one for one in some if one.datatype == FACT and main_space_of(one.space) in fields
+        ]
+        yield
+    found: list[Copy] = []
+    for table, keys in walk(state, tables, sieve):
+        for key in keys:
+            held = fields[main_space_of(table.space)].intersection(table.slots.get(key, ()))
+            found += [Copy(table.space, FACT, key, field) for field in held]
+        yield
+    return found
 
 
 def _summaries(

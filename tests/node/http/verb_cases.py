@@ -492,6 +492,7 @@ def _cases_of_subjects() -> list[Case]:
         Case("shards", (0,), None),
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),
         Case("release", (2,), None, refused="not_covered"),
+        Case("erasure_sources", ("nobody", (), ()), None),
         Case("erasures", (), asks("GET", "/v1/admin/erasures", part="erasures"), _lists),
         Case("receipt", ("none", ""), asks("POST", "/v1/admin/receipt", {"id": "none"}),
              refused="unknown_name"),

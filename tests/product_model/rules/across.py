@@ -7,6 +7,7 @@ import json
 from typing import Any
 
 from crdtmem import LastEvents
+from crdtmem.api.shards.answers import is_complete_in_shard
 from tests.product_model.answers import outline
 from tests.product_model.calls import MEMORY, Refusal, items
 from tests.product_model.doors.command import Command
@@ -178,7 +179,7 @@ def check_disks(step: Step) -> None:
     """Wait until all erasures are said to be complete; then no file may hold an erased text."""
 
     def are_complete() -> bool:
-        return all(one["complete"] for one in step.product.embedded(MEMORY.erasures()))
+        return all(map(is_complete_in_shard, step.product.embedded(MEMORY.erasures())))
 
     wait_until(are_complete, "complete erasure")
     on_disk, on_server = set(), set()

@@ -19,6 +19,7 @@ from pydantic import BaseModel, Field
 
 from crdtmem.api.recall_notes import language_notes
 from crdtmem.api.session import Session
+from crdtmem.api.shards.one_store import one_shard_note
 from crdtmem.api.space import Space
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
@@ -220,6 +221,9 @@ class Visit:
         rights = role >= Role.WRITE, role is Role.ADMIN, is_operator
         trust = None if grant is None else grant.trust
         values["viewer"] = Viewer(*rights, self._has_node, self.exchange.author, trust)
+        exchange = self.exchange
+        if isinstance(exchange, ClientExchange) and (host := exchange.client.nodes.current):
+            values["one_shard_note"] = one_shard_note("This store", host.greeting)
         if "{space}" in self.exchange.route.path:
             values = {"space": self.space, "section": "spaces", **values}
         body = await asyncio.to_thread(render, template, script=script, **values)

@@ -139,7 +139,14 @@ class ErasureAnswer(AnswerModel):
         description="For an erasure by a version before 0.4.0: what to search for, as it may be "
         "left."
     )
-    complete: bool
+    complete: bool = Field(description="Whether all members of all shards have erased the bytes.")
+    lacking_shards: list[int] = Field([], description="The shards that have not got the erasure.")
+    unchecked_shards: list[int] = Field(
+        [], description="In the answer of a single shard: the others, which were not asked."
+    )
+    complete_in_shard: bool | None = Field(
+        None, description="Beside `unchecked_shards`: whether the answering shard has finished."
+    )
 
 
 class Erasures(AnswerModel):

@@ -1,0 +1,45 @@
+"""Says that a store holds one shard of a memory, so that it is not taken for the whole."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.api.shards.answers import shards_text
+
+if TYPE_CHECKING:
+    from crdtmem.replica.shard import Shard
+
+ONLY_SHARD: Final = "only_shard"
+"""The field of a host's greeting, and of answers, with the number of the store's shard."""
+
+OTHER_SHARDS: Final = "other_shards"
+"""The field beside ``ONLY_SHARD`` with the numbers of the shards that the store lacks."""
+
+_log = logging.getLogger("crdtmem.shards")
+
+
+def one_shard_fields(shard: Shard | None) -> dict[str, Any]:
+    """Return the fields that say which shard a store holds; none if it holds the whole memory."""
+    if shard is None or not shard.others:
+        return {}
+    return {ONLY_SHARD: shard.number, OTHER_SHARDS: shard.others}
+
+
+def one_shard_note(what: str, fields: Mapping[str, Any]) -> str:
+    """Return the ``one_shard_fields`` of a store or a backup as a sentence; empty without them."""
+    if ONLY_SHARD not in fields:
+        return ""
+    others = shards_text(fields[OTHER_SHARDS])
+    return f"{what} holds only shard {fields[ONLY_SHARD]} of its memory, and nothing of {others}"
+
+
+def warn_of_other_shards(fields: Mapping[str, Any]) -> None:
+    """Log that a program has opened the store of one shard. Commands print it on standard error."""
+    if note := one_shard_note("this store", fields):
+        _log.warning(
+            "%s: listings, exports, policies and erasures concern this shard alone; connect to a "
+            "running node to reach all shards",
+            note,
+        )

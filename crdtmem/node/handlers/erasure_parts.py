@@ -1,0 +1,44 @@
+"""Gives a router this shard's part of the list of erasures, and of a receipt.
+
+The plain handlers call nothing complete that other shards may lack. A router asks all shards and
+merges their parts, and that of version 0.4.0 would take such a remark for an unfinished part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from crdtmem.memory import Memory
+from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
+from crdtmem.runtime.subjects.receipts import erasures_of
+from crdtmem.runtime.subjects.requests import signed_receipt
+from crdtmem.runtime.subjects.waits import own_wait_reason
+
+
+def with_erasure_parts(memory: Memory, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+    """Return the handlers of a shard's node, which answer routers with parts."""
+
+    def choose(part: Handler, plain: Handler, request: VerbRequest, body: Any) -> None:
+        # Only the requests of the control protocol can be forgotten. Its greeting names the shard.
+        (part if hasattr(request, "forget") else plain)(request, body)
+
+    parts = handlers_of(_Parts(memory))
+    return {**handlers, **{name: partial(choose, parts[name], handlers[name]) for name in parts}}
+
+
+class _Parts:
+    """The handlers for routers, over one node."""
+
+    def __init__(self, memory: Memory) -> None:
+        self._memory = memory
+
+    async def erasures(self, _: VerbRequest) -> list[dict[str, Any]]:
+        runtime = self._memory.runtime
+        runtime.check_alive()
+        return erasures_of(runtime.engine, own_wait_reason(runtime))
+
+    def receipt(self, _: VerbRequest, identity: str, subject: str) -> Work:
+        self._memory.runtime.check_alive()
+        return signed_receipt(self._memory.runtime, identity, subject, is_merged=True)

@@ -1,0 +1,132 @@
+"""No answer of a single shard, and no store or backup of one, passes for the whole memory."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from crdtmem import Memory, attach
+from crdtmem.node.http.console_server import serving_console
+from crdtmem.runtime.subjects.receipts import faults_of, fingerprint, keys_in
+from tests.api.erasures import is_erasure_complete
+from tests.support.inside import run
+from tests.support.shard_fleet import Fleet, fleet_of
+from tests.support.store_commands import command
+from tests.support.waiting import eventually_answered
+
+pytestmark = pytest.mark.slow
+
+TWO = {"": [0], "shop": 1}
+
+
+async def _stopped_store(fleet: Fleet) -> Path:
+    """Write about mira on both shards, stop the first, and return its store."""
+    memory = await fleet.client()
+    for space in ("crm", "shop"):
+        await memory.session(about="mira").space(space).put("k", "her-diagnosis")
+    await memory.close()
+    await fleet.stop(0)
+    return fleet.folder / "eu-0" / "store.db"
+
+
+async def _command(store: Path, *words: str, code: int = 0) -> str:
+    return await asyncio.to_thread(command, store, *words, code=code)
+
+
+@pytest.mark.deep
+def test_erasure_on_one_store_is_incomplete_until_a_node_repeats_it() -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            store = await _stopped_store(fleet)
+            # This requester is also that of the erasures which concern one shard.
+            erase = "erase", "mira", "--reason=asked", "--requested-by=crdtmem", "--yes"
+            refusal = await _command(store, *erase, "--wait=all", "--timeout-ms=60s", code=4)
+            assert "has not reached shard 1" in refusal
+            (row,) = json.loads(await _command(store, "receipt", "--json"))["erasures"]
+            assert (row["complete"], row["complete_in_shard"]) == (False, True)
+            assert row["unchecked_shards"] == [1]
+            assert "not asked: shard 1" in await _command(store, "receipt")
+            assert (await _command(store, "receipt", row["id"])).endswith("pending\n")
+            assert "about mira on shard 0" in await _command(store, "subject", "mira")
+            part = json.loads(await _command(store, "receipt", row["id"], "--json"))
+            assert faults_of(part, None, fingerprint(keys_in(part))) == [part["waits"]["shards"]]
+
+            async with (
+                attach(store) as attached,
+                serving_console(attached, 0) as address,
+                aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as browser,
+            ):
+                assert "holds only shard 0" in await (await browser.get(address)).text()
+                page = await (await browser.get(address.partition("?")[0] + "persons")).text()
+                assert "erased on this shard only" in page
+                assert "erased everywhere" not in page
+
+            await fleet.start(0)
+            memory = await fleet.client()
+            assert (await memory.erasures())[0]["lacking_shards"] == [1]
+            await memory.erase("mira", reason="asked")
+            await eventually_answered(lambda: is_erasure_complete(memory), "complete erasures")
+            assert faults_of(await memory.receipt(row["id"])) == []
+            assert not fleet.files_with("her-diagnosis")
+
+    run(play)
+
+
+def test_part_of_a_receipt_is_valid_only_with_all_others() -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            owner = await fleet.client()
+            key = await owner.call(
+                "create_api_key", ({"name": "a", "author": "a", "role": "admin"},)
+            )
+            memory = await fleet.client(key=key["key"])
+            identity = await memory.erase("mira", reason="asked", requested_by="crdtmem")
+            await eventually_answered(lambda: is_erasure_complete(memory), "complete erasure")
+            receipt = await memory.receipt(identity)
+            assert faults_of(receipt) == []
+            for number, part in enumerate(receipt["by_shard"]):
+                # A router of 0.4.0 merges these, and gets them as that version's nodes gave them.
+                shard = (await memory._shard_clients(None))[number]
+                assert (part["waits"], (await shard.erasures())[0]["complete"]) == ({}, True)
+                (fault,) = faults_of(part)
+                assert f"lacks shard {1 - number}" in fault
+                assert faults_of({**part, "shards": [number]})
+                assert faults_of({**receipt, "by_shard": [part, part]})
+                embedded = fleet.nodes[number, "eu"].memory
+                assert not (await embedded.erasures())[0]["complete"]
+                assert (await embedded.receipt(identity))["waits"] == {"shards": fault}
+
+    run(play)
+
+
+def test_store_and_backup_of_a_shard_say_so(tmp_path: Path, caplog: Any) -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            store = await _stopped_store(fleet)
+            for opening in (Memory.open, attach):
+                caplog.clear()
+                async with opening(store):
+                    (warning,) = [one for one in caplog.records if one.name == "crdtmem.shards"]
+                assert warning.levelno == logging.WARNING
+                assert "only shard 0 of its memory, and nothing of shard 1" in warning.getMessage()
+            printed = await _command(store, "backup", str(tmp_path / "backup.db"))
+            assert "this backup holds only shard 0" in printed
+
+    run(play)
+
+
+def test_only_shard_is_the_whole_memory() -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0]}) as fleet:
+            memory = fleet.nodes[0, "eu"].memory
+            identity = await memory.erase("mira", reason="asked")
+            await eventually_answered(lambda: is_erasure_complete(memory), "complete erasure")
+            assert faults_of(await memory.receipt(identity)) == []
+
+    run(play)
