@@ -5,6 +5,8 @@ copied it:
 
 - After every step: each entry with a text about a person is marked with that person.
 - After every answer: it has no erased text.
+- After the erasure of a fact that words have found: no export has a verdict on it, or a fact that
+  cites it. The receipt is valid, and neither the part nor the answer of one shard is.
 - After an erasure that is ``complete``: no file of any node, slice of the archive, file of
   PostgreSQL's tables or row of ``pg_stats`` has an erased text.
 - After every prompt: it has no text that was undone, and each hit is in it or is listed with a

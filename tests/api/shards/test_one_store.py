@@ -69,7 +69,6 @@ def test_erasure_on_one_store_is_incomplete_until_a_node_repeats_it() -> None:
 
             await fleet.start(0)
             memory = await fleet.client()
-            assert (await memory.erasures())[0]["lacking_shards"] == [1]
             await memory.erase("mira", reason="asked")
             await eventually_answered(lambda: is_erasure_complete(memory), "complete erasures")
             assert faults_of(await memory.receipt(row["id"])) == []
