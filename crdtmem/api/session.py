@@ -37,6 +37,7 @@ from typing import (
 
 from crdtmem.api.backend import Backend, InternalBackend
 from crdtmem.api.places import AnyDatatype, AnySpace, code_of, space_name, warn_of_slash
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
 from crdtmem.crdt.batch import SpaceName
@@ -625,7 +626,8 @@ class MemoryBase(Session, MemoryProtocol, InternalBackend):
         page = {"after": after, "limit": limit, "newest": newest, "near": near, "metric": metric}
         query = _query(prefix, datatype, where, **page, resolver=resolver)
         if at_least is not None:
-            await self.wait_for(at_least)
+            with concerning([query.prefix], below=True):
+                await self.wait_for(at_least)
         return await self._traced(query.prefix, self._select(query), len)
 
     async def count(

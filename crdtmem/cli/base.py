@@ -497,10 +497,13 @@ async def empty_space_message(client: Client, space: tuple[str, ...]) -> str:
     """Return the message for an empty space, with a hint at its subspaces or a similar name."""
     from difflib import get_close_matches
 
+    from crdtmem.api.shards.tenants import concerning, with_answering_shards
     from crdtmem.cli.terminal import one_line
     from crdtmem.crdt.space_names import space_text
 
-    spaces, named = await client.spaces(), one_line(space_text(space))
+    # A hint is not worth a wait for a shard that the command does not need.
+    with concerning(await with_answering_shards(client, space)):
+        spaces, named = await client.spaces(), one_line(space_text(space))
     if any(name[: len(space)] == space for name in spaces):
         return f"the space is empty; crdtmem list --below {named} lists the spaces below it"
     texts = {space_text(name).casefold(): name for name in spaces}

@@ -8,6 +8,7 @@ import click
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.holders import members_hint
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import json_text, print_json
 from crdtmem.cli.terminal import one_line
@@ -55,7 +56,8 @@ def changes_command(
 
     async def print_all(client: Client) -> None:
         name = None if space is None else await find_space(client, space, to_read=not follow)
-        until = await client.joined()
+        with concerning([] if name is None else [name]):
+            until = await client.joined()
         printer = _Printer(as_json=as_json)
         at = cursor
         while True:

@@ -134,7 +134,7 @@ def ask_facts(
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
         to_read = not writer and as_of is None
         facts = session.space(*await find_space(client, space, to_read=to_read)).facts
-        past = {} if as_of is None else {"as_of": await find_moment(client, as_of)}
+        past = {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
         return await work(facts.of(**named) if named else facts, **past)
 
     return ask(open_and_work, **given)

@@ -46,7 +46,7 @@ def _ask_files(
     async def run(client: Client) -> T:
         files = client.space(*await find_space(client, space, to_read=as_of is None)).files
         if as_of is not None:
-            files = files.as_of(await find_moment(client, as_of))
+            files = files.as_of(await find_moment(client, files._space, as_of))
         return await work(files)
 
     return ask(run, **where)
@@ -153,7 +153,7 @@ def _restore(space: str, path: str, as_of: str, as_json: bool, **given: Any) -> 
     async def restore(client: Client) -> list[str]:
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
         files = session.space(*await find_space(client, space)).files
-        past = files.as_of(await find_moment(client, as_of))
+        past = files.as_of(await find_moment(client, files._space, as_of))
         former = await past.list(path)
         if not former:
             await files.write(path, await past.read(path))

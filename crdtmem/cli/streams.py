@@ -184,7 +184,7 @@ def _replay(
 
     async def replay(client: Client) -> None:
         found = await _stream_of(client, space, stream, to_read=True)
-        cursor = None if after is None else await find_moment(client, after)
+        cursor = None if after is None else await find_moment(client, found._space, after)
         left = limit
         with _Printer(as_json=as_json) as printer:
             while left > 0:
@@ -406,7 +406,9 @@ def _consume(
 
     async def work(client: Client) -> None:
         found = await _stream_of(client, space, stream, to_read=True)
-        after, seek = [await find_moment(client, text) if text else None for text in moments]
+        after, seek = [
+            await find_moment(client, found._space, text) if text else None for text in moments
+        ]
         async with await found.subscribe(group, shared=True, after=after, **terms) as subscription:
             if seek is not None:
                 subscription.seek(seek)
@@ -435,7 +437,7 @@ def _rejected(space: str, stream: str, group: str | None, as_json: bool, **where
     async def read(client: Client) -> EventsRead:
         await _stream_of(client, space, stream, to_read=True)
         found = await _stream_of(client, space, stream + REJECTED_SUFFIX, to_read=False)
-        cursor = None if after is None else await find_moment(client, after)
+        cursor = None if after is None else await find_moment(client, found._space, after)
         return await found.read(after=cursor, limit=limit)
 
     page = ask(read, **where)

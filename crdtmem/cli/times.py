@@ -8,7 +8,9 @@ from typing import Final
 import click
 
 from crdtmem.api.moments import is_exact, parse_as_of, parse_moment
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.client.client import Client
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
@@ -29,8 +31,8 @@ def _show_understood(text: str, time_us: int) -> None:
         click.echo(f"{text} is {local_time(time_us)}", err=True)
 
 
-async def find_moment(client: Client, text: str) -> Context:
-    """Return the context for a context's token, ``TIME[@REGION]`` or a dot."""
+async def find_moment(client: Client, space: SpaceName, text: str) -> Context:
+    """Return the context at which to read a space, for a token, ``TIME[@REGION]`` or a dot."""
     try:
         asked = parse_as_of(text, now_us())
     except InvalidValue as error:
@@ -40,7 +42,8 @@ async def find_moment(client: Client, text: str) -> Context:
     if asked.at_us is not None:
         _show_understood(text.partition("@")[0], asked.at_us)
         click.get_current_context().meta[_AS_OF] = as_text(asked.at_us)
-    return await client.moment(**asked._asdict())
+    with concerning([space]):
+        return await client.moment(**asked._asdict())
 
 
 def moment_field() -> dict[str, str]:

@@ -120,10 +120,10 @@ def get_command(
     code = DATATYPES["log" if is_page else datatype].code
 
     async def read(client: Client) -> Reading:
-        past = None if as_of is None else await find_moment(client, as_of)
         wait_ms = int(where["timeout_ms"])
-        is_now = past is None and context is None
+        is_now = as_of is None and context is None
         name = await find_space(client, space, to_read=is_now)
+        past = None if as_of is None else await find_moment(client, name, as_of)
         if is_page:
             page = client.read_log(
                 name,

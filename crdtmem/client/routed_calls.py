@@ -23,8 +23,8 @@ from crdtmem.api.shards.answers import (
     merged_erasures,
     merged_keys,
     merged_receipt,
-    own_parts,
 )
+from crdtmem.api.shards.tenants import concerned_shards, united
 from crdtmem.api.wire.verbs import VERBS, Access, Merge
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
@@ -65,6 +65,10 @@ Items = tuple[list[Any], Any]
 
 def _all(known: ShardMap) -> Iterable[int]:
     return known.sites
+
+
+def _concerned(known: ShardMap) -> Iterable[int]:
+    return sorted(concerned_shards(known.placement) or known.sites)
 
 
 def named_space(verb: str, body: Any) -> SpaceName | None:
@@ -361,7 +365,7 @@ class RoutedCalls(Router):
     # ------------------------------------------------------------------ contexts
 
     async def _context(self, *_: Any) -> Context:
-        return own_parts(await self.each(self.below(()), ShardClient.joined))
+        return united(await self.each(self.below(()), ShardClient.joined))
 
     async def _wait(self, _: Work[Any], wanted: Any, timeout_ms: int) -> Context:
         context = Context.of(wanted)
@@ -392,8 +396,11 @@ class RoutedCalls(Router):
             return found
 
         if dot is None:
-            return own_parts(await self.each(self.below(()), moment))
+            return united(await self.each(self.below(()), moment))
         number = shard_of_replica((parse_dot(dot) or 1 << SEQUENCE_BITS) >> SEQUENCE_BITS)
+        concerned = concerned_shards((await self.current_map()).placement)
+        if concerned and number not in concerned:
+            number = min(concerned)  # It has inherited the write, if that concerns the caller.
         if number not in (await self.current_map()).sites:
             await self._context()
         known = number in (await self.current_map()).sites
@@ -406,7 +413,7 @@ class RoutedCalls(Router):
         return NO_ERASURES | sum(digests.values()) % NO_ERASURES
 
     async def _erasures(self, *_: Any) -> list[dict[str, Any]]:
-        return merged_erasures(await self.each(_all, ShardClient.erasures))
+        return merged_erasures(await self.each(_concerned, ShardClient.erasures))
 
     async def _receipt(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
         return merged_receipt(await self._where_known(ask))

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from crdtmem.api.shards.answers import own_parts
+from crdtmem.api.shards.tenants import united
 from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
@@ -98,7 +99,7 @@ class RoutedFeed(ChangeReader):
         """Return the cursor behind all that was delivered."""
         if self._space is None:
             positions = {number: one.position for number, one in self._feeds.items()}
-            return self._whole.merge(own_parts(positions))
+            return self._whole.merge(united(positions))
         (only,) = self._feeds.values()
         if not only.inherited <= only.position:
             return only.position

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from crdtmem.api.shards.answers import own_parts
+from crdtmem.api.shards.tenants import concerned_shards
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.failover import CallBackoff, Nodes
@@ -105,7 +106,8 @@ class Router:
     def below(self, prefix: SpaceName, *, closed: bool = False) -> Choice:
         """Return the choice of the shards with spaces below a prefix, that the API key may see.
 
-        Shards that are not open to this region are left out, unless ``closed`` asks for them.
+        Shards that are not open to this region are left out, unless ``closed`` asks for them. So
+        are those that the caller does not need: see ``api.shards.tenants.concerning``.
         """
 
         def choose(known: ShardMap) -> list[int]:
@@ -113,9 +115,11 @@ class Router:
             covered = {
                 number for space in self._first_nodes.covered or [()] for number in owners(space)
             }
-            wanted = [number for number in owners(prefix) if closed or self.is_open(number)]
+            needed, concerned = owners(prefix), concerned_shards(known.placement) or ()
+            needed = [number for number in needed if number in concerned] or needed
+            wanted = [number for number in needed if closed or self.is_open(number)]
             if not wanted:
-                self.require_open(known.placement.owner(prefix))
+                self.require_open(needed[0])
             # One shard is asked even if the key covers none: it refuses the key.
             return [number for number in wanted if number in covered] or wanted[:1]
 

@@ -9,7 +9,7 @@ made of CRC-32, because HAProxy computes that one.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import groupby
+from itertools import count, groupby
 from typing import Any, Final
 from zlib import crc32
 
@@ -114,6 +114,11 @@ class Placement:
                 found.update((rule,) if isinstance(rule, int) else rule)
         return sorted(found)
 
+    def some_space_of(self, shard: int) -> SpaceName:
+        """Return a name by which a call reaches a shard; the shard must have a rule or a slot."""
+        prefix = next(name for name in self.rules if shard in self._slots(name))
+        return next(name for at in count() if self._find(name := (*prefix, str(at)))[1] == shard)
+
     def changes_to(self, other: Placement) -> set[tuple[int, int]]:
         """Return each pair of shards between which some tenant moves, as former and new owner."""
         return {
@@ -160,9 +165,9 @@ def slot_ranges(slots: tuple[int, ...]) -> Iterator[tuple[int, int, int]]:
     """Yield the first slot, the last slot and the shard of each run of slots."""
     first = 0
     for shard, run in groupby(slots):
-        count = len(list(run))
-        yield first, first + count - 1, shard
-        first += count
+        length = len(list(run))
+        yield first, first + length - 1, shard
+        first += length
 
 
 def shard_number(given: Any) -> int:

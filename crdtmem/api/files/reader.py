@@ -25,7 +25,7 @@ from crdtmem.api.files.records import (
     resolve,
 )
 from crdtmem.api.listing import keys_of
-from crdtmem.api.shards.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of, concerning
 from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.api.texts.words import union
 from crdtmem.crdt.batch import SpaceName
@@ -270,7 +270,8 @@ class FileReader:
         ``None`` if the history does not have them any more.
         """
         try:
-            moments = [await self._backend.moment(dot=dot) for dot in dots]
+            with concerning([self._space]):
+                moments = [await self._backend.moment(dot=dot) for dot in dots]
             common = reduce(
                 VersionVector.meet, [one.vector for one in moments[1:]], moments[0].vector
             )

@@ -72,7 +72,7 @@ from crdtmem.api.importing.records import (
     value_in,
 )
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.shards.tenants import tenant_of
+from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
@@ -183,6 +183,8 @@ class ImportPlanner:
         self._redirect = redirect
         self._restore = restore
         self._joined: Context | None = None
+        # The shards whose notes were read. Without shards there is only shard 0.
+        self._shards: set[int] = set()
         self._absent: set[int] = set()
         # The id of the memory's cluster, read once writes are absent; ``None`` if it is not known.
         self._cluster: str | None = None
@@ -198,9 +200,9 @@ class ImportPlanner:
         self._recorded: tuple[SpaceName, int, str] | None = None
         self._claimed: tuple[SpaceName, str] | None = None
         self._sources: dict[str, str] = {}
-        # The dots of noted records by the space to which they were moved; ``None`` until read.
-        self._noted: dict[SpaceName | None, DotBitmap] | None = None
-        self._has_markers = True
+        # The dots of noted records by the space to which they were moved.
+        self._noted: dict[SpaceName | None, DotBitmap] = {}
+        self._has_markers = False
         # Members announce that they read notes with their first writes, maybe during this import.
         self._notes_are_read = False
         self._planned: list[RecordRow] = []
@@ -214,7 +216,8 @@ class ImportPlanner:
         recent = self._recent.copy()
         self._planned = []
         try:
-            part = await self._plan(events)
+            with concerning(await self._read_notes(events)):
+                part = await self._plan(events)
         except CrdtmemError:
             self._recent = recent
             raise
@@ -236,6 +239,8 @@ class ImportPlanner:
                 records.append(event)
             else:
                 remaining.append(event)
+        if (records or remaining) and not self._notes_are_read and not self._restore:
+            self._notes_are_read = await self._all_members_support_notes()
         if records:
             await self._plan_records(records, part)
         if remaining:
@@ -250,22 +255,31 @@ class ImportPlanner:
         values = await self._memory.get_many(IMPORTS_SPACE, listed) if listed else []
         return dict(zip(listed, values, strict=True))
 
-    async def _read_notes(self) -> None:
-        """Load the notes of earlier imports once, and check whether this import may write notes.
+    async def _read_notes(self, events: list[ImportEvent]) -> list[SpaceName]:
+        """Load the notes of earlier imports, once for each shard; return the spaces of the events.
 
-        A note lists what one transaction has imported: see ``api.import_notes``.
+        A note lists what one transaction has imported: see ``api.import_notes``. Like a marker, it
+        lies on the shard of that transaction, so no other shard is needed.
         """
-        if self._noted is None:
-            self._noted = {}
+        written = [event for event in events if event.shape not in ("skipped", "refused")]
+        spaces = list(dict.fromkeys(map(self._place_of, written)))
+        placement = await placement_of(self._memory, spaces[0]) if spaces else None
+        owned = {0 if placement is None else placement.owner(space): space for space in spaces}
+        if not (unread := owned.keys() - self._shards):
+            return spaces
+        with concerning([owned[number] for number in unread]):
             first = await self._memory.keys(IMPORTS_SPACE, REGISTER, limit=1)
-            self._has_markers = bool(first) and first[0] < BEFORE_NOTES
+            self._has_markers |= bool(first) and first[0] < BEFORE_NOTES
             async for value in self._stored_notes(NOTE):
                 note = unpack_note(value)
                 self._note(note.space, {*note.origins, *note.dots})
             async for value in self._stored_notes(NOTE_OF_OTHERS):
                 self._contents.update(value)
-        if not self._notes_are_read and not self._restore:
-            self._notes_are_read = await self._all_members_support_notes()
+            if self._joined is not None:
+                self._joined = self._joined.merge(await self._memory.joined())
+        self._shards |= unread
+        self._notes_are_read = False
+        return spaces
 
     async def _stored_notes(self, prefix: str) -> AsyncIterator[bytes]:
         """Yield the notes of earlier imports."""
@@ -296,12 +310,10 @@ class ImportPlanner:
         return bool(keys) and all(IMPORT_NOTES in named for named in features)
 
     def _note(self, space: SpaceName | None, dots: Iterable[int]) -> None:
-        assert self._noted is not None
         self._noted.setdefault(space, DotBitmap()).update(dots)
 
     def _is_noted(self, row: RecordRow) -> bool:
         """Return whether a record is unedited and listed in the note of an earlier import."""
-        assert self._noted is not None
         noted = None if row.was_moved or row.is_edited else self._noted.get(row.target)
         return noted is not None and any(dot in noted for dot in row.dots)
 
@@ -322,7 +334,6 @@ class ImportPlanner:
 
     async def _plan_records(self, events: list[ImportEvent], part: PlannedPart) -> None:
         """Plan exported records: group the new ones in transactions, and count the known ones."""
-        await self._read_notes()
         rows = [self._row(event) for event in events]
         await self._wait_for_missing(rows)
         held = await self._read_markers(key for row in rows for key in row.markers)
@@ -430,7 +441,7 @@ class ImportPlanner:
                 # A copied store may continue as another cluster, whose writes never arrive.
                 self._absent |= missing.keys()
                 self._cluster = await self._cluster_id()
-            self._joined = await self._memory.joined()
+            self._joined = self._joined.merge(await self._memory.joined())
 
     async def _cluster_id(self) -> str | None:
         """Return the id of the memory's cluster; ``None`` if its record may not be read."""
@@ -707,7 +718,6 @@ class ImportPlanner:
 
         New ones that append and count nothing share a transaction. The others have one each.
         """
-        await self._read_notes()
         events = [await self._with_source(event, events) for event in events]
         now_us = self._memory.now_us()
         keys = []
@@ -807,7 +817,14 @@ class ImportPlanner:
                 self._recent.pop(change.key, None)
 
     def _place_of(self, event: ImportEvent) -> SpaceName:
-        """Return the space to which an event is written."""
+        """Return the space to which an event is written; a policy counts for its space."""
+        if event.shape == "record" and not self._redirect:
+            # The record is not checked yet. A malformed one is refused when it is planned.
+            labels, key = event.body.get("space"), event.body.get("key")
+            named = tuple(labels) if type(labels) in (list, tuple) else ()
+            if named == SYSTEM_SPACE and type(key) is str:
+                named = policy_space(key) or ()
+            return named if named and all(type(one) is str for one in named) else self._space
         if event.shape == "item":
             return place_of_item(event, self._space, below=self._redirect)
         return self._space

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.groups import StreamPlace
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.streams.consumer import Taken
@@ -73,7 +74,8 @@ async def _stored_event(place: StreamPlace, taken: Taken) -> Event | None:
     dot = unpack_dot(taken.dot)
     after = joined(taken.before, {dot.replica: dot.sequence - 1})
     # After a failover the event may still be on its way.
-    await place.backend.wait_for(Context({dot.replica: dot.sequence}))
+    with concerning([place.space]):
+        await place.backend.wait_for(Context({dot.replica: dot.sequence}))
     while not after.covers(taken.dot):
         selected: dict[str, Any] = {"after": Context(after), "buckets": [taken.bucket], "limit": 20}
         try:

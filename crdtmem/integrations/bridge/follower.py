@@ -32,6 +32,7 @@ from typing import Final
 
 from crdtmem.api.backend import NO_ERASURES, ChangeFeed
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Forbidden, HistoryGap, MalformedFrame, NotCovered
@@ -130,14 +131,15 @@ class Follower:
         ``verify`` is ``once`` with a verification at its end, whose result is ``progress.report``.
         Transient failures are retried: see ``keep_working``.
         """
-        goal = await self._memory.joined() if once or verify else None
-        try:
-            await keep_working(
-                lambda: self._follow(goal, verify=verify),
-                self.progress, self._notify, give_up_s=give_up_s,
-            )  # fmt: skip
-        finally:
-            await self._target.close()
+        with concerning(self._selection.spaces, below=True):
+            goal = await self._memory.joined() if once or verify else None
+            try:
+                await keep_working(
+                    lambda: self._follow(goal, verify=verify),
+                    self.progress, self._notify, give_up_s=give_up_s,
+                )  # fmt: skip
+            finally:
+                await self._target.close()
 
     async def remove(self) -> Sequence[str]:
         """Delete all that this bridge has created in the target; return a line for each thing."""

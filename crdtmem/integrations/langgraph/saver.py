@@ -43,6 +43,7 @@ from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import RESUME
 
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.shards.tenants import concerning, with_answering_shards
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.errors import InvalidValue, NotCovered
 from crdtmem.integrations.langgraph import pruning
@@ -55,6 +56,7 @@ from crdtmem.integrations.langgraph.own_types import (
     written_types,
 )
 from crdtmem.integrations.langgraph.threads import (
+    CHANNELS,
     Namespace,
     PendingWrite,
     StoredCheckpoint,
@@ -188,6 +190,7 @@ _AT_ONCE: Final = 16
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task under which LangGraph writes the answer of a resumption."""
 
+_HANDOVERS_AT_MOST: Final = 1_000
 _PERSONS_AT_MOST: Final = 20_000
 """The most checkpoints and threads whose persons a saver remembers."""
 
@@ -248,6 +251,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         self._store_once = store_once
         self._ttl_ms = ttl_ms
         self._recent = Recent()
+        self._arrived = BoundedDict[str, bool](_HANDOVERS_AT_MOST)
         # The persons of recent checkpoints; under ``None`` those of the last one in a namespace.
         self._persons = BoundedDict[tuple[Namespace, str | None], frozenset[str]](_PERSONS_AT_MOST)
 
@@ -259,9 +263,16 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         The copy has one more string in ``configurable``: the context of all that this region has
         now. A graph that runs with it waits until its region has joined that context, and raises
         ``NotCovered`` after ``timeout_ms``. Without it, that region might not have the latest
-        checkpoint yet. ``handover`` does the same without ``await``.
+        checkpoint yet. Of several shards only the thread's is needed: another one that is away is
+        left out, with a warning. ``handover`` does the same without ``await``.
         """
-        context = str(await self.ask(lambda memory: memory.joined()))
+
+        async def joined(memory: MemoryProtocol) -> str:
+            # The graph's nodes may have written to other shards too, such as that of a store.
+            with concerning(await with_answering_shards(memory, self._space_of(config))):
+                return str(await memory.joined())
+
+        context = await self.ask(joined)
         return {**config, "configurable": {**config["configurable"], _AT_LEAST: context}}
 
     async def aget_tuple(self, config: Any) -> CheckpointTuple | None:
@@ -429,7 +440,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         named = config["configurable"] if config else {}
         if _AT_LEAST in named:
             try:
-                await memory.wait_for(named[_AT_LEAST], timeout_ms=self._timeout_ms)
+                await self._wait_for_handover(memory, config)
             except NotCovered as error:
                 raise NotCovered(
                     f"the thread {named.get('thread_id')!r:.80} was handed over, and has not "
@@ -438,6 +449,19 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
                 ) from error
         writer = self.writer(memory, author=self._author, about=about)
         return await call(Threads(memory, self._root, writer, self._ttl_ms))
+
+    def _space_of(self, config: Any) -> tuple[str, ...]:
+        """Return a space on the shard of a config's thread."""
+        return self._root, CHANNELS, str(config["configurable"].get("thread_id", ""))
+
+    async def _wait_for_handover(self, memory: MemoryProtocol, config: Any) -> None:
+        """Wait for a config's context. Only the first call of a run looks for other shards."""
+        context, spaces = config["configurable"][_AT_LEAST], [self._space_of(config)]
+        if str(context) not in self._arrived:
+            spaces = await with_answering_shards(memory, spaces[0])
+        with concerning(spaces):
+            await memory.wait_for(context, timeout_ms=self._timeout_ms)
+        self._arrived.put(str(context), True)
 
     async def _persons_of(self, config: Any) -> frozenset[str]:
         """Return a run's data subjects: its users, and the subjects of the state it continues."""

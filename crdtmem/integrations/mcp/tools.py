@@ -19,6 +19,7 @@ from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.stream import Stream
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
@@ -379,7 +380,8 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
     asked = parse_as_of(given.moment, now_us())
     moment = asked
     if not isinstance(moment, Context):
-        moment = await caller.memory.moment(**asked._asdict())  # type: ignore[union-attr]
+        with concerning([caller.facts._space]):
+            moment = await caller.memory.moment(**asked._asdict())  # type: ignore[union-attr]
     if given.question is not None:
         found = await caller.facts.recall(given.question, as_of=moment, everybody=caller.everybody)
         return {
