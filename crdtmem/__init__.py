@@ -27,6 +27,7 @@ api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found 
 api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
+api.facts.spread SpreadFacts
 api.learning.extractor Extractor NewFact
 api.moved_facts MovedFacts
 api.select Item Selected
@@ -67,7 +68,7 @@ replica.transaction Committed WriteOptions
 synchronous Shared SyncClient SyncMemory attach_sync connect_sync
 synchronous.handles SyncBlob SyncBoundedCounter SyncChangeFeed SyncCounter SyncDocument SyncFacts
 synchronous.handles SyncFiles SyncFlag SyncLog SyncMap SyncRegister SyncSession SyncSet SyncSpace
-synchronous.handles SyncSharedSubscription SyncStream SyncSubscription
+synchronous.handles SyncSharedSubscription SyncSpreadFacts SyncStream SyncSubscription
 version __version__
 """
 _HOMES: Final = {

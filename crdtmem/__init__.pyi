@@ -18,6 +18,7 @@ from crdtmem.api.facts import Remembered as Remembered
 from crdtmem.api.facts import Said as Said
 from crdtmem.api.facts import Verdict as Verdict
 from crdtmem.api.facts import settle as settle
+from crdtmem.api.facts.spread import SpreadFacts as SpreadFacts
 from crdtmem.api.files import FileInfo as FileInfo
 from crdtmem.api.files import Files as Files
 from crdtmem.api.files import FileVersion as FileVersion
@@ -146,6 +147,7 @@ from crdtmem.synchronous.handles import SyncSession as SyncSession
 from crdtmem.synchronous.handles import SyncSet as SyncSet
 from crdtmem.synchronous.handles import SyncSharedSubscription as SyncSharedSubscription
 from crdtmem.synchronous.handles import SyncSpace as SyncSpace
+from crdtmem.synchronous.handles import SyncSpreadFacts as SyncSpreadFacts
 from crdtmem.synchronous.handles import SyncStream as SyncStream
 from crdtmem.synchronous.handles import SyncSubscription as SyncSubscription
 from crdtmem.version import __version__ as __version__

@@ -40,6 +40,7 @@ from crdtmem.replica.transaction import Operation, check_space
 if TYPE_CHECKING:
     from crdtmem.api.blob import Blob
     from crdtmem.api.facts.facts import Facts
+    from crdtmem.api.facts.spread import SpreadFacts
     from crdtmem.api.files.files import Files
     from crdtmem.api.streams.stream import Stream
     from crdtmem.api.tasks.tasks import Tasks
@@ -151,6 +152,13 @@ class Space(Generic[R]):
             author=self._author,
             commit=self._commit,
         )
+
+    @property
+    def spread_facts(self) -> SpreadFacts:
+        """Facts whose users are divided among spaces below this one, and so among shards."""
+        from crdtmem.api.facts.spread import SpreadFacts
+
+        return SpreadFacts(self.facts)
 
     @property
     def files(self) -> Files:

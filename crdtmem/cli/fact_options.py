@@ -37,7 +37,9 @@ _MOST: Final = 100_000
 
 
 def scopes(command: F) -> F:
-    """Add ``--user``, ``--agent``, ``--session`` and ``--run``."""
+    """Add ``--user``, ``--agent``, ``--session``, ``--run`` and ``--spread``."""
+    about = "With --user: the users of the space are spread over shards."
+    command = click.option("--spread", is_flag=True, help=about)(command)
     for name in reversed(SCOPES):
         about = (
             f"The {name} that the facts belong to: new facts get it, and only its facts are found."
@@ -128,12 +130,17 @@ def ask_facts(
     """
     named = {name: given.pop(name) for name in SCOPES if name in given}
     named = {name: scope for name, scope in named.items() if scope is not None}
+    if (spread := given.pop("spread", False)) and "user" not in named:
+        raise click.UsageError(
+            "--spread needs --user; `crdtmem select SPACE --type fact` finds facts of all users"
+        )
     writer = {name: given.pop(name) for name in ("author", "trust", "durability") if name in given}
 
     async def open_and_work(client: Client) -> T:
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
         to_read = not writer and as_of is None
-        facts = session.space(*await find_space(client, space, to_read=to_read)).facts
+        place = session.space(*await find_space(client, space, to_read=to_read and not spread))
+        facts = place.spread_facts.of(**named) if spread else place.facts
         past = {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
         return await work(facts.of(**named) if named else facts, **past)
 

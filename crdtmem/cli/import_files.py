@@ -57,6 +57,11 @@ _DEFAULT_SPACE: Final = "imported"
     is_flag=True,
     help="Also write the events again that were imported before and have been deleted since.",
 )
+@click.option(
+    "--spread",
+    is_flag=True,
+    help="With --space: write each fact to its user's group, so that users spread over shards.",
+)
 @about_option
 @node_options
 def import_command(
@@ -65,6 +70,7 @@ def import_command(
     encoding: str | None,
     columns: tuple[str, ...],
     restore: bool,
+    spread: bool,
     about: str,
     as_json: bool,
     **where: Any,
@@ -83,7 +89,10 @@ def import_command(
     crdtmem import conversations.json --space me/chats --about alice
     crdtmem import facts.csv --column Datum=valid_at --encoding cp1252
     """
+    if spread and space is None:
+        raise click.UsageError("--spread needs --space")
     redirect = space is not None
+    options: dict[str, Any] = {"restore": restore, "about": about, "spread": spread}
     named = dict(_parse_column_option(column) for column in columns)
 
     async def run(client: Client) -> list[ImportTotals]:
@@ -100,9 +109,7 @@ def import_command(
                 if redirect:
                     require_one_space(read_events(held, encoding=encoding, columns=named))
                 events = read_events(held, watching.update, encoding=encoding, columns=named)
-                totals = await import_events(
-                    client, events, name, redirect=redirect, restore=restore, about=about
-                )
+                totals = await import_events(client, events, name, redirect=redirect, **options)
             totals.refused = [_with_original_path(path, held, error) for error in totals.refused]
             done.append(totals)
             if not as_json:

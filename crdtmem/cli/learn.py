@@ -12,6 +12,7 @@ from crdtmem.cli.base import ask, find_space, node_options, write_options
 from crdtmem.cli.exit_codes import json_text
 from crdtmem.cli.fact_options import model_options
 from crdtmem.crdt.counted import counted
+from crdtmem.crdt.user_groups import groups_of
 from crdtmem.recall.model_extractor import ModelExtractor
 
 if TYPE_CHECKING:
@@ -37,6 +38,9 @@ KEY_VARIABLE: Final = "LEARN_API_KEY"
     show_default=True,
     help="The most calls of the model at once.",
 )
+@click.option(
+    "--spread", is_flag=True, help="Learn from agents that spread the users of SPACE over shards."
+)
 @write_options
 @node_options
 def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any) -> None:
@@ -53,7 +57,7 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
     extractor = ModelExtractor(url, model, key=key, timeout_ms=timeout_ms)
     writer = {name: given.pop(name) for name in ("author", "trust", "durability")}
-    calls, concurrency = given.pop("calls"), given.pop("concurrency")
+    calls, concurrency, spread = map(given.pop, ("calls", "concurrency", "spread"))
 
     def report(counts: Learned) -> None:
         click.echo(json_text(counts.as_value()) if as_json else counts.failure or _summary(counts))
@@ -62,7 +66,7 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
         session, labels = client.session(**writer), await find_space(client, space)
         learner = Learner(session, labels, extractor, calls_per_hour=calls, progress=report)
         report(learner.counts)
-        await learner.run(concurrency=concurrency)
+        await learner.run(concurrency=concurrency, groups=groups_of(labels) if spread else ())
 
     ask(learn, **given)
 

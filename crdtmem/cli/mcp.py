@@ -42,7 +42,7 @@ _HOST_NAME: Final = re.compile(r"[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
 def memory_options(command: F) -> F:
-    """Add ``--space``, ``--author``, ``--tasks``, ``--model`` and scopes like ``--user``."""
+    """Add the options that say which memory is served, such as ``--space`` and ``--user``."""
     options = [
         click.option("--space", help="The space that holds the memories. Default: memory."),
         click.option(
@@ -57,6 +57,11 @@ def memory_options(command: F) -> F:
                 help=f"Serve only the memories of this {name}; new memories belong to it.",
             )
             for name in SCOPES
+        ),
+        click.option(
+            "--spread",
+            is_flag=True,
+            help="With --user: the users of the space are spread over shards.",
         ),
         click.option(
             "--tasks",
@@ -77,6 +82,13 @@ def memory_options(command: F) -> F:
     for option in reversed(options):
         decorated = option(decorated)
     return cast("F", decorated)
+
+
+def is_spread(given: Mapping[str, Any]) -> bool:
+    """Return whether ``--spread`` is given; raises ``click.UsageError`` if ``--user`` is not."""
+    if given.get("spread") and not given.get("user"):
+        raise click.UsageError("--spread needs --user, since a server reads one user's group")
+    return bool(given.get("spread"))
 
 
 def own_store() -> str:
@@ -214,6 +226,7 @@ def mcp_command(
         scopes=named,
         author=author or "",
         tasks=tasks or "common",
+        spread=is_spread(given),
     )
 
     bound_ms = given_bound(timeout_ms)

@@ -38,8 +38,10 @@ from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
+from crdtmem.crdt.user_groups import group_of, groups_of
 from crdtmem.errors import Closed, CrdtmemError, InvalidValue, LocalError, Unreachable
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
 
@@ -96,6 +98,8 @@ class AgentMemory:
       background, with at most ``calls_per_hour``. Without one, turns are stored and recalled; pass
       ``learn=True`` if a node or ``crdtmem learn`` has the extractor.
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
+    - ``spread=True`` divides the users among spaces below ``space``, and so among shards, as
+      ``Space.spread_facts`` does. All programs that share the memories have to pass it.
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt.
@@ -111,6 +115,7 @@ class AgentMemory:
         extractor: Extractor | None = None,
         *,
         space: str | Sequence[str] = "memories",
+        spread: bool = False,
         author: str = "agent",
         learn: bool = False,
         calls_per_hour: int = 1_000,
@@ -135,6 +140,7 @@ class AgentMemory:
         self._rerank = rerank
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
         self._space = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
+        self._groups = groups_of(self._space) if spread else []
         self._memory = AdapterMemory(memory)
         self._extractor = extractor
         self._author = PreferredAuthor(author)
@@ -146,7 +152,7 @@ class AgentMemory:
         self._learning: asyncio.Task[None] | None = None
         self._has_stopped = threading.Event()
         self._is_closed = False
-        self._tasks: deque[str] = deque(maxlen=_AWAITED_TASKS)
+        self._tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
 
     @classmethod
     def given(
@@ -184,12 +190,17 @@ class AgentMemory:
 
     async def _wait(self, timeout_ms: int, memory: Any, *, of_others: bool) -> bool:
         self._start_learner(memory)
-        tasks, clock = memory.space(*self._space, LEARNING).tasks, asyncio.get_running_loop()
+        clock = asyncio.get_running_loop()
         ends_s, names = clock.time() + timeout_ms / 1_000, [*self._tasks]
         # A task that a learner gives back meanwhile is in one of the three lists.
-        for state in ("waiting", "claimed", "waiting") if of_others else ():
-            names += [task.id for task in await tasks.list(state, limit=_AWAITED_TASKS)]
-        for name in dict.fromkeys(names):
+        for space in (self._groups or [self._space]) if of_others else ():
+            for state in ("waiting", "claimed", "waiting"):
+                listed = await memory.space(*space, LEARNING).tasks.list(
+                    state, limit=_AWAITED_TASKS
+                )
+                names += [(space, task.id) for task in listed]
+        for space, name in dict.fromkeys(names):
+            tasks = memory.space(*space, LEARNING).tasks
             left_ms = max(1, int((ends_s - clock.time()) * 1_000))
             # A task is missing if its user was erased, or a week after it was done.
             if await tasks.get(name):
@@ -236,7 +247,8 @@ class AgentMemory:
             self._has_stopped.clear()
             # With the agent's context, a framework would stream the extractor's answer to the user.
             self._learning = asyncio.create_task(
-                learner.run(stop=asyncio.Event()), context=contextvars.Context()
+                learner.run(stop=asyncio.Event(), groups=self._groups),
+                context=contextvars.Context(),
             )
             self._learning.add_done_callback(self._note_end)
             _LEARNING.add(self)
@@ -325,7 +337,7 @@ class Conversation:
 
     def __init__(self, memory: AgentMemory, scopes: dict[str, str]) -> None:
         self._memory = memory
-        self._space = memory._space
+        self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
         self._scopes = scopes
 
     def _facts(self, session: Session) -> Facts:
@@ -388,7 +400,7 @@ class Conversation:
             ),
         )
         if stored.task is not None:
-            memory._tasks.append(stored.task.id)
+            memory._tasks.append((self._space, stored.task.id))
 
     async def aafter(self, answer: Any, memories: Memories | None = None) -> None:
         """Store the model's answer, a text or a message, with the ``memories`` that it was given.

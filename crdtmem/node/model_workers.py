@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.user_groups import groups_of
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.node.settings import JudgeSettings, LearnSettings
 from crdtmem.recall.model_judge import ModelJudge
@@ -140,7 +141,14 @@ class NodeLearners(_SpaceWorkers):
 
     def _holds(self, space: SpaceName) -> bool:
         shard = self._memory.engine.replica.shard
+        if self._settings.spread:
+            return bool(self._own_groups(space))
         return shard is None or set(shard.map.placement.owners_below(space)) == {shard.number}
+
+    def _own_groups(self, space: SpaceName) -> list[SpaceName]:
+        """Return the groups on this shard. A worker ends when one leaves, and is started again."""
+        shard = self._memory.engine.replica.shard
+        return [group for group in groups_of(space) if shard is None or shard.owns(group)]
 
     async def _work(self, space: SpaceName) -> None:
         # Imported late, so that a node is ready sooner.
@@ -157,7 +165,7 @@ class NodeLearners(_SpaceWorkers):
             ),
             calls_per_hour=settings.calls_per_hour,
             progress=lambda counts: self._failures.update({space: counts.failure}),
-        ).run(stop=asyncio.Event())
+        ).run(stop=asyncio.Event(), groups=self._own_groups(space) if settings.spread else ())
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding if a learner fails."""

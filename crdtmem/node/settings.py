@@ -363,6 +363,10 @@ class LearnSettings(Section):
     spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
     """The spaces whose turns are learned from, such as memories or mem0."""
 
+    spread: bool = False
+    """Whether the users of learn.spaces are spread over shards. The node then learns from the users
+    on its own shard."""
+
     calls_per_hour: Annotated[int, Field(ge=1, le=1_000_000)] = 1_000
     """Most calls of the model by this node within an hour, for each of learn.spaces. Further turns
     wait."""

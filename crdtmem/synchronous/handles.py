@@ -27,6 +27,7 @@ from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled
 from crdtmem.api.facts.reader import FactsRead, Found
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
+from crdtmem.api.facts.spread import SpreadFacts
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.files.files import FileHistory, Files
 from crdtmem.api.files.records import FileInfo
@@ -1061,6 +1062,70 @@ class SyncFacts(SyncFactsRead):
         """
 
 
+@shell_of(SpreadFacts)
+class SyncSpreadFacts(Shell):
+    """The facts of a space whose users are spread over shards; ``space.spread_facts`` returns it.
+
+    Each user's facts lie in one of 64 spaces below the named one, its *group*. They are other facts
+    than ``space.facts``, which reads no group.
+
+    ```python
+    app = memory.space("app").spread_facts
+    app.of(user="alice").add("Alice likes tea.")
+    print(app.count(where={"user": {"in": ["alice", "bruno"]}}, everybody=True))
+    ```
+
+    The methods besides ``of`` ask the groups of the users that ``where`` names, or else all groups.
+    Like those of ``Facts``, they raise ``InvalidValue`` unless ``everybody=True`` is passed.
+    """
+
+    def of(
+        self,
+        *,
+        user: str,
+        agent: str | None = None,
+        session: str | None = None,
+        run: str | None = None,
+    ) -> SyncFacts:
+        """Return the facts of a user, with all methods of ``Facts``; they need only one shard."""
+
+    def group_of(self, user: str) -> SpaceName:
+        """Return the labels of the space that has a user's facts."""
+
+    def get_all(
+        self,
+        *,
+        where: Mapping[str, Any] | None = None,
+        after: Position | None = None,
+        limit: int = 100,
+        everybody: bool = False,
+    ) -> Found:
+        """Return a page of the facts of several users, newest first: see ``Facts.get_all``."""
+
+    def count(self, *, where: Mapping[str, Any] | None = None, everybody: bool = False) -> int:
+        """Return the number of facts that ``get_all`` finds on all its pages."""
+
+    def recall(
+        self,
+        question: str,
+        *,
+        count: int = 10,
+        where: Mapping[str, Any] | None = None,
+        at_least: AnyContext | None = None,
+        min_score: float | None = None,
+        everybody: bool = False,
+    ) -> Recalled:
+        """Return the best answers among the facts of several users: see ``Facts.recall``.
+
+        Each group scores its own facts, by how rare a word is there.
+        """
+
+    def delete_all(
+        self, *, where: Mapping[str, Any] | None = None, everybody: bool = False
+    ) -> DeletedFacts:
+        """Delete the facts of several users: see ``Facts.delete_all``. Repeat it if it fails."""
+
+
 @shell_of(Files)
 class SyncFiles(Shell):
     """The files of a space, by path. Concurrent edits of a text merge by words.
@@ -1752,6 +1817,10 @@ class SyncSpace(Shell, Generic[R]):
     @property
     def facts(self) -> SyncFacts:
         """The facts that agents remember in this space; ``facts.of(user=…)`` selects a user's."""
+
+    @property
+    def spread_facts(self) -> SyncSpreadFacts:
+        """Facts whose users are divided among spaces below this one, and so among shards."""
 
     @property
     def files(self) -> SyncFiles:

@@ -70,6 +70,10 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+SpreadFacts SyncSpreadFacts
+Space SyncSpace: spread_facts
+SyncSpreadFacts: __getitem__
+SpreadFacts SyncSpreadFacts: count delete_all get_all group_of of recall
 AgentMemory Conversation Extractor Memories ModelExtractor NewFact
 AgentMemory: __aenter__ __enter__ await_learning close of wait_for_learning
 Assembled: degraded events left_out quoted

@@ -28,6 +28,7 @@ from tests.support.store_places import shared_server
 REACHED_FROM_A_SPACE = (
     "Space", "Facts", "Files", "Stream", "Subscription", "SharedSubscription", "Tasks", "Blob",
     "Register", "Flag", "Counter", "BoundedCounter", "Set", "Map", "Log", "Document",
+    "SpreadFacts",
 )  # fmt: skip
 
 

@@ -33,6 +33,7 @@ _CLASSES = {
     "api/facts/conflicts.py": ("Disagreements",),
     "api/facts/reader.py": ("FactsRead",),
     "api/facts/facts.py": ("Facts",),
+    "api/facts/spread.py": ("SpreadFacts",),
     "api/files/files.py": ("Files",),
     "api/streams/subscription.py": ("Subscription",),
     "api/streams/shared.py": ("SharedSubscription",),

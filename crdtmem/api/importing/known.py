@@ -71,8 +71,10 @@ from crdtmem.api.importing.records import (
     time_of,
     value_in,
 )
+from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
@@ -83,6 +85,7 @@ from crdtmem.crdt.fact_ids import is_id_of_statement, successors
 from crdtmem.crdt.features import IMPORT_NOTES
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, LimitExceeded, NotCovered
 from crdtmem.lean_dataclass import lean_dataclass
@@ -176,12 +179,21 @@ class ImportPlanner:
     """Plans the events of one file, in parts, without those that were imported before."""
 
     def __init__(
-        self, memory: MemoryProtocol, space: SpaceName, *, redirect: bool, restore: bool
+        self,
+        memory: MemoryProtocol,
+        space: SpaceName,
+        *,
+        redirect: bool,
+        restore: bool,
+        spread: bool = False,
     ) -> None:
         self._memory = memory
         self._space = space
         self._redirect = redirect
         self._restore = restore
+        self._spread = spread
+        # The groups of the latest exported facts by their ids: only a claim names its user.
+        self._groups = BoundedDict[str, SpaceName](_RECENT)
         self._joined: Context | None = None
         # The shards whose notes were read. Without shards there is only shard 0.
         self._shards: set[int] = set()
@@ -265,6 +277,9 @@ class ImportPlanner:
         spaces = list(dict.fromkeys(map(self._place_of, written)))
         placement = await placement_of(self._memory, spaces[0]) if spaces else None
         owned = {0 if placement is None else placement.owner(space): space for space in spaces}
+        if placement is not None and self._joined is not None:
+            with concerning(spaces):
+                self._joined = self._joined.merge(await self._memory.joined())
         if not (unread := owned.keys() - self._shards):
             return spaces
         with concerning([owned[number] for number in unread]):
@@ -275,8 +290,6 @@ class ImportPlanner:
                 self._note(note.space, {*note.origins, *note.dots})
             async for value in self._stored_notes(NOTE_OF_OTHERS):
                 self._contents.update(value)
-            if self._joined is not None:
-                self._joined = self._joined.merge(await self._memory.joined())
         self._shards |= unread
         self._notes_are_read = False
         return spaces
@@ -400,7 +413,7 @@ class ImportPlanner:
                 space, key = (
                     (SYSTEM_SPACE, policy_key(self._space))
                     if space == SYSTEM_SPACE
-                    else (self._space, key)
+                    else (self._place_of(event), key)
                 )
         origin = (record.get("metadata") or {}).get("o")
         dots = [dot for text in (record.get("dot"), origin) if (dot := parse_dot(text)) is not None]
@@ -738,7 +751,7 @@ class ImportPlanner:
                 continue
             is_present = before is None and await self._compare(event) == "same"
             try:
-                operations = plan(event, self._space, now_us=now_us, below=self._redirect)
+                operations = plan(event, self._base_of(event), now_us=now_us, below=self._redirect)
                 if is_present:
                     # Version 0.1.0 wrote everything except the fact.
                     operations = [step for step in operations if step.datatype == FACT]
@@ -752,7 +765,11 @@ class ImportPlanner:
             part.adopted += is_present
             self._remember(key, content)
             can_be_batched = self._notes_are_read and not is_present and change.can_be_batched
-            if group and not (can_be_batched and group[0].author == change.author):
+            if group and not (
+                can_be_batched
+                and group[0].author == change.author
+                and self._tenant_of(group[0].event) == self._tenant_of(event)
+            ):
                 self._plan_group(group, part)
             group.append(change)
             if not can_be_batched:
@@ -821,13 +838,35 @@ class ImportPlanner:
         if event.shape == "record" and not self._redirect:
             # The record is not checked yet. A malformed one is refused when it is planned.
             labels, key = event.body.get("space"), event.body.get("key")
-            named = tuple(labels) if type(labels) in (list, tuple) else ()
+            named = tuple(labels) if isinstance(labels, list | tuple) else ()
             if named == SYSTEM_SPACE and type(key) is str:
                 named = policy_space(key) or ()
             return named if named and all(type(one) is str for one in named) else self._space
         if event.shape == "item":
             return place_of_item(event, self._space, below=self._redirect)
-        return self._space
+        return self._base_of(event)
+
+    def _base_of(self, event: ImportEvent) -> SpaceName:
+        """Return the import's space; with ``spread``, the group of an event's fact."""
+        if not self._spread:
+            return self._space
+        body, said = event.body, None
+        if event.shape == "record" and body.get("type") == "fact":
+            said = _claim_in(body.get("arguments"))
+            if said is None:
+                return self._groups.get(str(body.get("key"))) or self._space
+        elif event.shape in ("fact", "object"):
+            said = body["said"] if event.shape == "fact" else fact_stated_by(body)
+        if not said:
+            return self._space
+        user = said.get("user")
+        group = group_of(self._space, user if type(user) is str else None)
+        if event.shape == "record":
+            self._groups.put(str(body.get("key")), group)
+        return group
+
+    def _tenant_of(self, event: ImportEvent) -> SpaceName:
+        return tenant_of(self._memory, self._place_of(event))
 
     def _remember(self, key: str, content: str) -> None:
         """Keep the content of a planned event, whose register cannot be read yet."""
@@ -919,6 +958,13 @@ def several_spaces(one: SpaceName, other: SpaceName | None) -> tuple[str, str]:
         f"is part of an export of several spaces, such as {names}",
         "import it without --space, or export one with 'crdtmem export --space'",
     )
+
+
+def _claim_in(arguments: Any) -> dict[str, Any] | None:
+    """Return the claim among the unchecked arguments of an exported fact's record."""
+    listed = arguments if type(arguments) in (list, tuple) else ()
+    claims = (one.get(CLAIM) for one in listed if type(one) is dict)
+    return next((claim for claim in claims if type(claim) is dict), None)
 
 
 def _operation_of(row: RecordRow, options: Options) -> Operation:

@@ -168,17 +168,19 @@ async def import_events(
     redirect: bool = False,
     restore: bool = False,
     about: str = "",
+    spread: bool = False,
 ) -> ImportTotals:
     """Commit events through a memory or a client; return the totals when all are durable.
 
     Events that were imported before, here or in another region, are left out. Exported records go
     to the spaces that they name; with ``redirect`` those of a single space go to ``space``.
     ``restore`` writes imported records again whose key has been deleted since. ``about`` is a
-    person whose data all events are. ``on_commit`` is called after each commit. Raises the error of
-    the first failing event, with its line and the number of events already written; those stay.
+    person whose data all events are. With ``spread``, facts go to their users' groups, where
+    ``Space.spread_facts`` finds them. ``on_commit`` is called after each commit. Raises the error
+    of the first failing event, with its line and the number of events already written; those stay.
     """
     writer = _Writer(memory, on_commit, subjects_of(about) if about else ())
-    planner = ImportPlanner(memory, space, redirect=redirect, restore=restore)
+    planner = ImportPlanner(memory, space, redirect=redirect, restore=restore, spread=spread)
     try:
         for part in _parts(events):
             try:

@@ -12,9 +12,10 @@ possible: it replaces no fact that was stated after its turn, but contradicts th
 from __future__ import annotations
 
 import asyncio
+import copy
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -103,12 +104,45 @@ class Learner:
         self._budget = CallBudget(calls_per_hour)
         self._progress = progress
         self._author = PreferredAuthor(AUTHOR)
+        self._slots: AbstractAsyncContextManager[None] = nullcontext()
         self._owners: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def run(self, *, concurrency: int = 4, stop: StopFlag | None = None) -> None:
-        """Learn until the call is cancelled, or ends as ``Tasks.work`` does."""
+    async def run(
+        self,
+        *,
+        concurrency: int = 4,
+        stop: StopFlag | None = None,
+        groups: Sequence[SpaceName] = (),
+    ) -> None:
+        """Learn until the call is cancelled, or ends as ``Tasks.work`` does.
+
+        With ``groups``, it learns in these spaces instead: see ``crdt.user_groups``. They share the
+        counts, the budget of calls and ``concurrency``, and each has one task at work at most.
+        """
+        if not groups:
+            await self._work(concurrency, stop)
+            return
+        slots = asyncio.Semaphore(concurrency)
+        workers = [asyncio.create_task(self._work_in(group, slots, stop)) for group in groups]
+        try:
+            ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
+            for worker in ended:
+                worker.result()
+        finally:
+            for worker in workers:
+                worker.cancel()
+            await asyncio.gather(*workers, return_exceptions=True)
+
+    async def _work(self, concurrency: int, stop: StopFlag | None) -> None:
         tasks = self._session.session(author="").space(*self._space, LEARNING).tasks
         await tasks.work(self._work_on, concurrency=concurrency, worker=AUTHOR, stop=stop)
+
+    async def _work_in(
+        self, group: SpaceName, slots: asyncio.Semaphore, stop: StopFlag | None
+    ) -> None:
+        learner = copy.copy(self)
+        learner._space, learner._slots = group, slots
+        await learner._work(1, stop)
 
     async def _work_on(self, task: Task) -> dict[str, Any]:
         """Learn from the turn of a task; the result has the ids of its ``facts``."""
@@ -124,7 +158,8 @@ class Learner:
             failing_s = None
             while True:
                 try:
-                    result: dict[str, Any] = {"facts": await self._learn(turn_id, owner)}
+                    async with self._slots:
+                        result: dict[str, Any] = {"facts": await self._learn(turn_id, owner)}
                 except InvalidValue as error:
                     _log.warning("a turn in %s gives no facts: %s", space_text(self._space), error)
                     self.counts.invalid += 1

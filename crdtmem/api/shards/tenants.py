@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from itertools import chain
 from typing import Final, cast
 
 from crdtmem.api.backend import Backend, InternalBackend
@@ -84,14 +85,11 @@ async def with_answering_shards(backend: Backend, space: SpaceName) -> list[Spac
             _log.warning("shard %d is away, and this call goes on without it", number)
             return []
         except CrdtmemError:
-            return []  # It is closed to this region or API key, and so the program has no use of it.
+            return []  # It is closed to this region or API key, so the program does not use it.
         return [other]
 
     others = set(placement.owners_below(())) - {placement.owner(space)}
-    return [
-        space,
-        *[one for found in await asyncio.gather(*map(answering, others)) for one in found],
-    ]
+    return [space, *chain(*await asyncio.gather(*map(answering, others)))]
 
 
 def tenant_of(backend: Backend, space: SpaceName) -> SpaceName:

@@ -181,6 +181,9 @@ def run_command(
 )
 @click.option("--whole", is_flag=True, help="Move all that the source has below --prefix.")
 @click.option(
+    "--allow-empty", is_flag=True, help="Split even if all data of the source would stay there."
+)
+@click.option(
     "--at", "addresses", multiple=True, metavar="REGION=URL",
     help="A node of the new shard, as clients reach it; repeatable. One must be in a region of "
     "the source. Not needed in a folder of `crdtmem shards run`.",
@@ -201,6 +204,7 @@ def split_command(
     path: Path,
     prefix: str | None,
     whole: bool,
+    allow_empty: bool,
     addresses: tuple[str, ...],
     open_to: str | None,
     wait_ms: int,
@@ -239,7 +243,7 @@ def split_command(
             given = None if open_to is None else tuple(filter(None, open_to.split(",")))
             site = site._replace(open_to=known.sites[source].open_to if given is None else given)
             split = Split.of(known, placement, site)
-            asyncio.run(run.begin(content, split))
+            asyncio.run(run.begin(content, split, must_move=not allow_empty, is_named=bool(prefix)))
         elif (split.source, split.target) != (source, target):
             raise ConditionFailed(
                 f"the split of shard {split.source} to shard {split.target} is not finished",

@@ -12,12 +12,17 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.cli.shards.survey import Connect, NodeState, problems_of, survey
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.counted import counted
 from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import ConditionFailed, NotCovered, Unreachable
 from crdtmem.node.shards.shard_file import ShardFile, Split, write_shard_file
 
 _POLL_S: Final = 0.25
+_SPACES_PER_PAGE: Final = 1_000
 
 Pending = Callable[[Sequence[NodeState]], str]
 """Says what the nodes of a shard have yet to do; empty once they are done."""
@@ -31,8 +36,13 @@ class SplitRun:
     ) -> None:
         self._path, self._connect, self._tell, self._wait_ms = path, connect, tell, wait_ms
 
-    async def begin(self, before: ShardFile, split: Split) -> None:
-        """Note a split in the file. Raises ``ConditionFailed`` unless the source is sound."""
+    async def begin(
+        self, before: ShardFile, split: Split, *, must_move: bool = False, is_named: bool = False
+    ) -> None:
+        """Note a split in the file. Raises ``ConditionFailed`` unless the source is sound.
+
+        With ``must_move`` it also refuses a split without use: see ``_require_use``.
+        """
         states = await survey(before.map, self._connect, split.source)
         for words, remedy in problems_of(states):
             raise ConditionFailed(f"a split needs every node of its shard: {words}", hint=remedy)
@@ -43,7 +53,37 @@ class SplitRun:
             if shard["version"] > before.map.version or (shard["split"] or {}).get("heir"):
                 words = f"shard {split.source} was split with another file than {self._path}"
                 raise ConditionFailed(words, hint="use that file")
+        if must_move:
+            await self._require_use(before.map, split, is_named=is_named)
         write_shard_file(self._path, ShardFile(before.map, split))
+
+    async def _require_use(self, known: ShardMap, split: Split, *, is_named: bool) -> None:
+        """Raise ``ConditionFailed`` if the source holds data, and all of it would stay there.
+
+        A split may prepare for later tenants: that of an empty shard, and one that ``is_named``,
+        whose prefix the operator has chosen and which holds nothing yet.
+        """
+        before, after = known.placement, split.after.placement
+        prefix = next(name for name, rule in after.rules.items() if rule != before.rules.get(name))
+        is_empty, staying, last = True, set[SpaceName](), None
+        async with self._connect(known.sites[split.source].addresses("")) as client:
+            with concerning([before.some_space_of(split.source)]):
+                while page := await client.call("spaces", (last, _SPACES_PER_PAGE)):
+                    is_empty, last = False, page[-1]
+                    for space in map(tuple, page):
+                        tenant, owner = after.place(space)
+                        if owner == split.target:
+                            return
+                        if tenant[: len(prefix)] == prefix:
+                            staying.add(tenant)
+        if is_empty or (is_named and not staying):
+            self._tell(f"shard {split.target} will begin empty: no space moves to it")
+            return
+        raise ConditionFailed(
+            f"this split would move nothing: {_why_nothing_moves(prefix, staying)}",
+            hint="a split moves whole spaces, with all their users: see `Spread users over shards` "
+            "in docs/users.md, divide another --prefix, or pass --allow-empty",
+        )
 
     async def require_finished(self, known: ShardMap, source: int, target: int) -> None:
         """Raise ``ConditionFailed`` unless the source's latest split made the existing target."""
@@ -105,3 +145,13 @@ class SplitRun:
             if clock() > until_s:
                 raise NotCovered(f"the split still waits: {waits}", hint="repeat this command")
             await asyncio.sleep(_POLL_S)
+
+
+def _why_nothing_moves(prefix: SpaceName, staying: set[SpaceName]) -> str:
+    below = f" below {space_text(prefix)!r:.100}" if prefix else ""
+    if not staying:
+        return f"it divides the tenants{below}, and the shard has none"
+    if staying == {prefix}:
+        return f"the space {space_text(prefix)!r:.100} is one tenant, with all its users"
+    first = f"{space_text(min(staying))!r:.100}"
+    return f"the shard has {counted(len(staying), 'tenant')}{below}, such as {first}; all stay"

@@ -33,6 +33,7 @@ from pydantic import ValidationError
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.integrations.mcp.tasks import AgentTasks
@@ -84,6 +85,13 @@ class ServedSpace:
     author: str = ""
     tasks: str = "common"
     """Which tasks the agent of a user gets: see ``AgentTasks``."""
+    spread: bool = False
+    """Whether the user's memories and events lie in a group: see ``crdt.user_groups``."""
+
+    @property
+    def memories(self) -> SpaceName:
+        """The space with the memories and events."""
+        return group_of(self.space, self.scopes.get("user")) if self.spread else self.space
 
 
 class MemoryServer:
@@ -163,12 +171,12 @@ class MemoryServer:
         memory, served = await self._opened(), self._served
         own = memory.options.author or served.author or _client_name(ctx)
         session = memory.session(author=own, about=served.scopes.get("user", ()))
-        facts = session.space(*served.space).facts
-        graph = KnowledgeGraph(session, served.space, served.scopes, self._turns)
+        facts = session.space(*served.memories).facts
+        graph = KnowledgeGraph(session, served.memories, served.scopes, self._turns)
         own_facts = facts.of(**served.scopes) if served.scopes else facts
         # Names of streams outlast an erasure, so a user has a pseudonym there.
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
-        stream = session.space(*served.space).stream("/".join(["events", *scopes]))
+        stream = session.space(*served.memories).stream("/".join(["events", *scopes]))
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), served.tasks)
         return await spec.run(ToolContext(memory, graph, own_facts, stream, tasks), given)
 
@@ -224,7 +232,7 @@ class MemoryServer:
         is_lost = False
         while True:
             try:
-                feed = await (await self._opened()).changes(self._served.space)
+                feed = await (await self._opened()).changes(self._served.memories)
                 try:
                     begun.set()
                     if is_lost:

@@ -174,7 +174,8 @@ def test_store_and_client_of_0_3_0_work_with_shards(folder: Path) -> None:
 def test_proxy_knows_every_route_with_a_space() -> None:
     paths = [route.path for route in (*ROUTES, *MEM0_ROUTES, *DURABLE_ROUTES)]
     beginnings = {path.partition("/{space}")[0] for path in paths if "{space}" in path}
-    assert beginnings == {f"/{name}" for name in SPACE_ROUTES}
+    # The path of a spread space does not name the group, so any node has to forward the request.
+    assert beginnings - {"/mem0-spread"} == {f"/{name}" for name in SPACE_ROUTES}
 
 
 @pytest.mark.slow

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from crdtmem import Forbidden, NotCovered, Shared
+from crdtmem.crdt.placement import shard_of_replica
+from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import chat_graph, ids, say, stored_bytes
 from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
@@ -107,3 +109,24 @@ def test_failover_to_a_node_that_lacks_the_last_turn_leaves_every_checkpoint_who
             assert {*states} == {"", "0", "01", "012", "0123", "0125", "01256"}
 
     with_regions(tmp_path, scene)
+
+
+def test_handover_covers_all_shards_that_answer_and_needs_only_that_of_its_thread() -> None:
+    def hand_over(url: str) -> set[int]:
+        with Shared(url) as memory:
+            saver = CrdtSaver(memory)
+            say(chat_graph(saver), 0)
+            config = saver.handover(config_of("a"))
+            assert CrdtSaver(memory).get_tuple(config) is not None
+            (token,) = [
+                one for one in config["configurable"].values() if str(one).startswith("c1.")
+            ]
+            return set(map(shard_of_replica, Context.parse(token).vector))
+
+    async def scene() -> None:
+        async with fleet_of({"": [0], "store": 1}) as fleet:
+            assert await asyncio.to_thread(hand_over, fleet.url(0)) == {0, 1}
+            await fleet.stop(1)
+            assert await asyncio.to_thread(hand_over, fleet.url(0)) == {0}
+
+    run(scene)

@@ -83,3 +83,19 @@ def test_tools_answer_alike_before_and_after_a_move_to_a_space_for_each_user(
                 assert await memory.move_facts("memory", dry_run=True) == MovedFacts(0, 0, 0, 0)
 
     run(scene)
+
+
+def test_spread_server_keeps_its_user_in_that_users_group(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/agents.db"
+
+    async def body() -> None:
+        async with connected("--node", url, "--user", "alice", "--spread") as client:
+            await result_of(client, "remember", text="Alice likes tea.")
+            await result_of(client, "log_event", text="Alice called.")
+            assert len((await result_of(client, "as_of", moment="now"))["memories"]) == 1
+        async with await attach(url) as memory:
+            spread = memory.space("memory").spread_facts
+            assert await spread.of(user="alice").count() == 1
+            assert await memory.spaces() == [spread.group_of("alice")]
+
+    run(body)

@@ -13,7 +13,8 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.user_spaces import user_space
 from tests.product_model.calls import MEMORY, items, plain
-from tests.product_model.rules.facts import add_fact, check_facts, compare_facts
+from tests.product_model.model import REMOVED
+from tests.product_model.rules.facts import add_fact, check_facts, compare_facts, note_fact
 from tests.product_model.rules.operation import bring_back
 from tests.product_model.step import Step, rule
 from tests.product_model.stories import PERSONS
@@ -99,3 +100,29 @@ def move_facts(step: Step) -> None:
             assert names <= _ids_in(step, user_space(step.labels, user))
             assert not names & _ids_in(step, step.labels)
     list_everybody(step)
+
+
+@rule
+def spread_users(step: Step) -> None:
+    """Add a fact in its user's group, where every door and all later rules find it."""
+    spread, authored, main = step.space.spread_facts, step.authored.spread_facts, step.labels
+    groups = {user: tuple(step.read(spread.group_of(user))) for user in PERSONS}
+    text = f"grows tomatoes. {step.text('fact', step.user)}"
+    added = step.write(authored.of(user=step.user).add(text))
+    step.labels = groups[step.user]
+    note_fact(step, added["id"], text)
+    check_facts(step, step.labels, step.user)
+    found = step.read(spread.get_all(everybody=True, limit=1_000))
+    for user, group in groups.items():
+        compare_facts(step, [fact for fact in found if fact.user == user], step.model, group, user)
+    step.expect(step.read(spread.count(everybody=True)), len(found))
+    step.expect(found[0].id, added["id"])
+    own = {"user": step.user}
+    hits = step.read(spread.recall(text, where=own, count=100, everybody=True)).hits
+    assert added["id"] in [hit.fact.id for hit in hits]
+    check_facts(step, main, step.user)
+    if step.one_of(False, True):
+        gone = authored.delete_all(where={"id": added["id"]}, everybody=True)
+        step.expect(step.write(gone)["deleted"], 1)
+        note_fact(step, added["id"], REMOVED)
+        check_facts(step, step.labels, step.user)

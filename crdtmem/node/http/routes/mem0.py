@@ -4,6 +4,9 @@
 *entity* a user, agent, app or run that memories name, and a project is a space. Rights, limits and
 replication are those of facts, because each operation calls the node's verbs through ``api.facts``.
 
+Under ``/mem0-spread`` the memories are ``Space.spread_facts``. A call by id names no user, so there
+a memory's id begins with the label of its group, as in ``users-17.ID``.
+
 What needs a language model, an account or a webhook is refused: ``_UNSERVED`` lists these
 operations, each with what to use instead. Errors have the media type ``application/json``: mem0's
 clients read their text only then.
@@ -23,10 +26,14 @@ from crdtmem.api.facts import Facts, missing
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
+from crdtmem.api.facts.spread import SpreadFacts
 from crdtmem.api.learning.turns import LEARNING, NO_TURNS, parts_of, store_turn
 from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, InvalidValue, LimitExceeded
 from crdtmem.node.access.grant import Role
@@ -53,10 +60,11 @@ from crdtmem.node.http.models.mem0 import (
 from crdtmem.node.http.negotiation import JSON, encode
 from crdtmem.node.http.problems import Refusal, problem_of
 from crdtmem.node.http.routing import Route, space_of, text_of
-from crdtmem.replica.facts.index import FOUND_AT_MOST
+from crdtmem.replica.facts.index import FOUND_AT_MOST, HeldScope
 from crdtmem.replica.transaction import Transaction
 
 _SPACE: Final = ("mem0",)
+_SPREAD: Final = "/mem0-spread"
 _EVENTS: Final = {"add": "ADD", "update": "UPDATE", "delete": "DELETE", "noop": "NONE"}
 _HISTORY: Final = 1_000
 _MINUTE_US: Final = 60_000_000
@@ -71,10 +79,54 @@ Operation = tuple[str, str, Handler, dict[str, Any]]
 """Method, path below ``/mem0``, handler, and the models of the query and the body."""
 
 
-def facts_of(exchange: HttpExchange) -> Facts:
-    """Return the facts of the space in the path."""
-    session = Session(RequestBackend(exchange), exchange.write_options())
-    return session.space(*space_in_host(exchange)).facts
+def facts_of(exchange: HttpExchange, space: SpaceName) -> Facts:
+    """Return the facts of a space, with the rights of the request."""
+    return Session(RequestBackend(exchange), exchange.write_options()).space(*space).facts
+
+
+def _is_spread(exchange: HttpExchange) -> bool:
+    return exchange.route.path.startswith(_SPREAD)
+
+
+def _space_of_user(exchange: HttpExchange, user: str | None) -> SpaceName:
+    space = space_in_host(exchange)
+    return group_of(space, user) if _is_spread(exchange) else space
+
+
+def _shown_id(exchange: HttpExchange, user: str | None, identity: str) -> str:
+    """Return the id of a memory, for that of a user's fact."""
+    return f"{_space_of_user(exchange, user)[-1]}.{identity}" if _is_spread(exchange) else identity
+
+
+def _located(exchange: HttpExchange, memory_id: str) -> tuple[Facts, str]:
+    """Return the facts among which a memory is, and its id there. Raises ``UnknownName``."""
+    space = space_in_host(exchange)
+    if not _is_spread(exchange):
+        return facts_of(exchange, space), memory_id
+    label, _, identity = memory_id.partition(".")
+    if label not in group_labels() or not identity:
+        exchange.require("facts", (space,))
+        raise missing(memory_id)
+    return facts_of(exchange, (*space, label)), identity
+
+
+def _scoped_facts(exchange: HttpExchange, scopes: dict[str, str]) -> Facts | SpreadFacts:
+    """Return the facts of some scopes, which a spread space may have in several groups."""
+    facts = facts_of(exchange, space_in_host(exchange))
+    facts = facts.of(**scopes) if scopes else facts
+    return SpreadFacts(facts) if _is_spread(exchange) else facts
+
+
+def _without_groups(where: Any) -> Any:
+    """Return a filter with the ids of facts in place of those of spread memories."""
+    if type(where) is list:
+        return [*map(_without_groups, where)]
+    if type(where) is not dict:
+        return where
+    if "id" in where:
+        return {"id": {"in": [str(one).rpartition(".")[2] for one in where["id"]["in"]]}}
+    logical = ("AND", "OR", "NOT")
+    return {name: _without_groups(one) if name in logical else one for name, one in where.items()}
 
 
 def space_in_host(exchange: HttpExchange) -> tuple[str, ...]:
@@ -105,7 +157,7 @@ def require_admin(exchange: HttpExchange, what: str) -> None:
 
 def _facts_and_filter(
     exchange: HttpExchange, conditions: dict[str, Any], *, turns: bool = False
-) -> tuple[Facts, dict[str, Any]]:
+) -> tuple[Facts | SpreadFacts, dict[str, Any]]:
     """Split a mem0 filter into its scopes (such as the user) and its other conditions.
 
     Returns the ``Facts`` of those scopes, and the keyword arguments that apply the other
@@ -113,11 +165,11 @@ def _facts_and_filter(
     """
     scopes, where = scoped(conditions)
     where = where if turns else {"AND": [where, NO_TURNS]}
-    facts = facts_of(exchange)
-    return (facts.of(**scopes) if scopes else facts), {"where": where, "everybody": not scopes}
+    where = _without_groups(where) if _is_spread(exchange) else where
+    return _scoped_facts(exchange, scopes), {"where": where, "everybody": not scopes}
 
 
-def _memory_of(fact: Fact) -> dict[str, Any]:
+def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
     """Return a fact as mem0 shows a memory."""
     created_us = fact.created_at_us if fact.valid_at_us is None else fact.valid_at_us
     metadata = dict(fact.metadata)
@@ -125,8 +177,9 @@ def _memory_of(fact: Fact) -> dict[str, Any]:
     if last_day is None and fact.expires_at_us is not None:
         # A fact with an expiry ends just after the midnight that ends its last day.
         last_day = as_text(fact.expires_at_us - _MINUTE_US)[:10]
+    newer = [_shown_id(exchange, fact.user, one) for one in fact.replaced_by]
     return {
-        "id": fact.id,
+        "id": _shown_id(exchange, fact.user, fact.id),
         "memory": str(fact),
         **{name: getattr(fact, scope) for name, scope in SCOPE_NAMES.items()},
         "metadata": metadata or None,
@@ -135,7 +188,7 @@ def _memory_of(fact: Fact) -> dict[str, Any]:
         "updated_at": as_text(fact.recorded_at_us),
         "expiration_date": last_day,
         **({} if fact.invalid_at_us is None else {"invalid_at": as_text(fact.invalid_at_us)}),
-        **({"outdated_by": [*fact.replaced_by]} if fact.replaced_by else {}),
+        **({"outdated_by": newer} if newer else {}),
     }
 
 
@@ -152,7 +205,7 @@ async def _ping(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _get(exchange: HttpExchange) -> web.StreamResponse:
     """Return one memory."""
-    return exchange.reply(_memory_of(await _require_fact(exchange, _id_of(exchange))))
+    return exchange.reply(_memory_of(exchange, await _require_fact(exchange, _id_of(exchange))))
 
 
 def _id_of(exchange: HttpExchange) -> str:
@@ -160,7 +213,8 @@ def _id_of(exchange: HttpExchange) -> str:
 
 
 async def _require_fact(exchange: HttpExchange, identity: str) -> Fact:
-    fact = await facts_of(exchange).get(identity)
+    facts, fact_id = _located(exchange, identity)
+    fact = await facts.get(fact_id)
     if fact is None:
         raise missing(identity)
     return fact
@@ -183,11 +237,13 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
         "count": count,
         "next": url_of(asked.page + 1) if first + asked.page_size < count else None,
         "previous": url_of(asked.page - 1) if asked.page > 1 else None,
-        "results": list(map(_memory_of, found)),
+        "results": [_memory_of(exchange, fact) for fact in found],
     })  # fmt: skip
 
 
-async def _page(facts: Facts, wanted: dict[str, Any], first: int, end: int) -> list[Fact]:
+async def _page(
+    facts: Facts | SpreadFacts, wanted: dict[str, Any], first: int, end: int
+) -> list[Fact]:
     """Return the facts with the numbers from ``first`` to ``end``."""
     found: list[Fact] = []
     passed, after = 0, None
@@ -206,7 +262,8 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
     body: SearchMemories = await exchange.body()
     facts, wanted = _facts_and_filter(exchange, body.conditions())
     # The client expects to find what it has just added.
-    now = Context.parse(await exchange.wait_for_context())
+    with concerning(_spaces_of(facts, wanted["where"])):
+        now = Context.parse(await exchange.wait_for_context())
     recalled = await facts.recall(
         body.query,
         at_least=now,
@@ -214,15 +271,20 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
         min_score=body.threshold or WITHOUT_FLOOR,
         **wanted,
     )
-    rows = [{**_memory_of(hit.fact), "score": hit.score} for hit in recalled.hits]
+    rows = [{**_memory_of(exchange, hit.fact), "score": hit.score} for hit in recalled.hits]
     degraded = {"degraded": recalled.degraded} if recalled.degraded else {}
     return exchange.reply({"results": rows, **degraded})
+
+
+def _spaces_of(facts: Facts | SpreadFacts, where: Any) -> list[SpaceName]:
+    return facts._groups(where) if isinstance(facts, SpreadFacts) else [facts._space]
 
 
 async def _history(exchange: HttpExchange) -> web.StreamResponse:
     """Return the versions of a memory, the oldest first, also if it is deleted."""
     identity = _id_of(exchange)
-    page = await facts_of(exchange).history(identity, limit=_HISTORY)
+    facts, fact_id = _located(exchange, identity)
+    page = await facts.history(fact_id, limit=_HISTORY)
     former: str | None = None
     rows: list[dict[str, Any]] = []
     for version in page.versions:
@@ -254,7 +316,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     scopes, where = scoped(body.conditions())
     if where:
         raise InvalidValue("a new memory has no filter", hint="name its user, agent, app or run")
-    facts = facts_of(exchange).of(**scopes)
+    user = scopes.get("user")
+    facts = facts_of(exchange, _space_of_user(exchange, user)).of(**scopes)
     # A memory that is added again without a date no longer expires.
     metadata = {EXPIRATION: None, **body.metadata}
     if body.expiration_date is not None:
@@ -262,13 +325,16 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     said: dict[str, Any] = {"metadata": metadata, "tags": body.categories}
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
-    if body.infer and space_in_host(exchange) in exchange.face.node.learners.spaces:
+    node = exchange.face.node
+    is_learned = space_in_host(exchange) in node.learners.spaces
+    if body.infer and is_learned and node.settings.learn.spread == _is_spread(exchange):
         return await _infer(exchange, body, scopes, said)
     rows = []
     for message in body.messages:
         if message.role != "system" and message.text.strip():
             done = await facts.add(message.text, **said)
-            rows.append({"id": done.id, "memory": message.text, "event": _EVENTS[done.action]})
+            identity = _shown_id(exchange, user, done.id)
+            rows.append({"id": identity, "memory": message.text, "event": _EVENTS[done.action]})
     return exchange.reply({"results": rows})
 
 
@@ -278,7 +344,7 @@ async def _infer(
     """Store the messages as turns, and return the facts that are learned within the time-out."""
     backend, space, options = (
         RequestBackend(exchange),
-        space_in_host(exchange),
+        _space_of_user(exchange, scopes.get("user")),
         exchange.write_options(),
     )
     # A retry has the same keys. The request's operation id would allow only one commit.
@@ -296,8 +362,10 @@ async def _infer(
         if ended.state != "done":
             status = "PENDING"
             break
-        found = [await facts_of(exchange).get(identity) for identity in ended.result["facts"]]
-        rows += [{"id": fact.id, "memory": str(fact), "event": "ADD"} for fact in found if fact]
+        for identity in ended.result["facts"]:
+            if fact := await facts_of(exchange, space).get(identity):
+                shown = _shown_id(exchange, fact.user, identity)
+                rows.append({"id": shown, "memory": str(fact), "event": "ADD"})
     return exchange.reply({"results": rows, "status": status})
 
 
@@ -306,7 +374,7 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     body: UpdateMemory = await exchange.body()
     identity = _id_of(exchange)
     await _change(exchange, identity, body)
-    return exchange.reply(_memory_of(await _require_fact(exchange, identity)))
+    return exchange.reply(_memory_of(exchange, await _require_fact(exchange, identity)))
 
 
 async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> None:
@@ -317,7 +385,7 @@ async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> 
         said["metadata"] = body.metadata
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
-    facts = facts_of(exchange)
+    facts, fact_id = _located(exchange, identity)
     if "expiration_date" in body.model_fields_set:
         said["metadata"] = {
             **said.get("metadata", {}),
@@ -325,13 +393,14 @@ async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> 
         }
         if (await _require_fact(exchange, identity)).expires_at_us is not None:
             said["ttl_ms"] = None
-    await facts.update(identity, **said)
+    await facts.update(fact_id, **said)
 
 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     """Delete one memory."""
     exchange.query()
-    await facts_of(exchange).delete(_id_of(exchange))
+    facts, fact_id = _located(exchange, _id_of(exchange))
+    await facts.delete(fact_id)
     return exchange.reply({"message": "Memory deleted successfully!"})
 
 
@@ -356,9 +425,9 @@ async def _update_many(exchange: HttpExchange) -> web.StreamResponse:
 async def _delete_many(exchange: HttpExchange) -> web.StreamResponse:
     """Delete several memories, one after the other."""
     body: BatchOfMemories = await exchange.body()
-    facts = facts_of(exchange)
     for memory in body.memories:
-        await facts.delete(memory.memory_id)
+        facts, fact_id = _located(exchange, memory.memory_id)
+        await facts.delete(fact_id)
     return exchange.reply({"message": f"Successfully deleted {len(body.memories)} memories"})
 
 
@@ -367,9 +436,12 @@ async def _delete_many(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _entities(exchange: HttpExchange) -> web.StreamResponse:
     """Return the users, agents, apps and runs that have memories."""
-    context, ids = await exchange.wait_for_context(), project_of(exchange)
+    space, ids = space_in_host(exchange), project_of(exchange)
+    spaces = groups_of(space) if _is_spread(exchange) else [space]
+    with concerning(spaces):
+        context = await exchange.wait_for_context()
     try:
-        held = await RequestBackend(exchange).fact_scopes(space_in_host(exchange), _MOST_ENTITIES)
+        held = await _held_scopes(RequestBackend(exchange), spaces)
     except LimitExceeded as error:
         # ``reset`` asks for this list, too.
         raise LimitExceeded(
@@ -393,6 +465,24 @@ async def _entities(exchange: HttpExchange) -> web.StreamResponse:
     return await exchange.reply_long(answer, context=context)
 
 
+async def _held_scopes(backend: RequestBackend, spaces: list[SpaceName]) -> list[HeldScope]:
+    """Return the entities of some spaces; an agent, app or run may have memories in several."""
+    merged: dict[tuple[str, str], HeldScope] = {}
+    for space in spaces:
+        for one in await backend.fact_scopes(space, _MOST_ENTITIES):
+            if (known := merged.get((one.name, one.value))) is not None:
+                times = min(known.first_us, one.first_us), max(known.last_us, one.last_us)
+                merged[one.name, one.value] = HeldScope(
+                    one.name, one.value, known.facts + one.facts, *times
+                )
+            else:
+                merged[one.name, one.value] = one
+        if len(merged) > _MOST_ENTITIES:
+            words = f"over {_MOST_ENTITIES:,} users, agents, apps and runs have memories"
+            raise LimitExceeded(words, hint="name the user")
+    return [merged[name] for name in (sorted(merged) if len(spaces) > 1 else merged)]
+
+
 async def _delete_entity(exchange: HttpExchange) -> web.StreamResponse:
     """Delete the memories of a user, agent, app or run."""
     require_admin(exchange, "to delete users, agents, apps and runs")
@@ -404,7 +494,7 @@ async def _delete_entity(exchange: HttpExchange) -> web.StreamResponse:
         )
     # An entity without memories is no error: the client deletes entities one by one, and an earlier
     # one may have had the same memories.
-    done = await facts_of(exchange).of(**{scope: name}).delete_all()
+    done = await _scoped_facts(exchange, {scope: name}).delete_all()
     return exchange.reply({"message": f"{done.deleted} memories deleted successfully!"})
 
 
@@ -412,7 +502,8 @@ async def _feedback(exchange: HttpExchange) -> web.StreamResponse:
     """Store a user's feedback on a memory in its metadata, where filters can find it."""
     body: Feedback = await exchange.body()
     said = {"feedback": body.feedback, "feedback_reason": body.feedback_reason}
-    await facts_of(exchange).update(body.memory_id, metadata=said)
+    facts, fact_id = _located(exchange, body.memory_id)
+    await facts.update(fact_id, metadata=said)
     return exchange.reply({"id": body.memory_id, **said})
 
 
@@ -546,7 +637,7 @@ MEM0_ROUTES: Final = tuple([
         method, f"{prefix}{path}", f"mem0{handler.__name__}", handler.__doc__ or "",
         _with_readable_errors(handler), tag="mem0", **models,
     )
-    for prefix in ("/mem0", "/mem0/{space}")
+    for prefix in ("/mem0", "/mem0/{space}", _SPREAD, f"{_SPREAD}/{{space}}")
     for method, path, handler, models in _OPERATIONS
 ])  # fmt: skip
 """They are not in ``ROUTES``, because the node's own description does not cover mem0's API."""

@@ -18,6 +18,7 @@ from crdtmem.node.http.models.mem0 import scoped
 from crdtmem.node.http.routes import mem0
 from crdtmem.wall_clock import now_us
 from tests.support.keyed import bearer, make_key
+from tests.support.scripted_model import ScriptedModel
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually_answered
 
@@ -290,3 +291,61 @@ def test_move_needs_an_operator_and_is_audited(tmp_path: Path) -> None:
         assert [record["details"] for record in records] == ["space mem0"]
 
     run(tmp_path, scene)
+
+
+@pytest.mark.slow
+def test_spread_host_keeps_users_in_groups_and_answers_across_them(tmp_path: Path) -> None:
+    users = [f"user{number}" for number in range(6)]
+
+    async def scene(served: Served) -> None:
+        def ask(method: str, path: str, body: Any = None) -> Any:
+            return served.good(method, f"/mem0-spread/app{path}", body)
+
+        async def found(filters: Any) -> list[str]:
+            page = await ask("POST", "/v3/memories/", {"filters": filters})
+            assert page["count"] == len(page["results"])
+            return [one["id"] for one in page["results"]]
+
+        ids = []
+        for named in [*({"user_id": user} for user in users), {}]:
+            said = {"messages": [{"role": "user", "content": f"I am {named}"}], "agent_id": "guide"}
+            ids += [(await ask("POST", "/v3/memories/add/", said | named))["results"][0]["id"]]
+        spread = served.node.memory.space("app").spread_facts
+        assert [await spread.of(user=user).count() for user in users] == [1] * 6
+        assert await found({"agent_id": "guide"}) == ids[::-1]
+        assert await found({"user_id": users[1]}) == [ids[1]]
+        assert await found({"agent_id": "guide", "memory_ids": ids[:2]}) == [ids[1], ids[0]]
+        await ask("PUT", f"/v1/memories/{ids[2]}/", {"text": "I keep bees"})
+        assert (await ask("GET", f"/v1/memories/{ids[2]}/"))["user_id"] == users[2]
+        assert len(await ask("GET", f"/v1/memories/{ids[2]}/history/")) == 2
+        for filters in ({"user_id": users[2]}, {"user_id": "*"}):
+            hits = await ask("POST", "/v3/memories/search/", {"query": "bees", "filters": filters})
+            assert hits["results"][0]["id"] == ids[2]
+        rows = (await ask("GET", "/v1/entities/"))["results"]
+        counts = {one["name"]: one["total_memories"] for one in rows}
+        assert counts == {"guide": 7, **dict.fromkeys(users, 1)}
+        for wrong in (ids[0].partition(".")[2], "users-0.", "tasks.x"):
+            assert (await served.ask("GET", f"/mem0-spread/app/v1/memories/{wrong}/")).status == 404
+        await ask("DELETE", f"/v1/memories/{ids[0]}/")
+        await ask("DELETE", f"/v1/memories/?user_id={users[1]}")
+        assert await found({"agent_id": "guide"}) == [ids[2], *ids[:2:-1]]
+        await ask("DELETE", "/v2/entities/agent/guide/")
+        assert await spread.count(everybody=True) == 0
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.slow
+def test_spread_host_returns_the_facts_that_the_node_learns(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        said = {"messages": [{"role": "user", "content": "I moved to Oslo."}], "user_id": "ada"}
+        added = await served.good(
+            "POST", "/mem0-spread/v3/memories/add/", said, X_Timeout_Ms="50000"
+        )
+        (row,) = added["results"]
+        held = await served.good("GET", f"/mem0-spread/v1/memories/{row['id']}/")
+        assert (held["memory"], held["user_id"]) == ("The user lives in Oslo.", "ada")
+
+    with ScriptedModel() as model:
+        learn = {"url": model.url, "model": "scripted", "spaces": "mem0", "spread": True}
+        run(tmp_path, scene, **{f"learn__{name}": value for name, value in learn.items()})
