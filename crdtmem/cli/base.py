@@ -369,7 +369,8 @@ def given_key() -> str | None:
     context = click.get_current_context(silent=True)
     path = None if context is None else context.meta.get(_KEY_FILE)
     if path is None:
-        return os.environ.get(_KEY_VARIABLE) or None
+        # A Secret that was made from a key's file ends with its line break.
+        return os.environ.get(_KEY_VARIABLE, "").rstrip("\r\n") or None
     from crdtmem.node.access.tokens import read_key_file
 
     return read_key_file(path)

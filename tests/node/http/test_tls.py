@@ -84,7 +84,12 @@ def test_commands_reach_a_node_over_tls_with_a_key(tmp_path: Path) -> None:
         assert made.returncode == 0, made.stderr
         bot = json.loads(made.stdout)["key"]
         written = crdtmem(
-            "set", "team", "city", "Rome", *where, environment={**trusting, "CRDTMEM_KEY": bot}
+            "set",
+            "team",
+            "city",
+            "Rome",
+            *where,
+            environment={**trusting, "CRDTMEM_KEY": f"{bot}\n"},
         )
         assert written.returncode == 0, written.stdout
         nobody = crdtmem("get", "team", "city", *where, environment=trusting)

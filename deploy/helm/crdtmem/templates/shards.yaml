@@ -66,14 +66,18 @@ spec:
             - sh
             - -c
             - |
-              sh -c '
-                loaded=$0
-                while sleep 2; do
-                  found=$(cat /etc/crdtmem/tls/* | cksum)
-                  test "$found" = "$loaded" || kill -USR2 $PPID
-                  loaded=$found
-                done' "$(cat /etc/crdtmem/tls/* | cksum)" &
-              exec haproxy -W -db -f /run/haproxy/haproxy.cfg
+              loaded=$(cat /etc/crdtmem/tls/* | cksum)
+              haproxy -W -db -f /run/haproxy/haproxy.cfg &
+              master=$!
+              trap 'kill -TERM $master' TERM
+              trap 'kill -USR1 $master' USR1
+              while kill -0 $master 2>/dev/null; do
+                found=$(cat /etc/crdtmem/tls/* | cksum)
+                test "$found" = "$loaded" || kill -USR2 $master
+                loaded=$found
+                sleep 2 & wait $!
+              done
+              wait $master
           ports:
             - {name: https, containerPort: {{ .Values.clients.httpPort }}, protocol: TCP}
           readinessProbe:
