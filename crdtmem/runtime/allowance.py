@@ -40,6 +40,7 @@ _SQUEEZE_MARK: Final = 0.65
 _LEAST_PART: Final = 16
 """The allowance never shrinks below this part of the limit, or each call would unpack tables."""
 
+_OVERSHOOT_PART: Final = 32
 _STEP_BYTES: Final = 8 << 20
 """The most that one measurement takes from the unpacked tables: a commit may have to pack it."""
 
@@ -113,7 +114,9 @@ class Squeeze:
         room_bytes = int(_SQUEEZE_MARK * self._limit_bytes) - memory_bytes
         wanted_bytes = packing.unpacked_bytes + max(room_bytes, -_STEP_BYTES)
         packing.allowance_bytes = max(self._least_bytes, min(self._most_bytes, wanted_bytes))
-        replica.packer.overshoot_bytes = min(OVERSHOOT_BYTES, self._least_bytes // 2)
+        # By the limit, not by the allowance: a commit reads each of its tables several times, and
+        # with too little room it would pack and unpack them each time.
+        replica.packer.overshoot_bytes = min(OVERSHOOT_BYTES, self._limit_bytes // _OVERSHOOT_PART)
         self._runtime.pack_soon()
         return 0 if replica.packer.is_stuck else max(0, packing.unpacked_bytes - self._least_bytes)
 
