@@ -377,15 +377,28 @@ def given_key() -> str | None:
 
 
 def _given_tls_files(url: str = "", config_path: str | None = None) -> dict[str, Any]:
-    """Return the TLS files of the command: from its options, else for HTTPS from the settings."""
+    """Return the TLS files of the command: from its options, else from the settings.
+
+    A control socket gets them too, since the other shards of its node may serve HTTPS.
+    """
     context = click.get_current_context(silent=True)
     given: dict[str, Any] = {} if context is None else context.meta.get(_TLS_FILES, {})
     is_set = config_path is not None or any(
         name.startswith("CRDTMEM_CLIENT_") for name in os.environ
     )
-    if not url.startswith(("https:", "wss:")) or not (is_set or _has_settings_file()):
+    if not url or not (is_set or _has_settings_file()):
         return given
-    tls = find_settings(config_path).client
+    from crdtmem.client.address import parse_address
+
+    address = parse_address(url)
+    if not (address.path or address.socket_url.startswith("wss:")):
+        return given
+    try:
+        tls = find_settings(config_path).client
+    except ConfigError:
+        if not address.path:
+            raise
+        return given  # Wrong settings must not keep an operator from the node's own socket.
     settings = {"certificate": tls.certificate, "private_key": tls.key, "ca": tls.ca}
     return {name: given.get(name) or path or None for name, path in settings.items()}
 

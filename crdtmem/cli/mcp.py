@@ -217,7 +217,8 @@ def mcp_command(
     where = None if listen is None else _host_and_port(listen)
     _check_names(hosts)
     chosen = None if model is None else ModelChoice.of(model)
-    url, key, tls_files = _address(node_url, config_path), given_key(), _given_tls_files()
+    url, key = _address(node_url, config_path), given_key()
+    tls_files = _given_tls_files("" if url.startswith(_STORE) else url, config_path)
     from crdtmem.integrations.mcp.server import ServedSpace, serve_http, serve_stdio
 
     named = {name: scope for name in SCOPES if (scope := given.get(name)) is not None}

@@ -73,7 +73,8 @@ def connect(
     - ``key`` is an API key. It needs ``https://`` unless the node is on this machine.
     - ``certificate`` and ``private_key`` are the PEM files of a client certificate, which stands
       for an API key.
-    - ``ca`` is a PEM file with the authorities to trust in place of those of the system.
+    - ``ca`` is a PEM file with the authorities to trust in place of those of the system. At a
+      control socket, these three files count for the other shards.
 
     Raises ``ConfigError`` for a malformed URL or key and for an untrusted certificate,
     ``Unreachable`` if no node answers, ``NotCovered`` if none has received ``seen``,
@@ -130,7 +131,6 @@ class Client(ClusterClient):
         tls = client_tls(addresses, certificate=certificate, private_key=private_key, ca=ca)
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
         super().__init__(nodes, retry=retry)
-        self._tls_files = {"certificate": certificate, "private_key": private_key, "ca": ca}
         self._routed: RoutedCalls | None = None
 
     async def close(self) -> None:
@@ -177,7 +177,7 @@ class Client(ClusterClient):
         if self._routed is None:
             from crdtmem.client.routed_calls import RoutedCalls
 
-            self._routed = RoutedCalls(self.nodes, retry=self.retry, tls_files=self._tls_files)
+            self._routed = RoutedCalls(self.nodes, retry=self.retry)
         return self._routed
 
     @property

@@ -213,11 +213,12 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
 
     async def _items(self, verb: str, *values: Any) -> tuple[list[Any], Any]:
         """Return the items of an answer in parts, and the result at its end."""
+        return await self._parts(verb, VERBS[verb].pack(*values))
+
+    def _parts(self, verb: str, body: Any) -> Awaitable[tuple[list[Any], Any]]:
         declared = VERBS[verb]
-        body, decode = declared.pack(*values), declared.form.decode
-        return await self._gather_page(
-            verb, body, decode, seen_at=declared.context_at, options=declared.options_in(body)
-        )
+        decode, options = declared.form.decode, declared.options_in(body)
+        return self._gather_page(verb, body, decode, seen_at=declared.context_at, options=options)
 
     async def _connected(self) -> NodeConnection:
         """Return a live connection, within the client's time-out."""
@@ -405,10 +406,16 @@ class ShardClient(ClusterClient):
     send = ClusterClient._send
     answer = ClusterClient._answer
     items = ClusterClient._items
+    parts = ClusterClient._parts
     page = ClusterClient._select
     counted = ClusterClient._count
     connected = ClusterClient._connected
     open_feed = ClusterClient._open_feed
+
+    @property
+    def has_feeds(self) -> bool:
+        """Whether a feed of this client is open."""
+        return bool(self._feeds)
 
     def note_map(self, version: int) -> None:
         """Note the version of the router's map: a later split ends this client's feeds."""

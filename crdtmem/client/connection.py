@@ -281,17 +281,21 @@ class NodeConnection:
             await self.close(Unreachable("the connection was not greeted"))
             raise
 
-    async def authenticate(self, key: str, deadline_s: float) -> None:
-        """Use the rights of an API key from now on. Raises ``Unauthenticated``."""
+    async def authenticate(self, key: str, deadline_s: float, verb: str = "authenticate") -> None:
+        """Use the rights of an API key from now on. Raises ``Unauthenticated``.
+
+        With the verb ``act_as``, ``key`` is the name in the certificate that stands for the key.
+        """
         try:
-            identity = await self.call("authenticate", (key,), deadline_s)
+            identity = await self.call(verb, (key,), deadline_s)
             self._note_identity(identity)
         except BaseException as error:
             await self.close(Unreachable("the connection was not authenticated"))
             if isinstance(error, UnknownName):
                 name = self.greeting.get("node", "")
+                lacking = "API keys" if verb == "authenticate" else "forwarded certificates"
                 raise ProtocolMismatch(
-                    f"the node {name} at {self.shown} is of an older version: no API keys",
+                    f"the node {name} at {self.shown} is of an older version: no {lacking}",
                     hint="upgrade that node, or connect to it without a key",
                 ) from error
             raise

@@ -124,6 +124,8 @@ class Nodes:
         self.shard: int | None = None
         """The shard of these nodes, once one has named it; nodes of other shards are not used."""
         self.map_version = 0
+        self.acts_as = ""
+        """The name of a certificate whose rights each connection takes: a node forwards for it."""
         self.covered: tuple[SpaceName, ...] = ()
         """The prefixes of the spaces that the API key is limited to."""
         self.closed = False
@@ -142,10 +144,10 @@ class Nodes:
         lone_ms = max(_LONE_PATIENCE_MS, 3 * timeout_ms)
         self._patience_ms = lone_ms if count == 1 else max(_LEAST_PATIENCE_MS, self._catch_up_ms)
 
-    def change_addresses(self, addresses: Sequence[Address], tls: ClientTls | None) -> None:
+    def change_addresses(self, addresses: Sequence[Address]) -> None:
         """Use other addresses from the next search on, unless a node is in use or being sought."""
         if self.current is None and self._attempt is None and addresses != self.addresses:
-            self.addresses, self.tls, self._index = addresses, tls, 0
+            self.addresses, self._index = addresses, 0
             self._refusals.clear()
 
     def expect_host_takeover(self) -> None:
@@ -385,7 +387,11 @@ class Nodes:
     async def _opened(self, address: Address) -> NodeConnection:
         times = {"timeout_ms": self._open_ms, "patience_ms": self._patience_ms}
         times["silence_ms"] = self.timeout_ms if self.bound_ms is None else 0
-        return await open_connection(address, **times, key=self.key, tls=self.tls)
+        connection = await open_connection(address, **times, key=self.key, tls=self.tls)
+        if self.acts_as:
+            deadline_s = asyncio.get_running_loop().time() + self._open_ms / 1_000
+            await connection.authenticate(self.acts_as, deadline_s, "act_as")
+        return connection
 
     async def _await_seen(self, connection: NodeConnection) -> None:
         """Wait until a node has caught up with all that this client has seen (``seen``).

@@ -30,6 +30,7 @@ from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
 from crdtmem.client.router import Choice, Router, Work
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, parse_dot
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
@@ -224,6 +225,8 @@ class RoutedCalls(Router):
                 return self._mentions
             case Merge.WRITTEN_KEYS:
                 return self._written_keys
+            case Merge.QUEUES:
+                return self._queues
             case Merge.CONTEXT:
                 return self._context
             case Merge.MOMENT:
@@ -308,9 +311,22 @@ class RoutedCalls(Router):
     async def _lists(self, choose: Choice, ask: Work[Items]) -> list[list[Any]]:
         return [items for items, _ in (await self.each(choose, ask)).values()]
 
-    async def _conflicts(self, ask: Work[Items], *_: Any) -> Items:
-        lists = await self._lists(self.below(()), ask)
-        return [*heapq.merge(*lists, key=attrgetter("space"))], None
+    async def _conflicts(self, ask: Work[Items], _: Any, __: Any, limit: int | None) -> Items:
+        """Merge conflicts. A page ends at the latest with the first shard's page that has more."""
+        pages = (await self.each(self.below(()), ask)).values()
+        merged = [*heapq.merge(*[items for items, _ in pages], key=attrgetter("space"))]
+        if limit is None:
+            return merged, None
+        ends = {id(items[-1]) for items, position in pages if position is not None}
+        count = min([limit, *[at for at, one in enumerate(merged, 1) if id(one) in ends]])
+        if count >= len(merged) and not ends:
+            return merged, None
+        last = merged[count - 1]
+        return merged[:count], (last.space, DATATYPES[last.datatype].code, last.key, last.field)
+
+    async def _queues(self, ask: Work[Any], *_: Any) -> tuple[list[Any], int]:
+        answers = (await self.each(self.below(()), ask)).values()
+        return [row for rows, _ in answers for row in rows], sum(count for _, count in answers)
 
     async def _mentions(self, ask: Work[Items], *_: Any) -> Items:
         lists = await self._lists(self._every(), ask)

@@ -12,20 +12,19 @@ An answer that several shards give together counts only if none of them was spli
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from crdtmem.api.shards.answers import own_parts
 from crdtmem.api.shards.tenants import concerned_shards
-from crdtmem.client.address import check_key, parse_addresses
+from crdtmem.client.address import Address, check_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.failover import CallBackoff, Nodes
-from crdtmem.client.tls import ClientTls, client_tls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, Forbidden, Unreachable, WrongShard
+from crdtmem.errors import Closed, Forbidden, Unauthenticated, Unreachable, WrongShard
 
 T = TypeVar("T")
 Work = Callable[[ShardClient], Awaitable[T]]
@@ -36,9 +35,9 @@ Choice = Callable[[ShardMap], Iterable[int]]
 class Router:
     """The shards of one client. ``first_nodes`` are the named nodes, of its *first shard*."""
 
-    def __init__(self, first_nodes: Nodes, *, retry: bool, tls_files: Mapping[str, Any]) -> None:
+    def __init__(self, first_nodes: Nodes, *, retry: bool) -> None:
         assert first_nodes.shard is not None
-        self._first_nodes, self._retry, self._tls_files = first_nodes, retry, tls_files
+        self._first_nodes, self._retry = first_nodes, retry
         self.first_shard = first_nodes.shard
         self.clients = {self.first_shard: ShardClient(first_nodes, retry=retry)}
         self.map: ShardMap | None = None
@@ -134,35 +133,34 @@ class Router:
             if self._first_nodes.closed:
                 raise Closed("this client was closed", hint="connect again")
             first_nodes = self._first_nodes
-            addresses, tls = self._addresses(number)
             nodes = Nodes(
-                addresses,
+                self._addresses(number),
                 timeout_ms=first_nodes.bound_ms,
                 seen=self.seen,
                 key=first_nodes.key,
-                tls=tls,
+                tls=first_nodes.tls,
             )
-            nodes.shard = number
+            nodes.shard, nodes.acts_as = number, first_nodes.acts_as
             client = self.clients[number] = ShardClient(nodes, retry=self._retry)
         if self.map is not None:
             client.note_map(self.map.version)
         return client
 
-    def _addresses(self, number: int) -> tuple[Any, ClientTls | None]:
+    def _addresses(self, number: int) -> Sequence[Address]:
         assert self.map is not None
         addresses = parse_addresses(self.map.sites[number].addresses(self._first_nodes.region))
         if self._first_nodes.key is not None:
             check_key(self._first_nodes.key, addresses)
-        return addresses, self._first_nodes.tls or client_tls(addresses, **self._tls_files)
+        return addresses
 
     async def on(self, number: int, work: Work[T]) -> T:
-        """Make a call at one shard. ``Unreachable`` names the shard."""
+        """Make a call at one shard. ``Unreachable`` and ``Unauthenticated`` name the shard."""
         if number in self._silent:
             self._silent.discard(number)
             if self._first_nodes.current is not None:
                 with suppress(Unreachable):  # The addresses that are known may still be right.
                     await self.refresh(self.first_shard, addresses=True)
-                self.client(number).nodes.change_addresses(*self._addresses(number))
+                self.client(number).nodes.change_addresses(self._addresses(number))
         try:
             return await work(self.client(number))
         except Unreachable as error:
@@ -171,6 +169,11 @@ class Router:
             details = {**error.details, "shards": [number]}
             words = f"shard {number}: {error.message}"
             raise Unreachable(words, hint=error.hint, **details) from error
+        except Unauthenticated as error:
+            if number == self.first_shard:
+                raise
+            hint = "use an API key that is valid on every shard that the call concerns"
+            raise Unauthenticated(f"shard {number}: {error.message}", hint=hint) from error
 
     async def at(self, space: SpaceName, work: Work[T], *, closed: bool = False) -> T:
         """Make a call at the shard that owns a space; with ``closed`` in any region."""

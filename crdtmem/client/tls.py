@@ -8,7 +8,7 @@ says which, and the hint of the ``ConfigError`` says how to issue the certificat
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.errors import ConfigError
@@ -79,7 +79,7 @@ class ClientTls:
 
 
 def client_tls(
-    addresses: Iterable[Address],
+    addresses: Sequence[Address],
     *,
     certificate: str | os.PathLike[str] | None = None,
     private_key: str | os.PathLike[str] | None = None,
@@ -87,7 +87,8 @@ def client_tls(
 ) -> ClientTls | None:
     """Return the TLS files of a client; ``None`` if none is named.
 
-    Raises ``ConfigError`` for files that cannot be used, or that no address would use.
+    Raises ``ConfigError`` for files that cannot be used, or that no address would use. At a control
+    socket they are kept for the other shards that the node may name.
     """
     named = [os.fspath(path) if path is not None else "" for path in (certificate, private_key, ca)]
     if not any(named):
@@ -97,11 +98,12 @@ def client_tls(
         raise ConfigError(
             "a private key without its certificate", hint="name the certificate of the client too"
         )
-    if not any(address.socket_url.startswith("wss:") for address in addresses):
+    if any(address.socket_url.startswith("wss:") for address in addresses):
+        tls.context()
+    elif not any(address.path for address in addresses):
         raise ConfigError(
             "only a connection by https:// uses certificates", hint="write https://HOST:PORT"
         )
-    tls.context()
     return tls
 
 

@@ -66,7 +66,7 @@ async def open_connection(
     await connection.greet(next_deadline_s())
     if key is not None:
         await connection.authenticate(key, next_deadline_s())
-    elif tls is not None and tls.certificate:
+    elif tls is not None and tls.certificate and not address.path:
         await connection.identify(next_deadline_s())
     return connection
 

@@ -8,7 +8,7 @@ made of CRC-32, because HAProxy computes that one.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import count, groupby
 from typing import Any, Final
 from zlib import crc32
@@ -31,6 +31,7 @@ HELPER_LABELS: Final = frozenset({"", "tasks", "rights", "bridges"})
 since a budget, for example, is written together with the requests for its rights."""
 
 _SHARD_BITS: Final = 12
+_OTHER_TENANTS: Final = ("(other tenants)",)
 _MOST_CACHED: Final = 10_000
 _RULE_HINT: Final = 'write 2 for one tenant, [0, 1] to divide it, or {"0-99" = 0, "100-1023" = 1}'
 
@@ -118,6 +119,20 @@ class Placement:
         """Return a name by which a call reaches a shard; the shard must have a rule or a slot."""
         prefix = next(name for name in self.rules if shard in self._slots(name))
         return next(name for at in count() if self._find(name := (*prefix, str(at)))[1] == shard)
+
+    def for_spaces(self, covered: Sequence[SpaceName]) -> Placement:
+        """Return the rules that place some prefixes and the spaces below; all if none is given.
+
+        One nameless rule takes the shards that only other rules have, since a map needs a rule for
+        each of its shards.
+        """
+        kept = {
+            prefix: rule
+            for prefix, rule in self.rules.items()
+            if any(prefix[: len(own)] == own[: len(prefix)] for own in covered or [()])
+        }
+        others = sorted({*self.owners_below(())} - {*Placement(kept).owners_below(())})
+        return Placement(kept | {_OTHER_TENANTS: _evenly(others)} if others else kept)
 
     def changes_to(self, other: Placement) -> set[tuple[int, int]]:
         """Return each pair of shards between which some tenant moves, as former and new owner."""

@@ -49,9 +49,9 @@ Shards
 
 One slow test plays the rules on one of several shards, then gives all its spaces to a new shard by
 a split, and plays the rules again there against the same model. Calls that need all shards, such as
-``erase``, then go only through the doors that reach them all. The model's spaces are on one shard
-at a time; ``tests/node/shards`` compares the listings of spaces on three shards with those of one
-cluster.
+``erase``, then go only through the doors that reach them all. In one region, HTTP and the console
+ask a node of another shard, which forwards every request. The model's spaces are on one shard at a
+time; ``tests/node/shards`` compares the answers for spaces on three shards with those of one node.
 
 Tasks and groups
 ----------------

@@ -78,6 +78,7 @@ class Cluster:
         write_shard_file(self._shard_file, ShardFile(ShardMap(1, placement, sites)))
         home.mkdir()
         given = {"region": REGIONS[0], "control_socket": f"{home}/{REGIONS[0]}/store.sock"}
+        given["http__listen"] = "127.0.0.1:0"
         settings = settings_of(home, REGIONS[0], **given, **self._of_shard(1, REGIONS[0]))
         self.others.append(self.run(lambda: start(settings)))
 
@@ -100,6 +101,10 @@ class Cluster:
             self.start(region)
         command = SplitRun(self._shard_file, connect, lambda _: None, PATIENCE_MS)
         self.run(lambda: command.finish(split))
+
+    def http_node(self, region: str) -> Node:
+        """Return the node that a region's HTTP clients ask: in one region, of another shard."""
+        return self.others[0] if self.is_sharded and region == REGIONS[0] else self.nodes[region]
 
     def run(self, call: Callable[[], Any]) -> Any:
         """Make a call on the loop of the nodes, and return its awaited result."""
@@ -148,6 +153,9 @@ class Cluster:
         self.wait(lambda: node.memory.engine.epoch.is_member, f"admission of {region}")
         self.wait(lambda: not engine.membership.state_wait.is_waiting, f"state at {region}")
         self.settle()
+        if self.is_sharded:
+            # Forwarded requests return from a failover only after some time.
+            self.run(self.others[0].faces[0].close_forwarding)
 
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)

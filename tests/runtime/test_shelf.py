@@ -14,7 +14,7 @@ import pytest
 from crdtmem.errors import Closed, ConfigError, Defect, StoreCorrupt
 from crdtmem.memory import Memory
 from crdtmem.runtime import shelf as shelf_module
-from crdtmem.runtime.allowance import DEFAULT_BYTES, default_bytes
+from crdtmem.runtime.allowance import DEFAULT_BYTES, Squeeze, default_bytes
 from crdtmem.runtime.shelf import DiskShelf, Extents
 from tests.runtime.packed_memories import checkpoint, play
 from tests.support.waiting import eventually
@@ -182,6 +182,21 @@ def test_default_allowance_follows_limit_up_to_its_maximum() -> None:
     limits = (None, 0, 512 << 20, 1 << 40)
     expected = [DEFAULT_BYTES, DEFAULT_BYTES, 128 << 20, DEFAULT_BYTES]
     assert list(map(default_bytes, limits)) == expected
+
+
+def test_commit_unpacks_each_table_once_despite_a_small_allowance(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with Memory.open(f"sqlite:///{tmp_path}/m.db", unpacked_bytes=5_000) as memory:
+            Squeeze(memory.runtime, 1 << 30).make_room(0)
+            packing = memory.engine.state.packing
+            for _ in range(2):
+                before = packing.misses
+                async with memory.transaction() as batch:
+                    for number in range(20):
+                        batch.space(f"s{number}").put("a", "x" * 3_000)
+            assert 10 < packing.misses - before <= 20
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("wrong", [-1, "1 GiB", 0.5, True])

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from crdtmem.api.wire.framing import encode_array, encode_body, encode_wide
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import SCALARS, pack, thaw, unpack, unstorable
+from crdtmem.crdt.codec import SCALARS, Frozen, pack, thaw, unpack, unstorable
 from crdtmem.crdt.columns import unpack_keys
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
@@ -190,6 +190,8 @@ def _portable(value: Any, depth: int = 0) -> Any:
     kind = type(value)
     if kind in SCALARS:
         return value
+    if kind is Frozen:
+        return value.value
     if depth < _DEEPEST:
         if kind is list or kind is tuple:
             return tuple([_portable(item, depth + 1) for item in value])

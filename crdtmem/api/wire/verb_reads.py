@@ -62,9 +62,14 @@ class _UnlessVerbIsUnknown:
         """Do nothing."""
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        # An older node may refuse a verb that it does not know to an API key with ``Forbidden``.
-        is_closed = isinstance(error, Forbidden) and "is not open to API keys" in error.message
-        return is_closed or isinstance(error, UnknownName)
+        return is_unknown_verb(error)
+
+
+def is_unknown_verb(error: BaseException | None) -> bool:
+    """Return whether an error may mean that the node is too old for a verb."""
+    # An older node may refuse a verb that it does not know to an API key with ``Forbidden``.
+    is_closed = isinstance(error, Forbidden) and "is not open to API keys" in error.message
+    return is_closed or isinstance(error, UnknownName)
 
 
 UNLESS_UNKNOWN: Final = _UnlessVerbIsUnknown()

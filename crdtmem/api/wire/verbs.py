@@ -1,8 +1,9 @@
 """Declares the verbs of the client protocol: their parts, answers, access, routing and HTTP routes.
 
-Clients pack bodies by ``VERBS`` and choose shards by it (``client.routed_calls``). Nodes unpack
-bodies (``node.handlers.request``), check API keys (``node.access.rules``) and refuse the spaces of
-other shards (``node.handlers.shard_guard``) by it. It also makes the HTTP routes of administration
+Clients pack bodies by ``VERBS`` and choose shards by it (``client.routed_calls``), and so does a
+node for the requests that it forwards (``node.http.sharded_exchange``). Nodes unpack bodies
+(``node.handlers.request``), check API keys (``node.access.rules``) and refuse the spaces of other
+shards (``node.handlers.shard_guard``) by it. It also makes the HTTP routes of administration
 (``node.http.routes.node``) and the table in ``docs/formats.md``. ``docs/contributing.md`` lists
 what a new verb needs beside its declaration.
 
@@ -85,11 +86,13 @@ class Merge(Enum):
     COUNT = auto()
     """The sum."""
     CONFLICTS = auto()
-    """The items in the order of their spaces."""
+    """The items in the order of their spaces, or a page of them."""
     MENTIONS = auto()
     """As ``CONFLICTS``, entries before events; refused if a shard is closed to the caller."""
     WRITTEN_KEYS = auto()
     """All items, without a context: each shard has a history of its own."""
+    QUEUES = auto()
+    """The rows of all shards, and the sum of their numbers."""
     FEED = auto()
     """One feed of all shards: see ``client.routed_feed``."""
     EXPORT = auto()
@@ -411,6 +414,10 @@ _DECLARED: Final = (
     Verb("streams_with_key", Access.SPACE, Routing.SPACE, _SPACE, _KEY,
          answer="[stream, …] that may have events with this key",
          no_route="only audits in Python need it"),
+    Verb("stream_attributes", Access.SPACE, Routing.SPACE, _SPACE, _KEY, Arg("names", NAMES),
+         Arg("all", FLAG),
+         answer="[a map of the named attributes, the names of forks, rules by kind]; the last two "
+         "are empty without `all`", no_route="only the routes of Durable Streams need it"),
     Verb("get", Access.SPACE, Routing.SPACE, _SPACE, Arg("keys"), _AT_LEAST, _TIMEOUT,
          lengths=(2, 4), whole=True, answer="[value or nil, …] of registers",
          own_spaces=Merge.FIRST_VALUES, no_route="POST /v1/reads tells the same values"),
@@ -445,7 +452,7 @@ _DECLARED: Final = (
          route="GET spaces/{space}/usage", about="Show what a space holds, and its quotas."),
     Verb("contents", Access.SPACE, Routing.SPACE, _SPACE,
          answer="a map: the number of keys of each datatype", no_route=_CONSOLE),
-    Verb("queues", Access.LISTING, Routing.SPACE_OR_NODE, _ALL,
+    Verb("queues", Access.LISTING, Merge.QUEUES, _ALL,
          answer="[[[space, counts], …] of the task queues that need attention most, the number "
          "of all queues]", no_route=_CONSOLE),
     Verb("activity", Access.LISTING, Routing.SPACE_OR_NODE, _ALL, Arg("before", NUMBER),
@@ -491,6 +498,10 @@ _DECLARED: Final = (
          answer="events [fact, …], then the position of the next page", asked_by="facts_list"),
     Verb("count_facts", Access.SPACE, Routing.SPACE, *_FACTS, whole=True,
          answer="the number of all facts that match", asked_by="facts_count"),
+    Verb("fact_scopes", Access.SPACE, Routing.SPACE, _SPACE,
+         Arg("most", _number("the limit of scopes", 1, _MOST_KEYS)),
+         answer="[[scope, value, facts, first time, last time], …]",
+         no_route="only the routes of mem0 need it"),
     Verb("recall", Access.SPACE, Routing.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT,
          _OPTIONS, lengths=(10, 11), whole=True, context_at=3,
          answer="events [hit, …], then [context of the index, facts behind, model, context, "

@@ -160,6 +160,7 @@ def _backend(number: int, site: Site, proxy: Proxy) -> Iterator[str]:
         yield f"http-request return {refusal} string '{body}'"
         return
     # One node takes all requests of a region, so that a client reads its own writes.
+    yield f"http-request set-header X-Shard {number} if {{ path_beg /shard/{number}/ }}"
     yield f"http-request replace-path ^/shard/{number}(/.*) \\1"
     urls = [
         urlsplit(url if "://" in url else f"http://{url}") for url in site.addresses(proxy.region)

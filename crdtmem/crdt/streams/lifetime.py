@@ -9,7 +9,7 @@ deletes the streams that have ended.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
 from math import inf
@@ -44,16 +44,13 @@ def sources_of(held: Mapping[str, Any]) -> list[tuple[str, Context]]:
     return [(name, Context.parse(end)) for name, end in sources]
 
 
-def has_live_fork(
-    state: State,
-    space: SpaceName,
-    name: str,
-    now_us: int,
-    held_of: Callable[[str], dict[str, Any]],
-) -> bool:
-    """Return whether a live fork reads a stream; ``held_of`` returns a stream's attributes."""
-    marks = [one for one in attribute_names(state, space, name) if one.startswith("fork ")]
-    forks = [held_of(mark[5:]) for mark in marks]
+def forks_of(state: State, space: SpaceName, name: str) -> list[str]:
+    """Return the names of the streams that were forked from a stream."""
+    return [one[5:] for one in attribute_names(state, space, name) if one.startswith("fork ")]
+
+
+def has_live_fork(name: str, forks: Iterable[dict[str, Any]], now_us: int) -> bool:
+    """Return whether one of some forks, given by their attributes, lives and reads a stream."""
     return any(now_us < ends_at_us(fork) and name in dict(sources_of(fork)) for fork in forks)
 
 
@@ -65,7 +62,9 @@ def ended_at_us(state: State, space: SpaceName, name: str, now_us: int) -> float
         return None
     try:
         ended_us = ends_at_us(held)
-        is_read = now_us < ended_us or has_live_fork(state, space, name, now_us, held_of)
+        is_read = now_us < ended_us or has_live_fork(
+            name, map(held_of, forks_of(state, space, name)), now_us
+        )
     except (TypeError, ValueError, OverflowError, InvalidToken):
         # Any client may set attributes of these names, with values of another form.
         return None

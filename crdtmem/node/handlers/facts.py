@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Mapping, Sequence
+from dataclasses import astuple
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.api.wire.values import encode_context, require
@@ -28,6 +29,7 @@ from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_o
 from crdtmem.recall.language_check import ENGLISH_MODELS, LanguageCheck
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.paging import in_parts
+from crdtmem.replica.read_results import SpaceReader
 from crdtmem.wall_clock import now_us
 
 # ``wire.queries``, too, is imported with the first request: a node starts sooner without it.
@@ -84,6 +86,16 @@ class _FactVerbs:
 
     async def _count(self, request: VerbRequest, space: SpaceName, query: FactQuery) -> int:
         return await self._patiently(request, space, self._memory.count_facts(space, query))
+
+    async def fact_scopes(self, request: VerbRequest, space: SpaceName, most: int) -> list[Any]:
+        replica = self._memory.engine.replica
+        name = replica.names.space(space)
+
+        def reader() -> SpaceReader:
+            return SpaceReader(now_us(), replica.policy(name))
+
+        counting = self._memory.turns.run(replica.facts.scopes(name, most, reader))
+        return [astuple(held) for held in await self._patiently(request, space, counting)]
 
     async def _patiently(
         self, request: VerbRequest, space: SpaceName, query: Coroutine[Any, Any, T]

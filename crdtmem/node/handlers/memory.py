@@ -51,8 +51,9 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import FactType
-from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.datatypes.stream import StreamType, attributes_of, rules_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.streams.lifetime import forks_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCovered
 from crdtmem.history.written_keys import AuthorWrites, Key
@@ -838,6 +839,15 @@ class _MemoryVerbs:
 
     def streams_with_key(self, _: VerbRequest, space: SpaceName, key: str) -> Work:
         return self._memory.streams_with_key(space, key)
+
+    def stream_attributes(
+        self, request: VerbRequest, space: SpaceName, key: str, names: frozenset[str], whole: bool
+    ) -> None:
+        engine = self._memory.engine
+        space = engine.replica.names.space(space)
+        stream = engine.state, space, engine.replica.names.key(space, StreamType.code, key)
+        more = (forks_of(*stream), rules_of(*stream)) if whole else ((), {})
+        request.set_result((attributes_of(*stream, names), *more))
 
     def erasures_digest(self, request: VerbRequest) -> None:
         request.set_result(NO_ERASURES | self._memory.engine.replica.erased.digest)

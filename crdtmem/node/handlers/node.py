@@ -21,7 +21,8 @@ from crdtmem.version import __version__
 from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
-    from crdtmem.node.parts import NodeParts
+    from crdtmem.replica.shard import Shard
+from crdtmem.node.parts import NodeParts
 
 
 def node_verbs(node: NodeParts) -> Mapping[str, Handler]:
@@ -97,5 +98,11 @@ async def node_status(
         "history": held_history(node, members).of_member(node.memory.replica_id),
         "clients": len(node.service.connections),
         "admission": node.admission.status(),
-        **({} if shard is None else {"shard": node.shards.status(shard)}),
+        **({} if shard is None else {"shard": _shard_status(node, shard, grant)}),
     }
+
+
+def _shard_status(node: NodeParts, shard: Shard, grant: Grant | None) -> dict[str, Any]:
+    """Return the state of the shard, without the rules for tenants that a key does not cover."""
+    placement = shard.map.placement.for_spaces(() if grant is None else grant.spaces)
+    return {**node.shards.status(shard), "place": placement.as_value()}

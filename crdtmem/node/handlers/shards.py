@@ -38,6 +38,8 @@ class _ShardVerbs:
     def shards(self, request: VerbRequest, known: int) -> None:
         shard = self._keeper.shard
         newest = None if shard is None else self._keeper.map(shard)
+        if newest and newest.version > known and request.grant is not None:
+            newest = newest._replace(placement=newest.placement.for_spaces(request.grant.spaces))
         request.set_result(newest.as_value() if newest and newest.version > known else None)
 
     async def hand_over(

@@ -14,7 +14,7 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
-from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.listing import system_spaces
 from crdtmem.api.places import AnySpace, space_name
 from crdtmem.api.select import Item, Selected, encode_query
@@ -28,7 +28,7 @@ from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.replica.facts.index import HeldScope
-from crdtmem.replica.read_results import Conflict, SpaceReader
+from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -57,6 +57,10 @@ class RequestBackend(VerbReads):
     @property
     def _placement(self) -> Placement | None:
         return self._memory._placement
+
+    async def _shard_clients(self, space: SpaceName | None) -> Sequence[InternalBackend]:
+        exchange = self._exchange
+        return await exchange.other_shards(space) or [RequestBackend(exchange.of_this_shard())]
 
     def now_us(self) -> int:
         """Return the current time in microseconds."""
@@ -114,12 +118,8 @@ class RequestBackend(VerbReads):
         redacted: bool = False,
     ) -> ChangeFeed:
         """Open a change feed; it ends with the request."""
-        self._exchange.require_read(
-            "subscribe", (space_name(space), limit_batches, encode_context(after))
-        )
-        return await self._memory.changes(
-            space, after=after, limit_batches=limit_batches, prolonged=prolonged, redacted=redacted
-        )
+        terms = {"limit_batches": limit_batches, "prolonged": prolonged, "redacted": redacted}
+        return await self._exchange.open_feed(space_name(space), after, **terms)
 
     async def spaces(self, *, system: bool = False) -> list[SpaceName]:
         """Return the sorted spaces that hold anything; with ``system`` also those of crdtmem."""
@@ -136,11 +136,4 @@ class RequestBackend(VerbReads):
 
     async def fact_scopes(self, space: SpaceName, most: int) -> list[HeldScope]:
         """Return the users, agents, sessions and runs that have facts; see ``FactIndex.scopes``."""
-        self._exchange.require_read("facts", (space,))
-        replica = self._memory.engine.replica
-        name = replica.names.space(space)
-
-        def reader() -> SpaceReader:
-            return SpaceReader(now_us(), replica.policy(name))
-
-        return await self._memory.turns.run(replica.facts.scopes(name, most, reader))
+        return [HeldScope(*row) for row in await self._exchange.ask("fact_scopes", (space, most))]

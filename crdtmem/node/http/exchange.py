@@ -18,7 +18,16 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -29,15 +38,17 @@ from weakref import WeakValueDictionary
 from aiohttp import web
 from pydantic import ValidationError
 
+from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.export import value_of_json
 from crdtmem.api.moments import parse_as_of
 from crdtmem.api.wire.values import decode_context, encode_context, encode_write_options
 from crdtmem.bounded_dict import BoundedDict
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import is_long
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.slices import SLICE
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import CrdtmemError, InvalidToken, InvalidValue, LocalError, UnknownName
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.grant import Grant, forbidden_space
@@ -496,6 +507,28 @@ class HttpExchange:
                 keys.wrote(sent_id, self.fingerprint())
         return committed
 
+    async def open_feed(
+        self, space: SpaceName | None, after: AnyContext | None, **terms: Any
+    ) -> ChangeFeed:
+        """Open a change feed, with the checks and the audit of the verb ``subscribe``."""
+        node = self.face.node
+        node.memory.engine.membership.state_wait.require_caught_up()
+        if self.grant is not None:
+            node.gate.require_read(self.grant, "subscribe", (space,))
+        require_owned(node.memory, space)
+        return await node.memory.changes(space, after=after, **terms)
+
+    def concerns(self, spaces: Collection[SpaceName] = (), *, below: SpaceName | None = ()) -> None:
+        """Name the spaces of a request that has none in its path; only shards need them."""
+
+    def of_this_shard(self) -> HttpExchange:
+        """Return the request with verbs that reach no other shard."""
+        return self
+
+    async def other_shards(self, space: SpaceName | None) -> Sequence[InternalBackend]:
+        """Return a backend for each shard of a space, or of all; none if that is this node's."""
+        return ()
+
     @property
     def handlers(self) -> Mapping[str, Handler]:
         """The verbs, restricted to the rights of the client's API key."""
@@ -516,17 +549,6 @@ class HttpExchange:
         """Raise ``Forbidden`` unless the client may call a verb with this body."""
         if self.grant is not None:
             admit(self.grant, verb, body)
-
-    def require_read(self, verb: str, body: Any) -> None:
-        """Check access for a route that reads data directly, without calling a verb.
-
-        The read is checked and audited as if ``verb`` had been called with ``body``. Raises
-        ``NotCaughtUp`` while this node waits for its cluster's data.
-        """
-        self.face.node.memory.engine.membership.state_wait.require_caught_up()
-        if self.grant is not None:
-            self.face.node.gate.require_read(self.grant, verb, body)
-        require_owned(self.face.node.memory, body[0] if body else None)
 
     @contextmanager
     def reporting_partial_writes(self) -> Iterator[None]:

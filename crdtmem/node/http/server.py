@@ -54,7 +54,8 @@ from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routes.blobs import BLOB_HELD_BYTES, is_blob_path
 from crdtmem.node.http.routes.durable_streams import DURABLE_ROUTES
 from crdtmem.node.http.routes.mem0 import MEM0_ROUTES
-from crdtmem.node.http.routing import Router
+from crdtmem.node.http.routing import RouteMatch, Router
+from crdtmem.node.http.shard_paths import named_shard
 from crdtmem.node.http.tls import Certificate, TlsServer, name_of_client
 from crdtmem.node.settings import Settings, is_loopback, parse_address
 from crdtmem.runtime.admission import SMALL_BYTES
@@ -62,6 +63,7 @@ from gossip.transport.tcp import stop_accepting
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
+    from crdtmem.node.shards.forwarding import Forwarding
 
 LINE_BYTES: Final = 64 * 1024
 """Longest request line: eight labels and a key of 1 KiB each, every byte percent-encoded."""
@@ -117,6 +119,7 @@ class HttpFace:
         self.errors: Counter[str] = Counter()
         self.certificate = Certificate(settings.tls) if settings.tls.certificate else None
         self._asks_for_keys = settings.asks_for_keys
+        self._forwarding: Forwarding | None = None
         self._hosts: set[str] = set()
         self._connections: HttpConnections | None = None
         self._server: asyncio.Server | TlsServer | None = None
@@ -224,6 +227,7 @@ class HttpFace:
         self.end_connections()
         # First, since that ends the requests which wait for events.
         await self.consumers.close()
+        await self.close_forwarding()
         if self._connections is not None:
             connections, self._connections = self._connections, None
             connections.stop_sweep()
@@ -232,9 +236,15 @@ class HttpFace:
             await connections.shutdown(timeout_s)
             await self.consumers.close()
             self.slow_reads.clear()
+            await self.close_forwarding()
         if self._server is not None:
             await self._server.wait_closed()
             self._server = None
+
+    async def close_forwarding(self) -> None:
+        """Close the connections to other shards; the next request opens its own."""
+        if self._forwarding is not None:
+            await self._forwarding.close()
 
     # ------------------------------------------------------------------ requests
 
@@ -300,19 +310,40 @@ class HttpFace:
         if self.settings.tls.clients and request.transport is not None:
             certificate_name = name_of_client(request.transport.get_extra_info("peercert"))
         credential = self._credential_of(request, certificate_name)
+        shard, is_whole = self.node.shards.shard, False
+        if shard is not None:
+            target, is_named = named_shard(target, request.headers, shard)
+            is_whole = not is_named
         found = self.router.find(request.method, target)
         self.requests[found.route.name] += 1
         # A WebSocket counts each of its messages, and ends with its key as a control socket does.
         key = None if found.route.name == "socket" else credential
-        exchange = HttpExchange(
-            self, request, found, credential if key is None else key.for_request()
-        )
+        given = self, request, found, credential if key is None else key.for_request()
+        exchange = self._sharded_exchange(*given) if is_whole else HttpExchange(*given)
         if found.query and found.route.query is None:
             exchange.refuse_unexpected_query()
         exchange.refuse_unexpected_body()
         if key is None:
             return await found.route.handler(exchange)
         return await self._run_while_key_is_valid(key, exchange)
+
+    def _sharded_exchange(
+        self, *given: *tuple[HttpFace, web.BaseRequest, RouteMatch, Credential | None]
+    ) -> HttpExchange:
+        """Return the exchange of a request that may concern other shards."""
+        # Imported here, so that a node without shards does not load the client.
+        from crdtmem.node.http.sharded_exchange import ShardedExchange
+        from crdtmem.node.shards.forwarding import Caller, Forwarding
+
+        if self._forwarding is None:
+            self._forwarding = Forwarding(self.node.settings)
+        _, request, _, credential = given
+        caller = Caller()
+        if credential is not None and credential.certificate:
+            caller = Caller(certificate=credential.certificate)
+        elif credential is not None:
+            caller = Caller(key=_token_of(request.headers["Authorization"]))
+        return ShardedExchange(self._forwarding, caller, *given)
 
     async def _run_while_key_is_valid(
         self, credential: Credential, exchange: HttpExchange

@@ -45,6 +45,7 @@ from crdtmem.api.wire.values import encode_refusal
 from crdtmem.crdt.features import FEATURES
 from crdtmem.errors import (
     CrdtmemError,
+    Forbidden,
     LimitExceeded,
     MalformedFrame,
     Overloaded,
@@ -326,6 +327,7 @@ _RECEIPT: Final = encode_body((0, EVENT, None))
 _FRAME_GROUP_BYTES: Final = 4 * 1024
 """Frames are decoded together up to this size."""
 
+_OF_IDENTITY: Final = ("authenticate", "act_as")
 _RETRY_MS: Final = 1_000
 _FLUSH_BYTES: Final = 64 * 1024
 _LONG_ANSWERS_BYTES: Final = 1024 * 1024
@@ -682,8 +684,8 @@ class ControlConnection:
                 self._wants_receipts = True
                 request.set_result(None)
                 return
-            if verb == "authenticate" and self._service.gate is not None:
-                self._authenticate(request, body, self._service.gate)
+            if verb in _OF_IDENTITY and self._service.gate is not None:
+                self._authenticate(request, verb, body, self._service.gate)
                 return
             handler = self._handlers.get(verb)
             if handler is None:
@@ -715,11 +717,23 @@ class ControlConnection:
         self._quick = self._quick_after_greeting
         request.set_result(self._service.greeting())
 
-    def _authenticate(self, request: ControlRequest, body: Any, gate: Gate) -> None:
-        """Serve the client with the rights of the API key that it sent."""
+    def _authenticate(self, request: ControlRequest, verb: str, body: Any, gate: Gate) -> None:
+        """Serve the client with the rights of the API key that it sent, or of a certificate.
+
+        A node names a certificate when it forwards for that client. Only an operator may, who could
+        create a key with these rights anyway.
+        """
         if type(body) is not tuple or len(body) != 1 or type(body[0]) is not str:
-            raise MalformedFrame("the body of authenticate", hint="send an API key")
-        self._use(gate.credential_of(body[0]))
+            raise MalformedFrame(f"the body of {verb}", hint="send one text")
+        if verb == "authenticate":
+            self._use(gate.credential_of(body[0]))
+        elif self.grant is None or self.grant.is_operator:
+            self._use(gate.credential_of_certificate(body[0]))
+        else:
+            raise Forbidden(
+                "only an operator may act as the client of a certificate",
+                hint="give the forwarding node a key for all spaces in http.admin_key_file",
+            )
         assert self.grant is not None
         request.set_result(self.grant.as_value())
 

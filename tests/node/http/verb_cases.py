@@ -535,6 +535,8 @@ def _cases_of_tasks() -> list[Case]:
 def _cases_of_console() -> list[Case]:
     return [
         Case("contents", (_TEAM,), None),
+        Case("fact_scopes", (_TEAM, 100), None),
+        Case("stream_attributes", (_TEAM, "run", ("content",), True), None),
         Case("queues", (_TEAM,), None),
         Case("activity", (_TEAM, 0, 0), None, lambda answer: sorted(answer[1])),
         Case("load", (), None, lambda answer: {len(sample) for sample in answer[1]} <= {5}),

@@ -20,7 +20,7 @@ _ONLY_IN_PYTHON = {"call", "events", "undo", "disagreements", "work", "done_and_
 
 
 class Http(AsyncDoor):
-    name, routes = "http", False
+    name = "http"
 
     async def open(self) -> HttpMemory:
         own = self.node.memory
@@ -29,6 +29,7 @@ class Http(AsyncDoor):
 
     def __init__(self, cluster: Cluster, region: str, key: str | None) -> None:
         super().__init__(cluster, region, key)
+        self.http = cluster.http_node(region).readiness()["http"]
         self.memory = cluster.run(self.open)
 
     def answer(self, call: Call) -> Answer:

@@ -11,6 +11,7 @@ from tests.node.http.pages.page_reader import Page
 from tests.product_model.answers import outline
 from tests.product_model.calls import MEMORY
 from tests.product_model.doors.http import Http
+from tests.product_model.doors.mcp import STREAM
 from tests.product_model.rules.facts import add_fact
 from tests.product_model.rules.work import add, check_tasks
 from tests.product_model.step import Step, rule
@@ -56,6 +57,12 @@ def read_console(step: Step) -> None:
     # The facts of the model are in English, with names and tags; all nodes are alike.
     assert "Note:" not in summary + open_page(step, "/").text
     counted = step.read(step.space.facts.count(everybody=True))
+    scopes = step.read(MEMORY.call("fact_scopes", (space, 1_000)))
+    assert [row[2] for row in scopes if tuple(row[:2]) == ("user", step.user)] >= [len(held)], (
+        scopes
+    )
+    unforked = step.read(MEMORY.call("stream_attributes", (space, STREAM, ("fork",), True)))
+    assert not any(unforked[:2]), unforked
     step.expect(step.read(MEMORY.call("contents", (space,)))["fact"], counted)
     assert re.search(rf"\b{counted} facts .* {len(step.model.tasks[space])} tasks", summary), (
         summary

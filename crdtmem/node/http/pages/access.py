@@ -92,7 +92,7 @@ async def _audit(visit: Visit) -> web.StreamResponse:
 async def _ask_to_revoke(visit: Visit) -> web.StreamResponse:
     """Return the question whether to revoke a key."""
     keys, key_id = await visit.call("api_keys", True), visit.query().id
-    await visit.require_whole_memory("crdtmem keys revoke")
+    visit.require_whole_memory()
     key = next((one for one in keys if one["id"] == key_id), None)
     if key is None:
         raise UnknownName(f"there is no API key {key_id!r:.60}", hint="see the list of keys")
@@ -105,7 +105,7 @@ async def _revoke(visit: Visit) -> web.StreamResponse:
     """Revoke a key; the verb writes the audit log."""
     sent: RevokeForm = await visit.form()
     visit.exchange.require("revoke_api_key", ())
-    await visit.require_whole_memory("crdtmem keys revoke")
+    visit.require_whole_memory()
     await visit.call("revoke_api_key", sent.id, sent.descendants)
     return redirect("/access")
 

@@ -32,6 +32,7 @@ async def _activity(visit: Visit) -> web.StreamResponse:
     older = found["older"]
     return await visit.reply(
         "activity", script="" if query.before else "live", section="activity",
+        is_of_shard=not query.space and await visit.if_allowed("shards", 0) is not None,
         space=query.labels(), found=found, recalls_kept=ASKED_KEPT,
         more=older and visit.path_with(before=older[0], until_us=older[1]),
     )  # fmt: skip

@@ -15,7 +15,7 @@ from aiohttp import web
 from crdtmem.api.history_text import history_rows, period_text, since_text
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.crdt.counted import growth_text
-from crdtmem.errors import NotCaughtUp
+from crdtmem.errors import NotCaughtUp, Unreachable
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
     LAGGING_US,
@@ -38,11 +38,17 @@ async def _overview(visit: Visit) -> web.StreamResponse:
     """Return the first page; with a query, a page of spaces."""
     if visit.exchange.target.query:
         return await spaces_page(visit)
-    spaces = await listed_spaces(visit, SpacesPageQuery(), _FIRST_SPACES)
+    spaces, away = None, None
+    try:
+        spaces = await listed_spaces(visit, SpacesPageQuery(), _FIRST_SPACES)
+    except Unreachable as error:
+        if "shards" not in error.details:
+            raise
+        away = error.message
     health, members = await visit.call("health"), await visit.if_allowed("members")
     load = await visit.if_allowed("load")
     return await visit.reply(
-        "overview", script="live", section="overview", spaces=spaces,
+        "overview", script="live", section="overview", spaces=spaces, away=away,
         shards=await visit.if_allowed("shards", 0),
         language_notes=await visit.language_notes(None),
         charts=None if load is None else charts_of(load, now_us()),
@@ -52,11 +58,11 @@ async def _overview(visit: Visit) -> web.StreamResponse:
 
 async def _cluster(visit: Visit) -> web.StreamResponse:
     """Return the page of the cluster as this node sees it."""
-    node = visit.exchange.face.node
+    node, own = visit.exchange.face.node, Visit(visit.exchange.of_this_shard())
     members, health = await visit.call("members"), await visit.call("health")
     state = cluster_state(members, health, node.health.footprint.as_value())
     try:
-        conflicts, more = await listed_conflicts(visit, None, None, _CONFLICTS)
+        conflicts, more = await listed_conflicts(own, None, None, _CONFLICTS)
     except NotCaughtUp:
         # The page shows why: operators need it most while a node joins.
         conflicts = more = None

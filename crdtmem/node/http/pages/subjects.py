@@ -118,7 +118,8 @@ async def _found(
 
     return await reads.result(
         visit, (search, is_preview, begin), work,
-        has_more=lambda found: found.total > ROWS, is_further_page=first > 0,
+        has_more=lambda found: found.total > ROWS and not visit.is_forwarded,
+        is_further_page=first > 0,
     )  # fmt: skip
 
 
@@ -159,13 +160,13 @@ async def _persons(visit: Visit) -> web.StreamResponse:
         "persons", query=query, **_entries(visit, found, query.first),
         erasures=erasures and erasures[query.first_erasure : end],
         more_erasures=len(erasures or ()) > end and visit.path_with(first_erasure=end),
-        is_shard=await visit.if_allowed("shards", 0) is not None,
+        is_shard=visit.is_partial,
     )  # fmt: skip
 
 
 async def _require_erasable(visit: Visit) -> None:
     visit.exchange.require("erase", ())
-    await visit.require_whole_memory("crdtmem erase")
+    visit.require_whole_memory()
 
 
 async def _preview(visit: Visit) -> web.StreamResponse:

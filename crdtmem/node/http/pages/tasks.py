@@ -15,6 +15,7 @@ from crdtmem.node.http.pages.cluster_map import answers
 from crdtmem.node.http.pages.parts import path_to, value_text
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
+from crdtmem.node.task_counts import most_urgent
 
 _SEARCHED: Final = 500
 """The tasks among which one page looks for words, which no index covers."""
@@ -63,7 +64,10 @@ async def _work(visit: Visit) -> web.StreamResponse:
     counted = await visit.slow_read("work", partial(visit.call, "queues", None))
     if isinstance(counted, Unfinished):
         return await visit.reply_unfinished(counted, "Work", _COUNTING, "/", section="work")
-    queues, total = counted
+    rows, total = counted
+    # Each shard has sent its most urgent queues.
+    counts = {tuple(space): one for space, one in rows}
+    queues = [(space, counts[space]) for space in most_urgent(counts)]
     streams = await visit.memory.select(
         (), datatype="stream", after=query.after or None, limit=ROWS
     )

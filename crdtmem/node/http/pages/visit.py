@@ -21,6 +21,7 @@ from crdtmem.api.recall_notes import language_notes
 from crdtmem.api.session import Session
 from crdtmem.api.shards.one_store import one_shard_note
 from crdtmem.api.space import Space
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
@@ -73,12 +74,13 @@ class ClientExchange(HttpExchange):
     async def ask(
         self, verb: str, body: Any, on_part: Callable[[Any], Awaitable[None]] | None = None
     ) -> Any:
-        """Call a verb, and return its answer as plain values."""
+        """Call a verb, and return its answer as plain values; only an export has parts."""
         if on_part is None:
             return await self.client.call(verb, body)
-        async for part in await self.client.events(verb, body):
-            await on_part(part)
-        return None
+        # Imported here, so that a node without shards does not load the client.
+        from crdtmem.node.shards.forwarding import send_export
+
+        return await send_export(self.client, VERBS[verb].unpack(body), on_part)
 
     def release_admission(self) -> None:
         """Do nothing: this server has no admission."""
@@ -137,6 +139,11 @@ class Visit:
         late = erased.late_arrivals - erased.late_removals
         return erased.digest, late, swept, erased.has_unreported(memory.replica_id)
 
+    @property
+    def is_forwarded(self) -> bool:
+        """Whether answers may come from shards of which ``erasure_state`` knows nothing."""
+        return self.exchange.of_this_shard() is not self.exchange
+
     async def slow_read(
         self, request: Hashable, work: Callable[[], Coroutine[Any, Any, T]]
     ) -> T | Unfinished:
@@ -175,12 +182,19 @@ class Visit:
         """Return the context of a moment that a visitor has typed, ``None`` for an empty text."""
         return await self.exchange.moment(text.strip())
 
-    async def require_whole_memory(self, command: str) -> None:
-        """Raise ``ConditionFailed`` on a shard, for a change that has to reach all shards."""
-        if await self.if_allowed("shards", 0) is not None:
+    @property
+    def is_partial(self) -> bool:
+        """Whether the request has asked a node for its own shard alone."""
+        exchange = self.exchange
+        is_of_shard = self._has_node and exchange.face.node.shards.shard is not None
+        return is_of_shard and not self.is_forwarded
+
+    def require_whole_memory(self) -> None:
+        """Raise ``ConditionFailed`` unless a change would reach all shards."""
+        if self.is_partial:
             raise ConditionFailed(
-                "this node has one shard of the memory, and the others would not be changed",
-                hint=f"use `{command}`, which reaches all shards",
+                "this page is of one shard, and the other shards would not be changed",
+                hint="open it without /shard/N in its address",
             )
 
     @asynccontextmanager

@@ -215,14 +215,21 @@ def _space(text: str | None) -> SpaceName | None:
     return None if text is None else space_of(text)
 
 
+async def _context_of(exchange: HttpExchange, space: SpaceName | None) -> str:
+    """Wait for ``X-Context`` at the shard of a space, or at all; return the joined context."""
+    exchange.concerns(() if space is None else [space])
+    return await exchange.wait_for_context()
+
+
 # ------------------------------------------------------------------ spaces
 
 
 async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
     """List the spaces that hold anything."""
     query = exchange.query()
-    context = await exchange.wait_for_context()
     memory, prefix = RequestBackend(exchange), _space(query.prefix)
+    exchange.concerns(below=prefix)
+    context = await exchange.wait_for_context()
     if prefix is None:
         names = await memory.spaces(system=query.system)
     else:
@@ -287,7 +294,8 @@ async def _transact(exchange: HttpExchange) -> web.StreamResponse:
 async def _read_many(exchange: HttpExchange) -> web.StreamResponse:
     """Read several keys at one moment."""
     body: ReadMany = await exchange.body()
-    # Nothing below waits before all calls have begun, so they read one state.
+    exchange.concerns({tuple(one.space) for one in body.reads})
+    # Nothing below waits before all calls have begun, so they read one state of this shard.
     context = await exchange.wait_for_context()
     readings: list[Any] = [None] * len(body.reads)
     waiting: dict[int, VerbCall] = {}
@@ -336,7 +344,7 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
             raise InvalidToken(
                 "the cursor belongs to another list", hint="pass it unchanged"
             ) from error
-    context = await exchange.wait_for_context()
+    context = await _context_of(exchange, _space(page.space))
     rows: list[dict[str, Any]] = []
 
     async def take(part: list[Any]) -> None:
@@ -368,6 +376,7 @@ def _query(exchange: HttpExchange, body: Count, **page: Any) -> tuple[Any, ...]:
 async def _select(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of items, once ``X-Context`` has been joined."""
     body: Select = await exchange.body()
+    exchange.concerns(below=tuple(body.prefix))
     await exchange.wait_for_context()
     near = None if body.near is None else vector_bytes(exchange.plain(body.near))
     page: dict[str, Any] = {"after": body.cursor, "limit": body.limit, "newest": body.newest}
@@ -385,6 +394,7 @@ async def _select(exchange: HttpExchange) -> web.StreamResponse:
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of items, once ``X-Context`` has been joined."""
     body: Count = await exchange.body()
+    exchange.concerns(below=tuple(body.prefix))
     context = await exchange.wait_for_context()
     count, _ = await exchange.ask("count", _query(exchange, body))
     return exchange.reply({"count": count}, context=context)
@@ -400,7 +410,7 @@ async def _export(exchange: HttpExchange) -> web.StreamResponse:
     """
     asked: ExportQuery = exchange.query()
     body = VERBS["export"].pack(_space(asked.space), asked.about, asked.history)
-    context = await exchange.wait_for_context()
+    context = await _context_of(exchange, _space(asked.space))
     named = {**HEADERS, "Content-Type": NDJSON, CONTEXT: context, **exchange.cors_headers}
     answer = web.StreamResponse(headers=named)
 

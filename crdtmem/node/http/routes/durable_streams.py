@@ -48,8 +48,8 @@ import pydantic_core
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
-from crdtmem.crdt.codec import Frozen
-from crdtmem.crdt.datatypes.stream import StreamType, attributes_of, rules_of
+from crdtmem.crdt.codec import Frozen, thaw
+from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import PART_OF, Event, EventsRead
 from crdtmem.crdt.streams.lifetime import ends_at_us, has_live_fork, sources_of
@@ -165,8 +165,7 @@ class _DurableStream:
     def __init__(self, exchange: HttpExchange, name: str = "") -> None:
         self.exchange = exchange
         self.memory = RequestBackend(exchange)
-        self._engine = exchange.face.node.memory.engine
-        names = self._engine.replica.names
+        names = exchange.face.node.memory.engine.replica.names
         space = names.space(exchange.space)
         self.place = space, names.key(space, StreamType.code, name or exchange.key)
 
@@ -177,14 +176,15 @@ class _DurableStream:
         """
         if self.exchange.at_least() is not None:
             await self.exchange.wait_for_context()
-        space, name = self.place
-        self.exchange.require_read("read", (space, StreamType.code, name))
         wanted = _ATTRIBUTES if producer is None else (*_ATTRIBUTES, producer.attribute)
-        return self._read_attributes(name, wanted)
+        return await self._read_attributes(self.place[1], wanted)
 
-    def _read_attributes(self, name: str, wanted: Iterable[str] = _ATTRIBUTES) -> dict[str, Any]:
+    async def _read_attributes(
+        self, name: str, wanted: Iterable[str] = _ATTRIBUTES
+    ) -> dict[str, Any]:
         """Return attributes of a stream of this space; raises ``InvalidValue`` for wrong types."""
-        held = attributes_of(self._engine.state, self.place[0], name, wanted)
+        body = self.place[0], name, tuple(wanted), False
+        held: dict[str, Any] = thaw((await self.exchange.ask("stream_attributes", body))[0])
         try:
             _Attributes.model_validate(held)
         except ValidationError as error:
@@ -195,17 +195,16 @@ class _DurableStream:
             ) from None
         return held
 
-    def has_forks(self, ignoring: Collection[str] = ()) -> bool:
+    async def has_forks(self, ignoring: Collection[str] = ()) -> bool:
         """Return whether a live fork, other than ``ignoring``, reads events of this stream."""
+        _, names, _ = await self.exchange.ask("stream_attributes", (*self.place, (), True))
+        forks = [await self._read_attributes(name) for name in names if name not in ignoring]
+        return has_live_fork(self.place[1], forks, now_us())
 
-        def attributes_of_fork(fork: str) -> dict[str, Any]:
-            return {} if fork in ignoring else self._read_attributes(fork)
-
-        return has_live_fork(self._engine.state, *self.place, now_us(), attributes_of_fork)
-
-    def rules(self) -> dict[str, list[Any]]:
+    async def rules(self) -> dict[str, list[Any]]:
         """Return the stream's validation rules, by the event kind that they apply to."""
-        return rules_of(self._engine.state, *self.place)
+        _, _, rules = await self.exchange.ask("stream_attributes", (*self.place, (), True))
+        return dict(rules)
 
     async def existing(self, producer: _Producer | None = None) -> dict[str, Any]:
         """Return the attributes of a stream that must exist.
@@ -215,7 +214,7 @@ class _DurableStream:
         """
         held = await self.attributes(producer)
         if now_us() >= ends_at_us(held):
-            if "deleted" in held and self.has_forks():
+            if "deleted" in held and await self.has_forks():
                 raise HistoryGap("the stream was deleted", hint="its forks can still be read")
             raise UnknownName(
                 f"there is no durable stream {self.place[1]!r:.60} here", hint="create it with PUT"
@@ -256,7 +255,7 @@ class _DurableStream:
     async def tail(self) -> Context:
         """Return the context behind the last event."""
         read = await self.memory.read_events(*self.place, last=1)
-        sources = sources_of(self._read_attributes(self.place[1], ["fork"]))
+        sources = sources_of(await self._read_attributes(self.place[1], ["fork"]))
         return reduce(Context.merge, [end for _, end in sources], read.cursor)
 
     async def next_page(self, after: Context | None, wait_ms: int = 0, limit: int = _PAGE) -> _Page:
@@ -286,7 +285,7 @@ class _DurableStream:
 
     async def _filter_and_mask(self, inherited: list[Event]) -> list[Event]:
         """Drop the inherited events that break this stream's rules, and mask fields of the rest."""
-        rules = self.rules()
+        rules = await self.rules()
         if not rules:
             return inherited
 
@@ -551,7 +550,7 @@ async def _create(exchange: HttpExchange) -> web.StreamResponse:
         else:
             operations: list[Operation] = []
             if "content" in held:
-                if stream.has_forks():
+                if await stream.has_forks():
                     raise _conflict("forks still read the stream that was here")
                 operations += await _delete_operations(stream)
             elif fork and (await stream.memory.read_events(*stream.place, last=1)).events:
@@ -619,7 +618,7 @@ async def _check_inherited_events(
 
     Each event must be allowed both for its own author and for the ``author`` of the fork.
     """
-    rules = fork.rules()
+    rules = await fork.rules()
     if not rules:
         return
 
@@ -709,9 +708,11 @@ async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     async with _write_lock(stream):
         held = await stream.existing()
         hidden = stream.operations([("set", "deleted", True)])
-        operations = hidden if stream.has_forks() else await _delete_operations(stream)
+        operations = hidden if await stream.has_forks() else await _delete_operations(stream)
         for source in [_DurableStream(exchange, name) for name, _ in reversed(sources_of(held))]:
-            if "deleted" in await source.attributes() and not source.has_forks({stream.place[1]}):
+            if "deleted" in await source.attributes() and not await source.has_forks(
+                {stream.place[1]}
+            ):
                 operations += await _delete_operations(source)
         committed = await stream.write(operations, exchange.write_options())
     return web.Response(status=204, headers={**_SAFE_HEADERS, CONTEXT: str(committed.context)})

@@ -1,0 +1,229 @@
+"""An HTTP request to a node of a shard, which answers for the whole memory.
+
+A verb goes to the node's own handler if its declaration leads to this shard alone, and else to
+``node.shards.forwarding``. So routes and pages need not know of shards. A request that asks for one
+shard, by ``/shard/N/…`` or ``X-Shard``, gets a plain ``HttpExchange`` instead.
+
+Invariants: a request waits only for the shards that it concerns; a tenant that leaves during a call
+is followed; a forwarded space is not named in this shard's audit log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Final
+
+from aiohttp import web
+
+from crdtmem.api.backend import ChangeFeed, InternalBackend
+from crdtmem.api.shards.answers import own_parts
+from crdtmem.api.wire.values import encode_context
+from crdtmem.api.wire.verb_reads import is_unknown_verb
+from crdtmem.api.wire.verbs import VERBS, Access, Merge, Routing
+from crdtmem.client.cluster_client import ShardClient
+from crdtmem.client.routed_calls import named_space
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
+from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.errors import CrdtmemError, WrongShard
+from crdtmem.node.http.exchange import HttpExchange
+from crdtmem.node.http.handler_call import VerbCall
+from crdtmem.node.shards.forwarding import Caller, Forwarding, ForwardingClient, OnPart
+from crdtmem.replica.shard import Shard, written_spaces
+from crdtmem.runtime.shared_changes import SharedPart
+
+_OF_CONCERNED: Final = frozenset({Merge.CONTEXT, Merge.WAIT, Merge.DIGEST, Merge.MOMENT})
+"""The verbs that name no space, and need only the shards of the request that calls them."""
+
+_OF_SHARD_IN_PATH: Final = frozenset({"members", "stranded", "reclaim"})
+"""The verbs about one shard, with which the page of a space means the shard of that space."""
+
+_NEWER_THAN_SHARDS: Final = frozenset({"fact_scopes", "stream_attributes"})
+"""The verbs that a shard of 0.4.0 lacks; its own HTTP port still answers their routes."""
+
+
+class ShardedExchange(HttpExchange):
+    """A request whose verbs reach all shards, with the rights of its caller."""
+
+    __slots__ = ("_below", "_caller", "_forwarding", "_spaces")
+
+    def __init__(self, forwarding: Forwarding, caller: Caller, *given: Any) -> None:
+        super().__init__(*given)
+        self._forwarding, self._caller = forwarding, caller
+        self._spaces: Collection[SpaceName] | None = None
+        self._below: SpaceName = ()
+
+    @property
+    def _shard(self) -> Shard:
+        shard = self.face.node.shards.shard
+        assert shard is not None
+        return shard
+
+    def concerns(self, spaces: Collection[SpaceName] = (), *, below: SpaceName | None = ()) -> None:
+        """Let contexts cover only the shards of some spaces, or those ``below`` a prefix."""
+        self._spaces, self._below = spaces, below or ()
+
+    def of_this_shard(self) -> HttpExchange:
+        """Return the same request, with verbs that reach only the node's own shard."""
+        return HttpExchange(self.face, self.request, self.target, self.credential)
+
+    async def other_shards(self, space: SpaceName | None) -> Sequence[InternalBackend]:
+        """Return the caller's client at the shard of a space, or those at all shards."""
+        if self._has(space):
+            return ()
+        with self._client(space) as client:
+            return await client.router.connected_clients(space)
+
+    # ------------------------------------------------------------------ verbs
+
+    async def ask(self, verb: str, body: Any, on_part: OnPart | None = None) -> Any:
+        """Call a verb at the shards that its declaration names."""
+        if VERBS[verb].routing in _OF_CONCERNED:
+            return await self._ask_concerned(verb, body)
+        if verb in _OF_SHARD_IN_PATH and "{space}" in self.route.path and not self._has(self.space):
+            self.require(verb, body)
+            with self._client(self.space) as client:
+                return await client.router.at(self.space, lambda shard: shard.call(verb, body))
+        if not self._is_answered_here(verb, body):
+            return await self._forward(verb, body, on_part)
+        # The checks of an API key add their salt to the operation id.
+        operation_id = body[1].operation_id if verb == "commit" else None
+        parts = None if on_part is None else _Parts(on_part)
+        try:
+            return await super().ask(verb, body, parts)
+        except WrongShard:
+            if parts is not None and parts.last is not None:
+                if not isinstance(parts.last, SharedPart) or parts.last.cursor is None:
+                    raise
+                body = (*body[:2], encode_context(parts.last.cursor), *body[3:])
+        if verb == "commit":
+            body[1].operation_id = operation_id
+        return await self._forward(verb, body, on_part)
+
+    def start_verb(self, verb: str, body: Any) -> VerbCall:
+        """Call a verb without waiting; another shard is asked when its answer is awaited."""
+        if self._is_answered_here(verb, body):
+            return super().start_verb(verb, body)
+        call = VerbCall(grant=self.grant)
+        call.run(self._forward(verb, body, None))
+        return call
+
+    async def open_feed(
+        self, space: SpaceName | None, after: AnyContext | None, **terms: Any
+    ) -> ChangeFeed:
+        """Open a change feed at the shard of a space, or at all shards."""
+        if self._has(space):
+            return await super().open_feed(space, after, **terms)
+        with self._client(space) as client:
+            return await client.changes(space, after=after, **terms)
+
+    def _is_here(self, space: SpaceName) -> bool:
+        return self._shard.owns(space)
+
+    def _has(self, space: SpaceName | None) -> bool:
+        """Return whether this shard has a space, or for ``None`` all that the caller may see."""
+        return self._has_all(()) if space is None else self._is_here(space)
+
+    def _has_all(self, prefix: SpaceName) -> bool:
+        """Return whether this shard has all spaces below a prefix that the caller may see."""
+        shard = self._shard
+        owners = set(shard.map.placement.owners_below(prefix))
+        if self.grant is not None and self.grant.spaces:
+            below = shard.map.placement.owners_below
+            owners &= {one for space in self.grant.spaces for one in below(space)}
+        return owners <= {shard.number}
+
+    def _is_answered_here(self, verb: str, body: Any) -> bool:
+        declared = VERBS[verb]
+        if declared.routing is Routing.TENANT:
+            return all(
+                self._is_here(space) and (not is_policy or self._is_only_governor(space))
+                for space, is_policy in written_spaces(body[1].steps)
+            )
+        space = named_space(verb, body)
+        if space == SYSTEM_SPACE and declared.access is Access.PLACE:
+            return self._is_here(policy_space(body[2]) or SYSTEM_SPACE)
+        if space is not None:
+            is_merged = space in HIDDEN_SPACES and declared.own_spaces is not None
+            return self._has_all(()) if is_merged else self._is_here(space)
+        is_below = declared.access is Access.PREFIX or (verb == "spaces" and len(body) == 3)
+        return isinstance(declared.routing, Routing) or self._has_all(body[0] if is_below else ())
+
+    def _is_only_governor(self, space: SpaceName) -> bool:
+        below = () if space in HIDDEN_SPACES else space
+        return self._shard.map.placement.owners_below(below) == [self._shard.number]
+
+    def _client(self, space: SpaceName | None) -> AbstractContextManager[ForwardingClient]:
+        """Count the request as forwarded, and no longer against the node's admission limits."""
+        shard = self._shard
+        to = shard.map.placement.owner(space) if space else None
+        self.release_admission()
+        return self._forwarding.client_of(self._caller, shard.number, to, len(self._data))
+
+    async def _forward(self, verb: str, body: Any, on_part: OnPart | None) -> Any:
+        space = named_space(verb, body)
+        if verb == "commit":
+            space = next((one for one, _ in written_spaces(body[1].steps)), None)
+        else:
+            # A refusal must not depend on whether the other shard answers, or knows the key.
+            self.require(verb, body)
+        try:
+            with self._client(space) as client:
+                return await client.forward(verb, body, on_part)
+        except CrdtmemError as error:
+            if space and verb in _NEWER_THAN_SHARDS and is_unknown_verb(error):
+                raise self._shard.wrong_shard(space) from error
+            raise
+
+    # ------------------------------------------------------------------ contexts
+
+    async def _ask_concerned(self, verb: str, body: Any) -> Any:
+        """Call a verb about contexts at the shards of the request's spaces."""
+        spaces = self._spaces
+        if spaces is None:
+            spaces = [self.space] if "{space}" in self.route.path else []
+        if any(space in HIDDEN_SPACES for space in spaces):
+            spaces = []
+        if all(map(self._is_here, spaces)) if spaces else self._has_all(self._below):
+            return await super().ask(verb, body)
+        declared = VERBS[verb]
+        is_of_one = len(spaces) == 1
+        if not is_of_one and (not (spaces or self._below) or verb not in ("context", "wait")):
+            return await self._forward(verb, body, None)
+
+        async def ask(shard: ShardClient) -> Any:
+            return await shard.answer(verb, *declared.unpack(body))
+
+        with self._client(next(iter(spaces)) if is_of_one else None) as client:
+            router = client.router
+
+            def owners(known: ShardMap) -> Iterable[int]:
+                numbers = set(map(known.placement.owner, spaces))
+                for number in numbers:
+                    router.require_open(number)
+                return numbers
+
+            answers = await router.each(owners if spaces else router.below(self._below), ask)
+        return next(iter(answers.values())) if len(answers) == 1 else own_parts(answers)
+
+    def _respond(
+        self, body: bytes | bytearray, status: int, context: str | None, msgpack: bool
+    ) -> web.Response:
+        # A client keeps only the latest context, which must not lose what it saw at other shards.
+        if context is not None and (seen := self.at_least()) is not None:
+            context = str(Context.parse(context).merge(seen))
+        return super()._respond(body, status, context, msgpack)
+
+
+class _Parts:
+    """Passes the parts of an answer on, and remembers the last one that was not empty."""
+
+    def __init__(self, on_part: Callable[[Any], Awaitable[None]]) -> None:
+        self._on_part = on_part
+        self.last: Any = None
+
+    async def __call__(self, part: Any) -> None:
+        self.last = part or self.last
+        await self._on_part(part)

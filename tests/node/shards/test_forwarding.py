@@ -1,0 +1,418 @@
+"""Tests that any node's HTTP port answers for the whole memory, with the caller's own rights."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import wraps
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import aiohttp
+import pytest
+
+from crdtmem import Context, Forbidden, Observed, Overloaded
+from crdtmem.crdt.placement import Placement, shard_of_replica
+from crdtmem.crdt.shard_map import ShardMap, Site
+from crdtmem.node.access.tokens import draw_token, write_key_file
+from crdtmem.node.shards import forwarding
+from crdtmem.node.shards.forwarding import Caller, Forwarding
+from tests.node.http.http_memory import path_of
+from tests.support.certificates import write_certificate
+from tests.support.inside import settings_of, started
+from tests.support.serving import events_of
+from tests.support.shard_fleet import Fleet, fleet_of
+from tests.support.waiting import PATIENCE_S, eventually_answered
+
+THREE = {"": [0], "app": [0, 1, 2]}
+TWO = {"": [0], "app": [0, 1]}
+_SET = {"operation": "set", "value": 1}
+HTTP = {"http__listen": "127.0.0.1:0"}
+
+
+def played(test: Any) -> Any:
+    """Run a test on an event loop of its own."""
+    return wraps(test)(lambda *args, **named: asyncio.run(test(*args, **named)))
+
+
+class Port:
+    """Sends requests to the nodes of a fleet, or to one node."""
+
+    def __init__(self, session: aiohttp.ClientSession, nodes: Any) -> None:
+        self.session, self.nodes = session, nodes
+        self.headers: Any = {}
+
+    def url(self, shard: int, path: str) -> str:
+        node = next(one for (number, _), one in self.nodes.items() if number == shard)
+        return node.readiness()["http"] + path
+
+    async def ask(self, shard, method, path, body=None, *, key="", **headers):
+        """Return the status and the body; ``headers`` keeps those of the answer."""
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        named |= {"Authorization": f"Bearer {key}"} if key else {}
+        sent = {"data": body} if isinstance(body, bytes) else {"json": body}
+        async with self.session.request(
+            method, self.url(shard, path), headers=named, **sent
+        ) as got:
+            text, self.headers = await got.text(), got.headers
+            if got.content_type == "application/x-ndjson":
+                return got.status, [json.loads(line) for line in text.splitlines()]
+            return got.status, json.loads(text) if "json" in got.content_type and text else text
+
+    async def good(self, *request: Any, **more: Any) -> Any:
+        status, body = await self.ask(*request, **more)
+        assert status < 300, (request, body)
+        return body
+
+
+@asynccontextmanager
+async def served(place: Any = THREE, **settings: Any) -> AsyncIterator[tuple[Fleet, Port]]:
+    async with fleet_of(place, **HTTP, **settings) as fleet, aiohttp.ClientSession() as session:
+        yield fleet, Port(session, fleet.nodes)
+
+
+async def make_key(port: Port, role: str, *spaces: Any, **more: Any) -> str:
+    wanted = {"name": role, "author": "ada", "role": role, "spaces": spaces, **more}
+    return (await port.good(0, "POST", "/v1/admin/keys", wanted))["key"]
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the wait for a shard that is away."""
+    monkeypatch.setattr("crdtmem.client.failover.CallBackoff.after", _give_up)
+
+
+async def _give_up(_: Any, error: Exception) -> None:
+    raise error
+
+
+# ------------------------------------------------------------------ as one node
+
+_OF_ONE_RUN = {
+    "context", "dot", "dots", "first", "observed", "order", "cursor", "id", "replica", "home",
+    "position", "sequence", "results", "claim", "offset", "created_at", "updated_at", "time",
+}  # fmt: skip
+
+
+def comparable(value: Any) -> Any:
+    """Return an answer without the ids and times, which differ between two memories."""
+    if isinstance(value, dict):
+        kept = [
+            name for name in value if name not in _OF_ONE_RUN and not name.endswith(("_us", "_ms"))
+        ]
+        return {name: comparable(value[name]) for name in kept}
+    return [*map(comparable, value)] if isinstance(value, list) else value
+
+
+def _requests(space: tuple[str, ...]) -> list[tuple[Any, ...]]:
+    at, name = path_of(space), ",".join(space)
+    increment = {"operation": "increment", "amount": 2}
+    as_json = {"Content_Type": "application/json"}
+    return [
+        ("PUT", f"{at}/register/city", {"value": name}, {"X_About": "kim", "X_Author": "bob"}),
+        ("GET", f"{at}/register/city"),
+        ("POST", f"{at}/counter/n", increment, {"Idempotency_Key": name}),
+        ("POST", f"{at}/counter/n", increment, {"Idempotency_Key": name}),
+        ("GET", f"{at}/counter/n"),
+        ("GET", f"{at}/register/city/history"),
+        ("POST", f"{at}/map/trip", {"operation": "update", "values": {"days": [*range(3_000)]}}),
+        ("POST", f"{at}/log/steps", {"operation": "append", "value": [*range(3_000)]}),
+        ("PUT", f"{at}/register/city", {"value": 1, "expect": str(Observed(()))}),
+        ("POST", f"{at}/facts?user=kim", {"text": f"Kim works for {name}."}),
+        ("GET", f"{at}/facts?user=kim"),
+        ("GET", f"{at}/facts/count?user=kim"),
+        ("GET", f"/mem0/{name}/v1/entities/"),
+        ("POST", f"{at}/tasks", {"value": name, "kind": "mail"}),
+        ("GET", f"{at}/tasks/counts"),
+        ("PUT", f"{at}/blob/scan", name.encode()),
+        ("GET", f"{at}/blob/scan"),
+        ("PUT", f"/streams/{name}/log", b'["a"]', as_json),
+        ("POST", f"/streams/{name}/log", b'["b"]', as_json),
+        ("GET", f"/streams/{name}/log"),
+        ("GET", f"/streams/{name}/none"),
+        ("GET", f"{at}/keys?limit=2"),
+        ("GET", f"{at}/usage"),
+        ("GET", f"/v1/conflicts?space={name}"),
+    ]
+
+
+def _requests_of_all(spaces: list[tuple[str, ...]]) -> list[tuple[Any, ...]]:
+    reads = [{"space": space, "datatype": "register", "key": "city"} for space in spaces]
+    return [
+        ("PUT", "/v1/spaces/app/policy", {"quota_keys": 50}),
+        *[("GET", path_of(space, "usage")) for space in spaces],
+        ("GET", "/v1/spaces"),
+        ("GET", "/v1/spaces?prefix=app"),
+        ("POST", "/v1/reads", {"reads": reads}),
+        ("POST", "/v1/items/select", {"prefix": ["app"], "datatype": "counter", "limit": 2}),
+        ("POST", "/v1/items/count", {"prefix": ["app"], "datatype": "counter"}),
+        ("POST", "/v1/mentions", {"about": "kim"}),
+    ]
+
+
+@pytest.mark.slow
+@played
+async def test_any_node_of_three_shards_answers_as_one_node(tmp_path: Path) -> None:
+    settings, rng = settings_of(tmp_path, "eu-0", region="eu", **HTTP), Random(1)
+    async with served() as (fleet, port), started(settings) as alone:
+        one = Port(port.session, {(0, "eu"): alone})
+        spaces = [fleet.tenant_on(shard) for shard in (0, 1, 2)]
+        of_each = [request for space in spaces for request in _requests(space)]
+        refused = []
+        for method, path, *rest in [*of_each, *_requests_of_all(spaces)]:
+            body, headers = (*rest, None)[0], rest[1] if len(rest) > 1 else {}
+            expected = await one.ask(0, method, path, body, **headers)
+            for shard in (0, 1, 2) if method == "GET" else [rng.randrange(3)]:
+                status, found = await port.ask(shard, method, path, body, **headers)
+                assert status == expected[0], (path, found)
+                assert status >= 400 or comparable(found) == comparable(expected[1]), path
+            refused += [status] * (status >= 400)
+        assert refused == [409, 404] * 3
+        exports = [await each.good(0, "GET", "/v1/export?about=kim") for each in (one, port)]
+        in_order = [sorted(map(json.dumps, comparable(records))) for records in exports]
+        assert in_order[0] == in_order[1]
+        assert len(in_order[0]) >= 6
+
+
+@played
+async def test_pages_of_conflicts_cover_all_shards_once() -> None:
+    async with served() as (fleet, port):
+        client, unseen = await fleet.client(), Observed(())
+        places = sorted((("app", f"t{at}"), key) for at in range(5) for key in "ab")
+        for space, key in places:
+            for value in (1, 2):
+                await client.space(*space).register(key).set(value, observed=unseen)
+        for limit in (1, 3, 100):
+            found, cursor = [], ""
+            while cursor is not None:
+                query = f"limit={limit}" + f"&cursor={cursor}" * bool(cursor)
+                page = await port.good(1, "GET", f"/v1/conflicts?{query}")
+                assert 0 < len(page["conflicts"]) <= limit
+                found += [(tuple(one["space"]), one["key"]) for one in page["conflicts"]]
+                cursor = page["cursor"]
+            assert found == places
+
+
+@pytest.mark.slow
+@played
+async def test_feed_has_the_changes_of_all_shards_and_outlasts_a_split() -> None:
+    async with served(TWO) as (fleet, port):
+        client = await fleet.client()
+        split = await fleet.begin_split(0, 2, ("app",))
+        leaving = fleet.tenant_on(2, split.after.placement)
+        urls = [port.url(0, f"/v1/changes{query}") for query in ("", f"?space=app,{leaving[1]}")]
+        async with port.session.get(urls[0]) as whole, port.session.get(urls[1]) as own:
+            await client.space(*fleet.tenant_on(1)).put("far", 1)
+            await fleet.finish_split(split)
+            await port.good(0, "PUT", path_of(leaving, "register", "moved"), {"value": 1})
+            for answer, wanted in ((whole, {"far", "moved"}), (own, {"moved"})):
+                async with asyncio.timeout(PATIENCE_S):
+                    async for event in events_of(answer.content):
+                        assert event["event"] != "error", event
+                        wanted -= {one["key"] for one in event["data"].get("changes", ())}
+                        if not wanted:
+                            break
+                assert not wanted
+        # Shard 1 has not been told of the split.
+        assert (await port.good(1, "GET", path_of(leaving, "register", "moved")))["value"] == 1
+
+
+@played
+async def test_console_shows_the_queues_of_all_shards_and_erases_on_all() -> None:
+    async with served(TWO) as (fleet, port):
+        client, spaces = await fleet.client(), [fleet.tenant_on(0), fleet.tenant_on(1)]
+        for space in spaces:
+            await client.session(about="kim").space(*space).tasks.add("call", kind="mail")
+
+        async def lists_both(path: str) -> bool:
+            text = await port.good(0, "GET", path)
+            return all(",".join(space) in text for space in spaces)
+
+        for path in ("/", "/work", "/persons?name=kim", "/persons/erase?name=kim"):
+            await eventually_answered(lambda path=path: lists_both(path), f"both shards in {path}")
+        status, _ = await port.ask(0, "GET", "/shard/0/persons/erase?name=kim")
+        assert status == 409
+
+
+# ------------------------------------------------------------------ shards that are away
+
+
+@pytest.mark.usefixtures("impatient")
+@played
+async def test_request_needs_only_its_shards_and_passes_over_none() -> None:
+    async with served() as (fleet, port):
+        spaces = [fleet.tenant_on(shard) for shard in (0, 1, 2)]
+        for space in spaces:
+            await port.good(0, "PUT", path_of(space, "register", "a"), {"value": 1}, X_About="kim")
+        await fleet.stop(2)
+        name = ",".join(spaces[1])
+        for path in (path_of(spaces[1], "keys"), f"/v1/export?space={name}", "/cluster", "/"):
+            await port.good(0, "GET", path)
+        await port.good(0, "POST", "/v1/items/select", {"prefix": spaces[1]})
+        erasure = {"subject": "kim", "reason": "asked"}
+        for request in (
+            ("GET", "/v1/export?about=kim"),
+            ("GET", "/v1/spaces"),
+            ("PUT", "/v1/spaces/app/policy", {"quota_keys": 1}),
+            ("POST", "/v1/admin/erase", erasure),
+        ):
+            status, problem = await port.ask(0, *request)
+            assert (status, problem["shards"]) == (503, [2]), problem
+        await fleet.start_all(2)
+        await port.good(1, "POST", "/v1/admin/erase", erasure)
+        assert await port.good(0, "GET", "/v1/export?about=kim") == []
+
+
+@played
+async def test_context_keeps_what_the_client_has_seen_at_other_shards() -> None:
+    async with served(TWO) as (fleet, port):
+        await port.good(0, "PUT", path_of(fleet.tenant_on(1), "register", "a"), {"value": 1})
+        far = port.headers["X-Context"]
+        await port.good(0, "GET", path_of(fleet.tenant_on(0), "keys"), X_Context=far)
+        both = Context.parse(port.headers["X-Context"])
+        assert Context.parse(far) <= both
+        assert set(map(shard_of_replica, both.vector)) == {0, 1}
+
+
+@played
+async def test_request_for_one_shard_is_not_forwarded() -> None:
+    async with served(TWO) as (fleet, port):
+        spaces = [fleet.tenant_on(0), fleet.tenant_on(1)]
+        for space in spaces:
+            await port.good(0, "PUT", path_of(space, "register", "a"), {"value": 1})
+        own = {"spaces": [list(spaces[1])]}
+        assert await port.good(1, "GET", "/shard/1/v1/spaces") == own
+        assert await port.good(1, "GET", "/v1/spaces", X_Shard="1") == own
+        paths = "/shard/0/v1/spaces", "/shard/1" + path_of(spaces[0], "keys"), "/shard/7/v1/spaces"
+        assert [(await port.ask(1, "GET", path))[0] for path in paths] == [421, 421, 404]
+
+
+# ------------------------------------------------------------------ rights
+
+
+@played
+async def test_forwarded_request_has_the_rights_and_the_author_of_its_key() -> None:
+    async with served(TWO) as (fleet, port):
+        far = fleet.tenant_on(1)
+        path, stranger = path_of(far, "register", "a"), path_of(fleet.tenant_on(0), "keys")
+        writer, reader = await make_key(port, "write", far), await make_key(port, "read", far)
+        await port.good(0, "PUT", path, {"value": 1}, key=writer)
+        read = await port.good(0, "GET", f"{path}?siblings=true", key=reader)
+        assert [one["author"] for one in read["siblings"]] == ["ada"]
+        step = {"space": fleet.tenant_on(0), "datatype": "register", "key": "a"}
+        refused = [
+            await port.ask(0, "PUT", path, {"value": 2}, key=reader),
+            await port.ask(0, "PUT", path, {"value": 2}, key=writer, X_Author="bob"),
+            await port.ask(1, "GET", stranger, key=reader),
+            await port.ask(0, "GET", "/v1/admin/erasures", key=writer),
+            await port.ask(
+                1, "POST", "/v1/transactions", {"operations": [{**step, "do": _SET}]}, key=writer
+            ),
+        ]
+        assert [status for status, _ in refused] == [403] * 5, refused
+        audited = await port.good(0, "GET", "/shard/0/v1/admin/audit?action=read")
+        assert far[1] not in str([one["details"] for one in audited["records"]])
+
+
+@played
+async def test_node_refuses_a_shard_that_is_closed_to_its_region() -> None:
+    async with fleet_of(None, **HTTP) as fleet, aiohttp.ClientSession() as session:
+        sites = {0: fleet.site(0, ["us"]), 1: fleet.site(1, ["eu"], ())}
+        fleet.write_file({"": [0], "europe": 1}, sites)
+        await fleet.start_all()
+        port, path = Port(session, fleet.nodes), path_of(("europe",), "register", "a")
+        await port.good(1, "PUT", path, {"value": 1})
+        for request in (("GET", path), ("PUT", path, {"value": 2}), ("GET", "/v1/export")):
+            status, problem = await port.ask(0, *request)
+            assert (status, problem["code"]) == (403, "forbidden")
+        assert await port.good(0, "GET", "/v1/spaces") == {"spaces": []}
+
+
+@played
+async def test_client_with_a_certificate_is_forwarded_with_its_rights(tmp_path: Path) -> None:
+    (tmp_path / "client").mkdir()
+    server = write_certificate(tmp_path, "node")
+    certificate = write_certificate(tmp_path / "client", "billing")
+    write_key_file(tmp_path / "admin.key", admin := draw_token())
+    tls = {"certificate": server[0], "key": server[1], "clients": certificate[0]}
+    settings = {f"http__tls__{name}": str(path) for name, path in tls.items()}
+    settings |= {"http__admin_key_file": str(tmp_path / "admin.key"), "client__ca": str(server[0])}
+    context = ssl.create_default_context(cafile=server[0])
+    context.load_cert_chain(*certificate)
+    async with (
+        fleet_of(TWO, **HTTP, **settings, http__require_key=True) as fleet,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context)) as session,
+    ):
+        port, far = Port(session, fleet.nodes), fleet.tenant_on(1)
+        fleet.write_file(TWO, {at: Site({"eu": (port.url(at, ""),)}) for at in (0, 1)})
+        for node in fleet.nodes.values():
+            node.shards.read_file()
+        # At the socket, the authority counts for the other shard.
+        operator = await fleet.client(key=admin, ca=server[0])
+        wanted = {"name": "b", "author": "billing", "role": "write", "certificate": "billing"}
+        await operator.call("create_api_key", (wanted | {"spaces": (far,)},))
+        await port.good(0, "PUT", path_of(far, "register", "a"), {"value": 1})
+        (written,) = (await operator.space(*far).register("a").read()).siblings
+        assert written.author == "billing"
+        step = {"space": fleet.tenant_on(0), "datatype": "register", "key": "a"}
+        body = {"operations": [{**step, "do": _SET}]}
+        assert (await port.ask(1, "POST", "/v1/transactions", body))[0] == 403
+        limited = await operator.call("create_api_key", (wanted | {"certificate": ""},))
+        with pytest.raises(Forbidden, match="only an operator"):
+            await (await fleet.client(key=limited["key"])).call("act_as", ("billing",))
+
+
+@played
+async def test_limited_key_sees_no_rule_of_another_tenant() -> None:
+    async with served({"": [0], "customers/rival": 1, "customers/acme/eu": 2}) as (fleet, port):
+        key = await make_key(port, "admin", ("customers", "acme"))
+        client = await fleet.client(1, key=key)
+        shown = await client.call("shards", (0,))
+        assert "rival" not in f"{shown} {await port.good(0, 'GET', '/v1/status', key=key)}"
+        known = ShardMap.from_value(shown)
+        assert known.sites.keys() == {0, 1, 2}
+        await client.space("customers", "acme", "eu").put("a", 1)
+        assert await client.spaces() == [("customers", "acme", "eu")]
+
+
+@pytest.mark.parametrize("covered", [("a",), ("a", "b"), ("a", "b", "c"), ("d", "e"), ("f",)])
+def test_rules_for_some_spaces_place_them_as_all_rules_do(covered: Any) -> None:
+    whole = Placement.from_value({"": [0, 1], "a": [1, 2], "a/b/c": 3, "d": 4, "g/h": [5, 6]})
+    part = whole.for_spaces([covered])
+    for space in (covered, *[(*covered, *more) for more in ("b", "bc", "c", "x", "xy")]):
+        assert part.place(space) == whole.place(space)
+    assert part.owners_below(()) == whole.owners_below(())
+    assert ("g", "h") not in part.rules
+
+
+# ------------------------------------------------------------------ bounds
+
+
+@played
+async def test_forwarding_refuses_beyond_its_bounds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in (("MOST_CALLERS", 2), ("MOST_OPEN", 1), ("MOST_OPEN_BYTES", 10)):
+        monkeypatch.setattr(forwarding, name, value)
+    pool = Forwarding(settings_of(tmp_path, "node"))
+    first, second, third = (Caller(draw_token()) for _ in range(3))
+
+    def refusal(*request: Any) -> str:
+        with pytest.raises(Overloaded) as refused, pool.client_of(*request):
+            pytest.fail("the request was admitted")
+        return refused.value.message
+
+    with pool.client_of(first, 0, 1, 8) as kept:
+        assert "requests of this caller" in refusal(first, 0, 1)
+        assert "8 bytes" in refusal(first, 0, 2, 3)
+        with pool.client_of(first, 0, 2), pool.client_of(second, 0, 1) as dropped:
+            assert "2 API keys" in refusal(third, 0, 1)
+        with pool.client_of(third, 0, 1), pool.client_of(first, 0, 2) as again:
+            assert again is kept
+    await pool.close()
+    assert dropped.nodes.closed
+    assert kept.nodes.closed
