@@ -33,8 +33,9 @@ PATIENCE_S: Final = 120.0
 _IDLE_MS: Final = 2_000
 """A customer's pause between two chats is long enough to be packed, and to lose the index."""
 
-ALLOWANCE_BYTES: Final = 50_000
-"""Room for the facts of a few new customers, so that nodes pack and unpack all the time."""
+ALLOWANCE_BYTES: Final = 2_000_000
+"""Room for the tables that most commits change, such as queues, but not for the facts of all
+customers: so nodes pack and unpack all the time, and yet not every table at every commit."""
 
 _PACKING_METRICS: Final = {
     "packed_tables": 'crdtmem_tables{form="packed"}',

@@ -52,7 +52,7 @@ def test_each_tenant_is_written_to_its_shard_and_refused_by_the_others() -> None
                 assert isinstance(refusal, WrongShard)
                 assert [*refusal.details["nodes"]] == [fleet.url(2)]
             assert await plain.space(*fleet.tenant_on(1)).get("city", at_least=memory.context) == 1
-            url = f"{fleet.nodes[1, 'eu'].faces[0].url}/v1/spaces/{','.join(other)}/usage"
+            url = f"{fleet.nodes[1, 'eu'].faces[0].url}/shard/1/v1/spaces/{','.join(other)}/usage"
             async with aiohttp.request("GET", url) as answer:
                 assert (answer.status, (await answer.json())["code"]) == (421, "wrong_shard")
 

@@ -336,7 +336,7 @@ class HttpFace:
         from crdtmem.node.shards.forwarding import Caller, Forwarding
 
         if self._forwarding is None:
-            self._forwarding = Forwarding(self.node.settings)
+            self._forwarding = Forwarding(self.node.settings, self.node.readiness()["control"])
         _, request, _, credential = given
         caller = Caller()
         if credential is not None and credential.certificate:

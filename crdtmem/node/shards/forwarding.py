@@ -28,7 +28,6 @@ from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import RoutedCalls
 from crdtmem.errors import NotCovered, Overloaded
 from crdtmem.node.access.tokens import read_key_file
-from crdtmem.node.rpc.socket_path import control_path
 from crdtmem.node.settings import Settings
 from crdtmem.replica.changes import Lagging
 from crdtmem.replica.paging import PART_BYTES, weigh
@@ -65,7 +64,7 @@ class Caller(NamedTuple):
 class ForwardingClient(Client):
     """The client of one caller. Its first shard is the node's own, at the control socket."""
 
-    def __init__(self, settings: Settings, shard: int, caller: Caller) -> None:
+    def __init__(self, settings: Settings, url: str, shard: int, caller: Caller) -> None:
         tls, key_file = settings.client, settings.http.admin_key_file
         own: dict[str, Any] = {"key": caller.key or None}
         if caller.certificate:
@@ -74,7 +73,7 @@ class ForwardingClient(Client):
                 "certificate": tls.certificate or None,
                 "private_key": tls.key or None,
             }
-        super().__init__(f"unix://{control_path(settings)}", ca=tls.ca or None, **own)
+        super().__init__(url, ca=tls.ca or None, **own)
         self.nodes.shard, self.nodes.acts_as = shard, caller.certificate
         self.open_requests: Counter[int | None] = Counter()
         """By the shard that they wait for; ``None`` stands for several."""
@@ -166,8 +165,9 @@ async def send_export(client: Client, values: tuple[Any, ...], on_part: OnPart) 
 class Forwarding:
     """The clients with which a node forwards requests."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+    def __init__(self, settings: Settings, url: str) -> None:
+        """``url`` is that of the node's own control socket."""
+        self._settings, self._url = settings, url
         # In the order of their last use.
         self._clients: dict[Caller, ForwardingClient] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -209,7 +209,7 @@ class Forwarding:
             self._drop(idle)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_IDLE_S, self._drop_idle)
-        return ForwardingClient(self._settings, own, caller)
+        return ForwardingClient(self._settings, self._url, own, caller)
 
     def _drop_idle(self) -> None:
         loop = asyncio.get_running_loop()

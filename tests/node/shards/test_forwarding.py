@@ -23,7 +23,7 @@ from crdtmem.node.shards import forwarding
 from crdtmem.node.shards.forwarding import Caller, Forwarding
 from tests.node.http.http_memory import path_of
 from tests.support.certificates import write_certificate
-from tests.support.inside import settings_of, started
+from tests.support.inside import run, settings_of, started
 from tests.support.serving import events_of
 from tests.support.shard_fleet import Fleet, fleet_of
 from tests.support.waiting import PATIENCE_S, eventually_answered
@@ -36,7 +36,7 @@ HTTP = {"http__listen": "127.0.0.1:0"}
 
 def played(test: Any) -> Any:
     """Run a test on an event loop of its own."""
-    return wraps(test)(lambda *args, **named: asyncio.run(test(*args, **named)))
+    return wraps(test)(lambda *args, **named: run(lambda: test(*args, **named)))
 
 
 class Port:
@@ -398,7 +398,7 @@ async def test_forwarding_refuses_beyond_its_bounds(
 ) -> None:
     for name, value in (("MOST_CALLERS", 2), ("MOST_OPEN", 1), ("MOST_OPEN_BYTES", 10)):
         monkeypatch.setattr(forwarding, name, value)
-    pool = Forwarding(settings_of(tmp_path, "node"))
+    pool = Forwarding(settings_of(tmp_path, "node"), f"unix://{tmp_path}/sock")
     first, second, third = (Caller(draw_token()) for _ in range(3))
 
     def refusal(*request: Any) -> str:
