@@ -185,17 +185,11 @@ def test_default_allowance_follows_limit_up_to_its_maximum() -> None:
     assert list(map(default_bytes, limits)) == expected
 
 
-def test_commit_unpacks_each_table_once_despite_a_small_allowance(tmp_path: Path) -> None:
+def test_room_of_a_commit_follows_the_limit_and_not_a_small_allowance() -> None:
     async def scenario() -> None:
-        async with Memory.open(f"sqlite:///{tmp_path}/m.db", unpacked_bytes=5_000) as memory:
-            Squeeze(memory.runtime, 1 << 30).make_room(0)
-            packing = memory.engine.state.packing
-            for _ in range(2):
-                before = packing.misses
-                async with memory.transaction() as batch:
-                    for number in range(20):
-                        batch.space(f"s{number}").put("a", "x" * 3_000)
-            print("MISSES", packing.misses - before)
+        async with Memory.open("memory://", unpacked_bytes=5_000) as memory:
+            Squeeze(memory.runtime, 256 << 20).make_room(0)
+            assert memory.engine.replica.packer.overshoot_bytes == 8 << 20
 
     asyncio.run(scenario())
 
