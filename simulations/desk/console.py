@@ -26,13 +26,14 @@ PAGES: Final = (
 _TIMEOUT_S: Final = 30
 
 
-async def open_page(address: str, key: str, path: str) -> str:
-    """Return a page of a node. Raises the node's error, or ``Unreachable``."""
+async def open_page(address: str, key: str, path: str, posted: object = None) -> str:
+    """Return a page of a node, or the answer to ``posted``; raises as a client's call does."""
     url, headers = f"http://{address}{path}", {"Authorization": f"Bearer {key}"}
+    method = "GET" if posted is None else "POST"
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                async with aiohttp.request("GET", url, headers=headers) as answer:
+                async with aiohttp.request(method, url, headers=headers, json=posted) as answer:
                     if not answer.ok:
                         problem = await answer.json(content_type=None)
                         break

@@ -42,6 +42,7 @@ ALARMS: Final[Mapping[str, frozenset[str]]] = {
     "replace": frozenset({"member_dead", "not_admitted"}),
     "restore": frozenset({"member_dead", "not_admitted"}),
     "split": frozenset({"not_admitted"}),
+    "kill_shard": frozenset(),
 }
 """By accident, the critical alarms that nodes may log while it lasts.
 
@@ -105,6 +106,10 @@ def explanation(step: Step, accidents: Iterable[Accident]) -> str:
     """Return the accident that explains a step's error, or ``refusal``; empty if nothing does."""
     if step.error in REFUSALS.get(step.name, ()):
         return "refusal"
+    if step.name == "page" and "shard 1: " in step.message:
+        # A page about all spaces passes over no shard. The dead shard is in no region of the desk.
+        during = accidents_during(replace(step, regions=frozenset({""})), accidents)
+        return next((one.kind for one in during), "")
     is_ticket = step.name == "handle" and step.details["task"].kind == "ticket"
     if step.error == _CANCELLED and not is_ticket:
         # Follow-ups are cancelled on purpose, and a handler's calls are judged with the handler.

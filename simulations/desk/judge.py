@@ -88,7 +88,7 @@ def judged_once(ledger: Ledger) -> Findings:
         and not any(
             one.began_s - _TAKEOVER_S <= times_s[0] and one.began_s <= times_s[-1]
             for one in ledger.accidents
-            if one.kind != "open" and times_s[0] <= one.ended_s
+            if one.kind not in ("open", "kill_shard") and times_s[0] <= one.ended_s
         )
     ]
     yield from finding_for(again, "pairs that were judged twice")

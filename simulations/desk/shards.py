@@ -2,7 +2,8 @@
 
 The desk begins on shard 0, and a split gives it to shard 2, whose nodes then meet the accidents.
 Shard 1 has one node, which keeps the first version of the file throughout. Two branches count all
-the time, one on shard 0 and one on shard 1, and must not notice the troubles of other shards.
+the time, one on shard 0 and one on shard 1, and must not notice the troubles of other shards. The
+second also counts by HTTP at a node of shard 0, which forwards its requests.
 """
 
 from __future__ import annotations
@@ -12,23 +13,26 @@ import shutil
 import signal
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from crdtmem import Client, CrdtmemError, Unreachable, connect
+from crdtmem import CrdtmemError, Unreachable, connect
 from crdtmem.cli.demo.cluster import REGIONS, RegionNode, until
 from crdtmem.cli.shards.survey import problems_of, survey
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.node.shards.shard_file import ShardFile, read_shard_file, write_shard_file
 from simulations.desk.app import SPACE
+from simulations.desk.console import OF_CUSTOMERS, open_page
 from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.regions import PATIENCE_S, Regions
 from simulations.errors import SafetyViolation
 
-_BRANCHES: Final = {"branch-near": 0, "branch-far": 1}
+_DIRECT: Final = ("branch-near", "branch-far")
+_FORWARDED: Final = "branch-far/by-http"
+_BRANCHES: Final = (*_DIRECT, _FORWARDED)
 _DEAD_S: Final = 8.0
 _AFTERMATH_S: Final = 2.0
 
@@ -52,7 +56,7 @@ class Shards:
         shutil.copy(self._file, self._old_file)
         self._counted, self._failed = Counter[str](), Counter[str]()
         self._longest_s = dict.fromkeys(_BRANCHES, 0.0)
-        self._goes_on = True
+        self._goes_on, self._key = True, ""
         self._findings: list[str] = []
         self.report: dict[str, Any] = {}
         """The counts of the split and of the branches."""
@@ -73,15 +77,25 @@ class Shards:
             await self._other.stop()
 
     async def count(self) -> None:
-        """Let the branches count until ``check``, through a node of shard 0."""
-        async with connect(self._regions.nodes[REGIONS[0]].url) as memory:
-            await asyncio.gather(*[self._count(memory, name) for name in _BRANCHES])
+        """Let the branches count until ``check``, through a node of shard 0, and by HTTP too."""
+        node, address = self._regions.nodes[REGIONS[0]], self._regions.address(REGIONS[0])
+        self._key = await self._regions.create_key("branch", "admin", REGIONS[0])
 
-    async def _count(self, memory: Client, name: str) -> None:
+        async def by_http() -> None:
+            path = f"/v1/spaces/{_FORWARDED.replace('/', ',')}/counter/n"
+            await open_page(address, self._key, path, {"operation": "increment"})
+
+        async with connect(node.url) as memory:
+            await asyncio.gather(
+                self._count(_FORWARDED, by_http),
+                *[self._count(name, memory.space(name).counter("n").increment) for name in _DIRECT],
+            )
+
+    async def _count(self, name: str, increment: Callable[[], Awaitable[Any]]) -> None:
         while self._goes_on:
             began_s = time.monotonic()
             try:
-                await memory.space(name).counter("n").increment()
+                await increment()
                 self._counted[name] += 1
             except CrdtmemError:
                 self._failed[name] += 1
@@ -126,8 +140,10 @@ class Shards:
             raise SafetyViolation("shards", words)
 
     async def kill_shard(self) -> None:
-        """Kill shard 1. Nothing excuses an error of the desk meanwhile; listings name the shard."""
+        """Kill shard 1. Only listings and pages of all spaces may fail meanwhile, and name it."""
         assert self._far.process is not None
+        accident = Accident("kill_shard", "", time.time())
+        self._ledger.accidents.append(accident)
         self._far.process.send_signal(signal.SIGKILL)
         await self._far.stop()
         try:
@@ -139,6 +155,7 @@ class Shards:
                 self._findings.append(f"a listing did not name the dead shard: {error}")
         await asyncio.sleep(_DEAD_S)
         await self.start_far()
+        accident.ended_s = time.time() + _AFTERMATH_S
 
     def stop_counting(self) -> None:
         """Let ``count`` return."""
@@ -149,15 +166,18 @@ class Shards:
         await self._check_owners()
         async with connect(self._other.nodes[REGIONS[0]].url) as memory:
             for name, least in self._counted.items():
-                found = await memory.space(name).counter("n").get()
+                found = await memory.space(*name.split("/")).counter("n").get()
                 if not least <= found <= least + self._failed[name]:
                     self._findings.append(f"{name} counted {least:,}, and has {found:,}")
+        # A node of shard 0 shows the desk, which has left it.
+        for path in OF_CUSTOMERS:
+            await open_page(self._other.address(REGIONS[0]), self._key, path)
         self.report |= {"branch_writes": self._counted.total()}
         for region in REGIONS:
             found = await asyncio.to_thread(self._other.search_files, region, customers)
             left = {name for names in found.values() for name in names if "archive/" not in name}
             self._findings += [f"{name} of shard 0 still has a customer" for name in sorted(left)]
-        return self._findings + ([] if self._counted.keys() == _BRANCHES.keys() else ["no writes"])
+        return self._findings + ([] if self._counted.keys() == set(_BRANCHES) else ["no writes"])
 
 
 def _url(node: RegionNode) -> str:

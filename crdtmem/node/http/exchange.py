@@ -22,7 +22,6 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
-    Collection,
     Coroutine,
     Iterator,
     Mapping,
@@ -517,9 +516,6 @@ class HttpExchange:
             node.gate.require_read(self.grant, "subscribe", (space,))
         require_owned(node.memory, space)
         return await node.memory.changes(space, after=after, **terms)
-
-    def concerns(self, spaces: Collection[SpaceName] = (), *, below: SpaceName | None = ()) -> None:
-        """Name the spaces of a request that has none in its path; only shards need them."""
 
     def of_this_shard(self) -> HttpExchange:
         """Return the request with verbs that reach no other shard."""

@@ -10,22 +10,20 @@ is followed; a forwarded space is not named in this shard's audit log.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from aiohttp import web
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
-from crdtmem.api.shards.answers import own_parts
+from crdtmem.api.shards.tenants import concerned_shards, concerning
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verb_reads import is_unknown_verb
 from crdtmem.api.wire.verbs import VERBS, Access, Merge, Routing
-from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import named_space
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
-from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import CrdtmemError, WrongShard
 from crdtmem.node.http.exchange import HttpExchange
@@ -34,8 +32,8 @@ from crdtmem.node.shards.forwarding import Caller, Forwarding, ForwardingClient,
 from crdtmem.replica.shard import Shard, written_spaces
 from crdtmem.runtime.shared_changes import SharedPart
 
-_OF_CONCERNED: Final = frozenset({Merge.CONTEXT, Merge.WAIT, Merge.DIGEST, Merge.MOMENT})
-"""The verbs that name no space, and need only the shards of the request that calls them."""
+_OF_CONTEXTS: Final = frozenset({Merge.CONTEXT, Merge.WAIT, Merge.DIGEST, Merge.MOMENT})
+"""The verbs that name no space, and need only the shard of the space in the request's path."""
 
 _OF_SHARD_IN_PATH: Final = frozenset({"members", "stranded", "reclaim"})
 """The verbs about one shard, with which the page of a space means the shard of that space."""
@@ -47,23 +45,17 @@ _NEWER_THAN_SHARDS: Final = frozenset({"fact_scopes", "stream_attributes"})
 class ShardedExchange(HttpExchange):
     """A request whose verbs reach all shards, with the rights of its caller."""
 
-    __slots__ = ("_below", "_caller", "_forwarding", "_spaces")
+    __slots__ = ("_caller", "_forwarding")
 
     def __init__(self, forwarding: Forwarding, caller: Caller, *given: Any) -> None:
         super().__init__(*given)
         self._forwarding, self._caller = forwarding, caller
-        self._spaces: Collection[SpaceName] | None = None
-        self._below: SpaceName = ()
 
     @property
     def _shard(self) -> Shard:
         shard = self.face.node.shards.shard
         assert shard is not None
         return shard
-
-    def concerns(self, spaces: Collection[SpaceName] = (), *, below: SpaceName | None = ()) -> None:
-        """Let contexts cover only the shards of some spaces, or those ``below`` a prefix."""
-        self._spaces, self._below = spaces, below or ()
 
     def of_this_shard(self) -> HttpExchange:
         """Return the same request, with verbs that reach only the node's own shard."""
@@ -80,12 +72,15 @@ class ShardedExchange(HttpExchange):
 
     async def ask(self, verb: str, body: Any, on_part: OnPart | None = None) -> Any:
         """Call a verb at the shards that its declaration names."""
-        if VERBS[verb].routing in _OF_CONCERNED:
-            return await self._ask_concerned(verb, body)
-        if verb in _OF_SHARD_IN_PATH and "{space}" in self.route.path and not self._has(self.space):
-            self.require(verb, body)
-            with self._client(self.space) as client:
-                return await client.router.at(self.space, lambda shard: shard.call(verb, body))
+        if "{space}" in self.route.path and self.space not in HIDDEN_SPACES:
+            if verb in _OF_SHARD_IN_PATH and not self._is_here(self.space):
+                self.require(verb, body)
+                with self._client(self.space) as client:
+                    return await client.router.at(self.space, lambda one: one.call(verb, body))
+            is_open = concerned_shards(self._shard.map.placement) is None
+            if is_open and VERBS[verb].routing in _OF_CONTEXTS:
+                with concerning([self.space]):
+                    return await self.ask(verb, body)
         if not self._is_answered_here(verb, body):
             return await self._forward(verb, body, on_part)
         # The checks of an API key add their salt to the operation id.
@@ -127,13 +122,13 @@ class ShardedExchange(HttpExchange):
         return self._has_all(()) if space is None else self._is_here(space)
 
     def _has_all(self, prefix: SpaceName) -> bool:
-        """Return whether this shard has all spaces below a prefix that the caller may see."""
-        shard = self._shard
-        owners = set(shard.map.placement.owners_below(prefix))
+        """Return whether this shard has all spaces below a prefix that the caller needs."""
+        placement = self._shard.map.placement
+        owners = set(placement.owners_below(prefix))
+        owners = owners & (concerned_shards(placement) or set()) or owners
         if self.grant is not None and self.grant.spaces:
-            below = shard.map.placement.owners_below
-            owners &= {one for space in self.grant.spaces for one in below(space)}
-        return owners <= {shard.number}
+            owners &= {one for space in self.grant.spaces for one in placement.owners_below(space)}
+        return owners <= {self._shard.number}
 
     def _is_answered_here(self, verb: str, body: Any) -> bool:
         declared = VERBS[verb]
@@ -176,37 +171,6 @@ class ShardedExchange(HttpExchange):
             if space and verb in _NEWER_THAN_SHARDS and is_unknown_verb(error):
                 raise self._shard.wrong_shard(space) from error
             raise
-
-    # ------------------------------------------------------------------ contexts
-
-    async def _ask_concerned(self, verb: str, body: Any) -> Any:
-        """Call a verb about contexts at the shards of the request's spaces."""
-        spaces = self._spaces
-        if spaces is None:
-            spaces = [self.space] if "{space}" in self.route.path else []
-        if any(space in HIDDEN_SPACES for space in spaces):
-            spaces = []
-        if all(map(self._is_here, spaces)) if spaces else self._has_all(self._below):
-            return await super().ask(verb, body)
-        declared = VERBS[verb]
-        is_of_one = len(spaces) == 1
-        if not is_of_one and (not (spaces or self._below) or verb not in ("context", "wait")):
-            return await self._forward(verb, body, None)
-
-        async def ask(shard: ShardClient) -> Any:
-            return await shard.answer(verb, *declared.unpack(body))
-
-        with self._client(next(iter(spaces)) if is_of_one else None) as client:
-            router = client.router
-
-            def owners(known: ShardMap) -> Iterable[int]:
-                numbers = set(map(known.placement.owner, spaces))
-                for number in numbers:
-                    router.require_open(number)
-                return numbers
-
-            answers = await router.each(owners if spaces else router.below(self._below), ask)
-        return next(iter(answers.values())) if len(answers) == 1 else own_parts(answers)
 
     def _respond(
         self, body: bytes | bytearray, status: int, context: str | None, msgpack: bool

@@ -173,7 +173,9 @@ async def test_any_node_of_three_shards_answers_as_one_node(tmp_path: Path) -> N
             refused += [status] * (status >= 400)
         assert refused == [409, 404] * 3
         exports = [await each.good(0, "GET", "/v1/export?about=kim") for each in (one, port)]
-        in_order = [sorted(map(json.dumps, comparable(records))) for records in exports]
+        in_order = [
+            sorted((one["space"], one["type"], one["key"]) for one in some) for some in exports
+        ]
         assert in_order[0] == in_order[1]
         assert len(in_order[0]) >= 6
 

@@ -14,6 +14,7 @@ from pydantic import Field, create_model
 from crdtmem.api.listing import keys_by_datatype, system_spaces
 from crdtmem.api.policies import find_policy
 from crdtmem.api.select import encode_query
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.wire.framing import ANSWER_BYTES, encode_body
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verbs import VERBS
@@ -215,10 +216,12 @@ def _space(text: str | None) -> SpaceName | None:
     return None if text is None else space_of(text)
 
 
-async def _context_of(exchange: HttpExchange, space: SpaceName | None) -> str:
-    """Wait for ``X-Context`` at the shard of a space, or at all; return the joined context."""
-    exchange.concerns(() if space is None else [space])
-    return await exchange.wait_for_context()
+async def _context_of(
+    exchange: HttpExchange, *spaces: SpaceName | None, below: bool = False
+) -> str:
+    """Wait for ``X-Context`` at the shards of some spaces, by default at all; return theirs."""
+    with concerning(filter(None, spaces), below=below):
+        return await exchange.wait_for_context()
 
 
 # ------------------------------------------------------------------ spaces
@@ -228,8 +231,7 @@ async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
     """List the spaces that hold anything."""
     query = exchange.query()
     memory, prefix = RequestBackend(exchange), _space(query.prefix)
-    exchange.concerns(below=prefix)
-    context = await exchange.wait_for_context()
+    context = await _context_of(exchange, prefix, below=True)
     if prefix is None:
         names = await memory.spaces(system=query.system)
     else:
@@ -294,9 +296,8 @@ async def _transact(exchange: HttpExchange) -> web.StreamResponse:
 async def _read_many(exchange: HttpExchange) -> web.StreamResponse:
     """Read several keys at one moment."""
     body: ReadMany = await exchange.body()
-    exchange.concerns({tuple(one.space) for one in body.reads})
     # Nothing below waits before all calls have begun, so they read one state of this shard.
-    context = await exchange.wait_for_context()
+    context = await _context_of(exchange, *{tuple(one.space) for one in body.reads})
     readings: list[Any] = [None] * len(body.reads)
     waiting: dict[int, VerbCall] = {}
     size_bytes = 0
@@ -376,8 +377,7 @@ def _query(exchange: HttpExchange, body: Count, **page: Any) -> tuple[Any, ...]:
 async def _select(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of items, once ``X-Context`` has been joined."""
     body: Select = await exchange.body()
-    exchange.concerns(below=tuple(body.prefix))
-    await exchange.wait_for_context()
+    await _context_of(exchange, tuple(body.prefix), below=True)
     near = None if body.near is None else vector_bytes(exchange.plain(body.near))
     page: dict[str, Any] = {"after": body.cursor, "limit": body.limit, "newest": body.newest}
     page |= {"near": near, "metric": body.metric, "resolver": body.resolver}
@@ -394,8 +394,7 @@ async def _select(exchange: HttpExchange) -> web.StreamResponse:
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of items, once ``X-Context`` has been joined."""
     body: Count = await exchange.body()
-    exchange.concerns(below=tuple(body.prefix))
-    context = await exchange.wait_for_context()
+    context = await _context_of(exchange, tuple(body.prefix), below=True)
     count, _ = await exchange.ask("count", _query(exchange, body))
     return exchange.reply({"count": count}, context=context)
 
