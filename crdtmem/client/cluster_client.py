@@ -216,6 +216,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         return await self._parts(verb, VERBS[verb].pack(*values))
 
     def _parts(self, verb: str, body: Any) -> Awaitable[tuple[list[Any], Any]]:
+        """Return the decoded items of the answer to a packed body, and the result at its end."""
         declared = VERBS[verb]
         decode, options = declared.form.decode, declared.options_in(body)
         return self._gather_page(verb, body, decode, seen_at=declared.context_at, options=options)

@@ -49,9 +49,13 @@ class HaProxy(Server):
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
-    def ask(self, path: str) -> tuple[int, Any]:
+    def ask(self, path: str, shard: int | None = None) -> tuple[int, Any]:
+        """With ``shard``, a node of another shard refuses the request instead of forwarding it."""
+        headers = {} if shard is None else {"X-Shard": str(shard)}
         try:
-            with urlopen(Request(f"http://127.0.0.1:{self.port}{path}"), timeout=60) as answer:
+            with urlopen(
+                Request(f"http://127.0.0.1:{self.port}{path}", None, headers), timeout=60
+            ) as answer:
                 return answer.status, json.load(answer)
         except HTTPError as error:
             with error:
@@ -202,14 +206,16 @@ def test_haproxy_sends_each_request_to_the_shard_of_its_space(folder: Path) -> N
         with HaProxy(
             folder, said("shards", "proxy", *options, "--region=here")["config"], port
         ) as at:
-            assert [one for one in spaces if at.ask(path_of(one))[0] != 200] == []
-            decomposed = [unicodedata.normalize("NFD", "é" * n) for n in range(1, 9)]
-            answers = [at.ask(path_of(("app", label))) for label in decomposed]
-            assert {(code, body.get("code")) for code, body in answers} == {
-                (200, None), (421, "wrong_shard"),
-            }  # fmt: skip
+            owner = known.placement.owner
+            assert [one for one in spaces if at.ask(path_of(one), owner(one))[0] != 200] == []
+            # The proxy hashes these names as they are sent, so nodes have to forward some.
+            decomposed = [("app", unicodedata.normalize("NFD", "é" * n)) for n in range(1, 9)]
+            assert {at.ask(path_of(one), owner(one))[0] for one in decomposed} == {200, 421}
+            assert {at.ask(path_of(one))[0] for one in decomposed} == {200}
             with connect_sync(f"http://127.0.0.1:{port}/shard/1") as memory:
                 memory.space("eu").put("k", 1)
+            listed = [at.ask(f"{prefix}/v1/spaces")[1]["spaces"] for prefix in ("", "/shard/1")]
+            assert listed == [[["eu"]], []]
             assert at.ask("/shard/2/v1/status")[1]["shard"]["number"] == 2
         far = proxy_config(
             read_shard_file(folder / "shards.toml").map, Proxy("far", f"127.0.0.1:{port}")
