@@ -59,7 +59,7 @@ CHECKS: Final = MappingProxyType({
     "embedding": ("embedding",),
     "versions": ("member_older",),
     "clocks": ("clock_skew",),
-    "shards": ("shard", "split_unfinished"),
+    "shards": ("shard", "shard_behind", "split_unfinished"),
 })  # fmt: skip
 """The checks of a running node, each with the alarms that make it fail.
 
@@ -197,16 +197,34 @@ async def _problems_of_shards(
 ) -> list[dict[str, Any]]:
     """Return what is wrong with the nodes of all shards, in the form of alarms; add their notes."""
     from crdtmem.api.shards.answers import LACKING
-    from crdtmem.cli.shards.survey import problems_of, survey
+    from crdtmem.cli.shards.survey import ERASE_AGAIN, problems_of, records_lacking, survey
     from crdtmem.crdt.shard_map import ShardMap
 
+    connect = connector(where["timeout_ms"], where["config_path"])
     known = ShardMap.from_value(await client.call("shards", (0,)))
-    states = await survey(known, connector(where["timeout_ms"], where["config_path"]))
+    states = await survey(known, connect)
+    # A node that was restored does not know the shards that were split off since.
+    for state in [one for one in states if not one.problem]:
+        async with connect([state.address]) as other:
+            if newer := await other.call("shards", (known.version,)):
+                known = ShardMap.from_value(newer)
+    if further := known.sites.keys() - {state.shard for state in states}:
+        states += await survey(known, connect, *sorted(further))
     problems = list(problems_of(states))
     for erasure in [] if problems else await client.erasures():
         words = f"the erasure {erasure['id']} has not reached shard"
-        problems += [(f"{words} {at}", "erase the person again") for at in erasure.get(LACKING, ())]
-    found = [{"name": "shard", "message": words, "remedy": how} for words, how in problems]
+        problems += [(f"{words} {at}", ERASE_AGAIN) for at in erasure.get(LACKING, ())]
+    try:
+        problems += await records_lacking(known, states, connect)
+    except Forbidden:
+        notes.append("the shards were not compared: that needs an admin's key for all spaces")
+    unique = dict.fromkeys(problems)
+    found = [{"name": "shard", "message": words, "remedy": how} for words, how in unique]
+    notes.extend(
+        f"shard {one.shard} in {one.region} has not compared itself with shard {number}: {why}"
+        for one in states
+        for number, why in one.status.get("comparison", {}).get("not_compared", {}).items()
+    )
     others = [state for state in states if state.shard != client.nodes.shard]
     said = [f"shard {one.shard}: {note}" for one in others for note in one.status.get("notes", ())]
     notes.extend(dict.fromkeys(said))

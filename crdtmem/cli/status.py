@@ -75,9 +75,15 @@ def _check(health: dict[str, Any], *, as_json: bool) -> None:
             click.echo(f"  {one_line(reason)}")
         if "receiving" in health:
             click.echo(f"  catching up: {receiving_text(health['receiving'])}")
+        _show_comparison(health)
         _show_alarms(health["alarms"])
     if not health["ready"]:
         sys.exit(EXIT_FOUND)
+
+
+def _show_comparison(said: dict[str, Any]) -> None:
+    for number, why in said.get("comparison", {}).get("not_compared", {}).items():
+        _warn("shards", f"not compared with shard {number}: {why}", colour="yellow")
 
 
 def _show_alarms(alarms: list[dict[str, Any]]) -> None:
@@ -133,6 +139,7 @@ def _show(status: dict[str, Any]) -> None:
     # A node of version 0.1.0 has no alarm for a failing store.
     if status["broken"] and all(alarm["name"] != "store" for alarm in status["alarms"]):
         _warn("store", _store_problem_text(status["broken"]))
+    _show_comparison(status)
     _show_alarms(status["alarms"])
     for note in status.get("notes", ()):
         click.echo(f"note: {one_line(note)}")

@@ -86,6 +86,10 @@ class Erasure:
     ``authors`` has the ``author_token`` of each name under which the subject wrote. Entries of
     these authors that are not erased get a pseudonym as their author. ``keeps`` is set after a
     split: the erasure then takes every space that this placement does not give to this shard.
+
+    The last three fields are for shards: see ``runtime.subjects.copied_erasures``. ``first_us`` is
+    set in the copy of another shard's record, to the time of that one. ``is_wider`` says that the
+    request went beyond marked entries. ``repeats`` are the copies that this erasure completes.
     """
 
     id: str
@@ -98,6 +102,9 @@ class Erasure:
     at_us: int
     authors: frozenset[bytes] = frozenset()
     keeps: tuple[Placement, int] | None = None
+    first_us: int = 0
+    is_wider: bool = False
+    repeats: tuple[str, ...] = ()
 
     def names(self, subject: str) -> bool:
         """Return whether a subject is the one that was erased."""
@@ -190,7 +197,12 @@ def erasure_of(key: str, dot: int, value: Any) -> Erasure | None:
     names = _parts(authors, _SUBJECT_BYTES)
     kept = value.get("keeps")
     keeps = None if kept is None else (Placement.from_value(kept[0]), kept[1])
-    return Erasure(identity, dot, subject, hashes, secret, reason, by, at_us, names, keeps)
+    # Versions before 0.5.0 do not say whether a request was wider.
+    is_wider = bool(value.get("wider", places or authors))
+    of_shards = value.get("first_us", 0), is_wider, tuple(value.get("repeats", ()))
+    return Erasure(
+        identity, dot, subject, hashes, secret, reason, by, at_us, names, keeps, *of_shards
+    )
 
 
 def _parts(joined: bytes, size: int) -> frozenset[bytes]:

@@ -63,6 +63,7 @@ from crdtmem.node.rpc.socket_path import SocketPath, control_path
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
 from crdtmem.node.settings import Settings
+from crdtmem.node.shards.catch_up import ShardCatchUp
 from crdtmem.node.shards.copy_source import copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.replica.shard import Shard
@@ -152,8 +153,9 @@ class Node:
         self.judges = NodeJudges(memory, settings.judge)
         self.learners = NodeLearners(memory, settings.learn)
         self.shards = ShardKeeper(memory, settings)
+        self.shard_catch_up = self._new_catch_up()
         verbs = {
-            **shard_verbs(memory, self.shards),
+            **shard_verbs(memory, self.shards, self.shard_catch_up.records),
             **memory_verbs(memory),
             **fact_verbs(memory),
             **store_verbs(memory, backed_up=self.health.note_backup),
@@ -183,6 +185,10 @@ class Node:
         memory.services.after_restart.append(self.service.end_connections)
         self.faces: list[Face] = []
         memory.engine.replica.on_shard.append(self._shard_changed)
+
+    def _new_catch_up(self) -> ShardCatchUp:
+        parts = self.memory, self.settings, self.shards, self.gate.records, self.audit
+        return ShardCatchUp(*parts, is_ready=lambda: not not_ready(self))
 
     def _set_up_recall(self) -> None:
         """Give recall the node's bounds on memory, and tell the mesh its model."""
@@ -260,6 +266,7 @@ class Node:
             node.learners.start()
             node.health.start()
             await node._await_founding()
+            await node.shard_catch_up.await_first(node.health.check)
         except BaseException:
             await node.stop()
             raise
@@ -305,6 +312,7 @@ class Node:
             self._guard = ShardGuard(self.memory)
             self.state_gate.change_verbs(*self._guard.guarded(*self._verbs))
             self.shards.start()
+            self.shard_catch_up.start()
             # Clients learn of shards from the greeting.
             for end in (self.service.end_connections, *[one.end_connections for one in self.faces]):
                 asyncio.get_running_loop().call_soon(end)

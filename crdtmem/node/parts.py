@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from crdtmem.node.peers.gossip_mesh import MeshMember
     from crdtmem.node.rpc.connection import ControlService
     from crdtmem.node.settings import Settings
+    from crdtmem.node.shards.catch_up import ShardCatchUp
     from crdtmem.node.shards.keeper import ShardKeeper
     from crdtmem.runtime.admission import AdmissionControl
     from crdtmem.runtime.asyncio_runtime import Runtime
@@ -81,6 +82,7 @@ class NodeParts(Protocol):
     learners: NodeLearners
     service: ControlService
     shards: ShardKeeper
+    shard_catch_up: ShardCatchUp
     faces: list[Face]
     stopping: asyncio.Event
     """Set once the node is to stop."""

@@ -831,6 +831,10 @@ class ShardSettings(Section):
     number: Annotated[int, Field(ge=0, lt=MOST_SHARDS)] = 0
     """The shard that this node belongs to. A memory that had no shards is shard 0."""
 
+    compare_ms: Annotated[int, Field(ge=0)] = 5_000
+    """How often the node compares erasures, API keys, policies and the placement with the other
+    shards, and takes what it lacks. 0: never."""
+
 
 class Settings(Section):
     """All settings of one node. Made by ``load_settings``; never changed."""

@@ -116,6 +116,14 @@ groups:
           summary: "{{ $labels.instance }} cannot use its file of shards, or record its shard"
           runbook_url: deploy/runbook.md#split-a-shard
 
+      - alert: CrdtmemShardBehind
+        expr: max by (job, subject) (crdtmem_alarm{name="shard_behind"}) == 1
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.job }} may lack erasures, API keys or policies of other shards: {{ $labels.subject }}"
+          runbook_url: deploy/runbook.md#split-a-shard
+
       - alert: CrdtmemMemberReplaced
         expr: max by (job, subject) (crdtmem_alarm{name="member_replaced"}) == 1
         for: 15m

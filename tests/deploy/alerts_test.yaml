@@ -80,6 +80,7 @@ tests:
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="certificate", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="cut_off", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="writes_missing", subject=""}', values: "1x600"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="shard_behind", subject="shard 1"}', values: "1x600"}
       # Two nodes have the alarm, and it is one alert.
       - {series: 'crdtmem_alarm{job="crdtmem", instance="ap", name="member_dead", subject="us-east/node-1"}', values: "1x600"}
       - {series: 'crdtmem_disk_free_bytes{job="crdtmem", instance="eu"}', values: "19x600"}
@@ -110,6 +111,7 @@ tests:
           - {labels: '{alertname="CrdtmemMemberStopped", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemMemberReplaced", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemMemberOlder", severity="warn"}', value: 1}
+          - {labels: '{alertname="CrdtmemShardBehind", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemNameTwice", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemEvictionDisputed", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemIsolated", severity="warn"}', value: 1}

@@ -17,6 +17,7 @@ from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
+from crdtmem.runtime.subjects.requests import erase_subject
 from tests.support.inside import settings_of, start
 from tests.support.waiting import PATIENCE_S, eventually
 
@@ -31,6 +32,7 @@ class Fleet:
         self.nodes: dict[tuple[int, str], Node] = {}
         self._addresses: dict[tuple[int, str], str] = {}
         self._clients: list[Client] = []
+        self._backups = count()
 
     def url(self, shard: int, region: str = "eu") -> str:
         return f"unix://{self.folder}/{region}-{shard}/sock"
@@ -68,6 +70,8 @@ class Fleet:
         }
         if self.file.exists():
             settings |= {"shards__file": str(self.file), "shards__number": shard}
+        # Nodes compare only when a test asks for it, so that they write nothing by themselves.
+        settings["shards__compare_ms"] = 0
         made = settings_of(self.folder, name, **settings | self._settings | given)
         self.nodes[shard, region] = node = await start(made)
         self._addresses[shard, region] = node.peers.address
@@ -91,8 +95,44 @@ class Fleet:
 
         await eventually(serve, "a record at every node")
 
+    async def until_ready(self) -> None:
+        def are_ready() -> bool:
+            for node in self.nodes.values():
+                node.health.check()
+            return all(node.health.as_value()["ready"] for node in self.nodes.values())
+
+        await eventually(are_ready, "ready nodes")
+
     async def stop(self, shard: int, region: str = "eu") -> None:
         await self.nodes.pop((shard, region)).stop()
+
+    async def back_up(self, shard: int, region: str = "eu") -> Path:
+        path = self.folder / f"backup-{shard}-{next(self._backups)}"
+        async with (
+            connect(self.url(shard, region), timeout_ms=PATIENCE_MS) as client,
+            await client.events("backup", (str(path),)) as parts,
+        ):
+            _ = [part async for part in parts]
+        return path
+
+    async def restore(self, shard: int, backup: Path, region: str = "eu", **given: Any) -> Node:
+        """Lose the disk of a shard's only node, and start the node from a backup."""
+        await self.stop(shard, region)
+        shutil.rmtree(home := self.folder / f"{region}-{shard}")
+        home.mkdir()
+        shutil.copy(backup, home / "store.db")
+        node = await self.start(shard, region, **given)
+        await self.until_ready()
+        return node
+
+    async def compare(self, shard: int, region: str = "eu") -> dict[str, Any]:
+        """Let a node compare itself with the other shards once; return what its status says."""
+        catch_up = self.nodes[shard, region].shard_catch_up
+        try:
+            await catch_up.compare()
+        finally:
+            await catch_up.disconnect()
+        return catch_up.status()
 
     async def client(self, shard: int = 0, region: str = "eu", **options: Any) -> Client:
         """Return a client of a node, which is closed with the fleet."""
@@ -115,12 +155,7 @@ class Fleet:
         site = {"regions": content.map.sites[source].nodes, **site}
         split = Split.of(content.map, placement, self.site(target, **site))
 
-        def are_ready() -> bool:
-            for node in self.nodes.values():
-                node.health.check()
-            return all(node.health.as_value()["ready"] for node in self.nodes.values())
-
-        await eventually(are_ready, "ready nodes")
+        await self.until_ready()
         await self.command().begin(content, split)
         return split
 
@@ -169,3 +204,9 @@ async def changes_until(feed: Any, number: int) -> list[Any]:
     """Return the next changes of a feed, as many as asked for."""
     async with asyncio.timeout(PATIENCE_S):
         return [await anext(feed) for _ in range(number)]
+
+
+async def erase_at_one_shard(node: Node, person: str, **options: Any) -> str:
+    """Do what a client's erasure does at a node while the other shards are away."""
+    said = {"reason": "asked", "requested_by": "", **options}
+    return await erase_subject(node.runtime, node.memory.turns, person, **said)

@@ -57,7 +57,7 @@ def shards_text(numbers: Iterable[int]) -> str:
     return f"shard{'s' * (len(listed) > 1)} {', '.join(listed)}"
 
 
-def _concerns_one_shard(erasure: Mapping[str, Any]) -> bool:
+def concerns_one_shard(erasure: Mapping[str, Any]) -> bool:
     """Return whether crdtmem made an erasure for one shard: after a split, or after an upgrade.
 
     ``requested_by`` alone does not tell, since a caller may give any text for it.
@@ -73,7 +73,7 @@ def is_complete_in_shard(erasure: Mapping[str, Any]) -> bool:
 
 def unmerged_erasure(row: Row, others: Sequence[int]) -> Row:
     """Return a shard's row of an erasure for a caller that does not ask the ``others``."""
-    if not others or _concerns_one_shard(row):
+    if not others or concerns_one_shard(row):
         return row
     return {**row, "complete": False, COMPLETE_IN_SHARD: row["complete"], UNCHECKED: list(others)}
 
@@ -83,7 +83,7 @@ def shards_without_part(parts: Sequence[Mapping[str, Any]]) -> set[int]:
 
     A shard names those that it came from or gave tenants to, so no shard can go unnamed.
     """
-    if _concerns_one_shard(parts[0]):
+    if concerns_one_shard(parts[0]):
         return set()
     named = {number for part in parts for number in part.get("shards", ())}
     return named - {part.get("shard") for part in parts}
@@ -112,7 +112,7 @@ def merged_erasures(listed: Mapping[int, Sequence[Row]]) -> list[Row]:
     merged = []
     for parts in by_id.values():
         rows = list(parts.values())
-        lacking = [] if _concerns_one_shard(rows[0]) else sorted(listed.keys() - parts.keys())
+        lacking = [] if concerns_one_shard(rows[0]) else sorted(listed.keys() - parts.keys())
         members = [one for at, row in parts.items() for one in _of_shard(row["members"], at)]
         texts = ("archive_waits", "copies_wait", "unmarked")
         merged.append(

@@ -593,6 +593,11 @@ _DECLARED: Final = (
     Verb("release", Access.OPERATOR, Routing.NODE, Arg("map_version", NUMBER),
          answer="nil; the shard drops the tenants that its split has given away",
          no_route="only `crdtmem shards split` needs it"),
+    Verb("shard_records", Access.OPERATOR, Routing.NODE, Arg("shard", NUMBER), Arg("digests"),
+         answer="a map: `buckets` as [number, digest, [[kind, name, time, value], …]], of the 64 "
+         "whose digest differs, and whether there are `more`. It has the erasures, revocations, "
+         "API keys and policies that `shard` may store; all for -1",
+         no_route="only the nodes of other shards and `crdtmem doctor` need it"),
     Verb("load", Access.OPERATOR, Routing.NODE,
          answer="[[time_us, changes written here and received per second, lag_us, memory], …]",
          no_route=_CONSOLE),

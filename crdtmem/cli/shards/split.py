@@ -94,6 +94,20 @@ class SplitRun:
                 f"shard {target} exists, and no node of shard {source} knows of a split to it",
                 hint=f"a split makes a new shard, such as {max(known.sites) + 1}",
             )
+        # The source was restored from before the end of this split, and has the tenants' data.
+        if any(split.get("to") == target and split["heir"] for split in splits):
+            await self._release(
+                known, source, target, max(one.as_value()["version"] or 0 for one in states)
+            )
+
+    async def _release(self, known: ShardMap, source: int, target: int, version: int) -> None:
+        for words, remedy in problems_of(await survey(known, self._connect, target)):
+            raise ConditionFailed(
+                f"shard {source} keeps the data of its tenants: {words}", hint=remedy
+            )
+        async with self._connect(known.sites[source].addresses("")) as client:
+            await client.call("release", (version,))
+        self._tell(f"shard {source} erases the tenants that have left")
 
     async def finish(self, split: Split) -> dict[str, Any]:
         """Wait for the new shard, let the source drop its tenants, and publish the new map."""

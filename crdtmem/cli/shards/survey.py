@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from itertools import permutations
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import CrdtmemError, Forbidden, MalformedFrame
+from crdtmem.wall_clock import now_us
+
+if TYPE_CHECKING:
+    from crdtmem.node.shards.comparison import Record
+
+ERASE_AGAIN: Final = "erase the person again"
 
 Connect = Callable[[Sequence[str]], Opening[Client]]
 """Connects to the first of some nodes that answers, with the key and certificates of a command."""
@@ -92,9 +98,48 @@ def problems_of(states: Sequence[NodeState]) -> Iterator[tuple[str, str]]:
         for state in states
         if not state.problem
     }
+    versions = {one.shard: one.status["shard"]["version"] for one in states if not one.problem}
     for one, other in permutations(recorded, 2):
         if one < other and (one, other) in recorded[one].changes_to(recorded[other]):
-            yield (
-                f"shards {one} and {other} both claim some tenants",
-                "stop the shard that was started with an edited file, export it, and split instead",
+            remedy = (
+                "stop the shard that was started with an edited file, export it, and split instead"
             )
+            if versions[one] != versions[other]:
+                older, newer = sorted((one, other), key=versions.__getitem__)
+                remedy = (
+                    f"shard {older} was restored from before a split: let it reach shard {newer}"
+                )
+            yield f"shards {one} and {other} both claim some tenants", remedy
+
+
+async def records_lacking(
+    known: ShardMap, states: Sequence[NodeState], connect: Connect
+) -> list[tuple[str, str]]:
+    """Return each record that one shard has and another lacks, with its remedy.
+
+    The command compares the shards itself, since their nodes may be unable to ask each other.
+    Shards that do not serve or are of 0.4.0 are left out.
+    """
+    from crdtmem.node.shards.catch_up import list_records
+    from crdtmem.node.shards.comparison import BUCKETS, ERASED, EVERYTHING, Holdings, differences
+
+    offers: dict[int, list[Record]] = {}
+    for state in states:
+        if not (state.problem or state.shard in offers) and "comparison" in state.status:
+            async with connect([state.address]) as client:
+                listing = await list_records(client, EVERYTHING, [0] * BUCKETS)
+            offers[state.shard] = [one for _, records in listing.values() for one in records]
+    found = []
+    for number, records in offers.items():
+        others = {at: some for at, some in offers.items() if at != number}
+        for record, source, obstacle in differences(
+            Holdings(records, known), number, others, now_us()
+        ):
+            words = f"{record.title} has not reached shard {number}"
+            if obstacle is not None:
+                found.append((f"{words}: {obstacle.reason}", obstacle.remedy))
+            elif record.kind == ERASED:
+                found.append((words, ERASE_AGAIN))
+            else:
+                found.append((words, f"repeat it, or let that shard reach shard {source}"))
+    return found

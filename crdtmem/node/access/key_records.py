@@ -5,7 +5,7 @@ version 0.1.0. So a key that is created or revoked at one node is so at every ot
 the write arrives. A record holds the digest of a key, never the key.
 
 Of concurrent versions of a record, a revoked one wins. At most ``MOST_KEYS`` records are kept. When
-there are as many, the records of keys that ended more than ``_KEPT_US`` ago are deleted: a key
+there are as many, the records of keys that ended more than ``KEPT_US`` ago are deleted: a key
 without a record is refused as well.
 
 A record names the key with which it was created, so that the *descendants* of a leaked key can be
@@ -34,7 +34,9 @@ from crdtmem.replica.transaction import Committed, Operation, Transaction, check
 MOST_KEYS: Final = 10_000
 """Most records of keys in a cluster, those of ended keys included."""
 
-_KEPT_US: Final = 30 * 24 * 3_600 * 1_000_000
+KEPT_US: Final = 30 * 24 * 3_600 * 1_000_000
+"""How long the record of a key that has ended is kept at least."""
+
 _OPERATIONS_PER_COMMIT: Final = 1_000
 _MOST_SPACES: Final = 64
 _TRUST_BOUND: Final = 1 << 31
@@ -96,7 +98,8 @@ class KeyRecord:
         return {"id": named.pop("key_id"), **named, "spaces": [list(one) for one in self.spaces]}
 
 
-def _encoded(record: KeyRecord) -> dict[str, Any]:
+def encoded_key(record: KeyRecord) -> dict[str, Any]:
+    """Return the value under which a record is stored."""
     value = {**record.as_value(), "digest": record.digest}
     del value["id"]
     return value
@@ -262,7 +265,7 @@ class KeyRecords:
         if len(records) < MOST_KEYS:
             return
         ends = [(record.ended_us(), record.key_id) for record in records]
-        ended = [key_id for end, key_id in ends if end is not None and end < now_us - _KEPT_US]
+        ended = [key_id for end, key_id in ends if end is not None and end < now_us - KEPT_US]
         if not ended:
             raise LimitExceeded(
                 f"the cluster has {MOST_KEYS} API keys",
@@ -277,7 +280,9 @@ class KeyRecords:
 
     async def _write(self, *records: KeyRecord) -> None:
         operations = [
-            Operation(SYSTEM_SPACE, REGISTER, API_KEY_PREFIX + one.key_id, "set", (_encoded(one),))
+            Operation(
+                SYSTEM_SPACE, REGISTER, API_KEY_PREFIX + one.key_id, "set", (encoded_key(one),)
+            )
             for one in records
         ]
         await commit_as_node(self._memory, operations)

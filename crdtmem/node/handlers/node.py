@@ -45,6 +45,8 @@ class _NodeVerbs:
         if request.grant is not None and request.grant.role is not Role.ADMIN:
             # Alarms name members, which only admins may list.
             found["alarms"] = []
+        else:
+            found |= _comparison(self._node)
         request.set_result(found)
 
     def load(self, request: VerbRequest) -> None:
@@ -99,6 +101,7 @@ async def node_status(
         "clients": len(node.service.connections),
         "admission": node.admission.status(),
         **({} if shard is None else {"shard": _shard_status(node, shard, grant)}),
+        **_comparison(node),
     }
 
 
@@ -106,3 +109,8 @@ def _shard_status(node: NodeParts, shard: Shard, grant: Grant | None) -> dict[st
     """Return the state of the shard, without the rules for tenants that a key does not cover."""
     placement = shard.map.placement.for_spaces(() if grant is None else grant.spaces)
     return {**node.shards.status(shard), "place": placement.as_value()}
+
+
+def _comparison(node: NodeParts) -> dict[str, Any]:
+    """Return how far a node has compared itself with the other shards; nothing without shards."""
+    return {} if node.shards.shard is None else {"comparison": node.shard_catch_up.status()}

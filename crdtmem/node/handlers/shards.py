@@ -1,4 +1,4 @@
-"""Handlers of the verbs that tell the map of shards, and that split a shard."""
+"""Handlers of the verbs that tell the map and the records of shards, and that split a shard."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
+from crdtmem.api.wire.values import require
+from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import Overloaded
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of, kept_alive
 from crdtmem.node.shards import hand_over
+from crdtmem.node.shards.comparison import BUCKETS, EVERYTHING
 from crdtmem.node.shards.hand_over import StoreCopy
 from crdtmem.node.shards.keeper import ShardKeeper
+from crdtmem.node.shards.shared_records import SharedRecords
 from crdtmem.wall_clock import elapsed_us
 
 _KEPT_US: Final = 600_000_000
@@ -21,16 +25,18 @@ _KEPT_US: Final = 600_000_000
 _POLL_S: Final = 0.05
 
 
-def shard_verbs(memory: Memory, keeper: ShardKeeper) -> Mapping[str, Handler]:
+def shard_verbs(
+    memory: Memory, keeper: ShardKeeper, records: SharedRecords
+) -> Mapping[str, Handler]:
     """Return the handlers, by verb."""
-    return handlers_of(_ShardVerbs(memory, keeper))
+    return handlers_of(_ShardVerbs(memory, keeper, records))
 
 
 class _ShardVerbs:
     """The handlers, over one node."""
 
-    def __init__(self, memory: Memory, keeper: ShardKeeper) -> None:
-        self._memory, self._keeper = memory, keeper
+    def __init__(self, memory: Memory, keeper: ShardKeeper, records: SharedRecords) -> None:
+        self._memory, self._keeper, self._records = memory, keeper, records
         self._is_handing_over = False
         self._copy: StoreCopy | None = None
         self._asked_us = 0
@@ -41,6 +47,12 @@ class _ShardVerbs:
         if newest and newest.version > known and request.grant is not None:
             newest = newest._replace(placement=newest.placement.for_spaces(request.grant.spaces))
         request.set_result(newest.as_value() if newest and newest.version > known else None)
+
+    def shard_records(self, request: VerbRequest, number: int, digests: Any) -> None:
+        known = self._keeper.map(hand_over.recorded_shard(self._memory))
+        require(EVERYTHING <= number < MOST_SHARDS, "the number of a shard")
+        require(type(digests) is tuple and len(digests) == BUCKETS, "the digests of buckets")
+        request.set_result(self._records.holdings(known).answer(number, digests))
 
     async def hand_over(
         self, request: VerbRequest, after: Any, target: int, heir: str, begun: str, offset: int

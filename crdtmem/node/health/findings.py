@@ -24,7 +24,7 @@ from crdtmem.node.health.machine import (
     shelf_findings,
     writing_findings,
 )
-from crdtmem.node.health.shards import shard_findings
+from crdtmem.node.health.shards import catch_up_findings, shard_findings
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.node.peers.keyring import node_key_path
 from crdtmem.node.peers.liveness import CONNECTION, PROBES
@@ -69,6 +69,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "history_at_risk": "only one member holds a part of the history, and no other one fetches it",
     "history_lost": "no member holds a part of the history that the retention covers",
     "shard": "the file of shards is wrong, or the shard's record cannot be written",
+    "shard_behind": "the node lacks erasures, API keys or policies of other shards, or cannot ask",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
     "learning": "the model of learn.url does not answer, or its facts cannot be stored",
@@ -93,6 +94,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from budget_findings(node.memory.engine)
     yield from erasure_findings(node.runtime)
     yield from shard_findings(node.shards, node.memory.engine.epoch)
+    yield from catch_up_findings(node.shard_catch_up)
     yield from node.judges.findings()
     yield from node.learners.findings()
     yield from _embedding_findings(node)

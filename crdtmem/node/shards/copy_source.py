@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from crdtmem.client.client import connect
+from crdtmem.api.opening import Opening
+from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import AnswerParts
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import Closed, ConfigError, MalformedFrame, NotCovered, Overloaded, Unreachable
@@ -120,15 +122,20 @@ async def _fetch_until_whole(settings: Settings, split: Split, copy: _PartialCop
             await asyncio.sleep(_PAUSE_S)
 
 
+def connect_as_node(
+    settings: Settings, addresses: Sequence[str], key: str | None, **options: Any
+) -> Opening[Client]:
+    """Connect to another shard for the node itself, with the TLS files of the section client."""
+    tls = settings.client
+    files = {"certificate": tls.certificate, "private_key": tls.key, "ca": tls.ca}
+    options |= {name: path or None for name, path in files.items()}
+    return connect(addresses, key=key, **options)
+
+
 async def _fetch(settings: Settings, split: Split, copy: _PartialCopy) -> None:
-    tls, key_file = settings.client, settings.http.admin_key_file
-    opening = connect(
-        split.after.sites[split.source].addresses(settings.region),
-        key=read_key_file(key_file) if key_file else None,
-        certificate=tls.certificate or None,
-        private_key=tls.key or None,
-        ca=tls.ca or None,
-    )
+    key_file = settings.http.admin_key_file
+    addresses = split.after.sites[split.source].addresses(settings.region)
+    opening = connect_as_node(settings, addresses, read_key_file(key_file) if key_file else None)
     begun = (copy.id, copy.path.stat().st_size) if copy.id else ()
     body = split.after.as_value(), split.target, node_name(settings), *begun
     async with opening as source, await source.events("hand_over", body, idle_ms=_IDLE_MS) as parts:

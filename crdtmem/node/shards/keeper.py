@@ -3,7 +3,7 @@
 Every step follows from the record and the state, so the keeper goes on after a crash wherever it
 was. The file gives a shard its tenants once, at version 1. Later it only tells where nodes run, and
 which tenants other shards have; a file that gives this shard other tenants is ignored, with an
-alarm.
+alarm. A restore can lose a split: ``catch_up`` takes it from the new shard.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ from crdtmem.node.settings import Settings
 from crdtmem.node.shards.copy_source import is_founder, node_name
 from crdtmem.node.shards.foreign_names import forget_source, make_ready_for
 from crdtmem.node.shards.hand_over import copy_path
-from crdtmem.node.shards.shard_file import read_shard_file
+from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file
 from crdtmem.replica.shard import Handover, Shard
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.runtime.stranded_rights import reclaim
 from crdtmem.runtime.subjects.receipts import erasures_of
 from crdtmem.runtime.subjects.requests import drop_other_tenants
 from crdtmem.wall_clock import now_us
+
+RESTORED: Final = "(restored)"
+"""In place of the heir of a split that a restore has lost: no node gets a copy of this shard."""
 
 _BUSY_S: Final = 0.05
 _IDLE_S: Final = 1.0
@@ -41,10 +44,14 @@ _log = logging.getLogger("crdtmem.shards")
 
 def map_in_file(settings: Settings) -> ShardMap | None:
     """Return the map that the file has for a node. Raises ``ConfigError`` if it has no place."""
-    if not settings.shards.file:
-        return None
+    return (
+        _own_map(settings, read_shard_file(settings.shards.file)) if settings.shards.file else None
+    )
+
+
+def _own_map(settings: Settings, content: ShardFile) -> ShardMap:
     number = settings.shards.number
-    found = read_shard_file(settings.shards.file).map_for(number)
+    found = content.map_for(number)
     if settings.region not in found.sites[number].nodes:
         raise ConfigError(
             f"shard {number} is stored in {', '.join(found.sites[number].nodes)} only, and this "
@@ -60,6 +67,9 @@ class ShardKeeper:
     def __init__(self, memory: Memory, settings: Settings) -> None:
         self._memory, self._settings = memory, settings
         self._in_file: ShardMap | None = None
+        self.newer_in_file: ShardMap | None = None
+        """The map of a file that is ignored, though it is newer than the record."""
+        self.split_in_file: Split | None = None
         self.file_problem: ConfigError | None = None
         self.failure: CrdtmemError | None = None
         self._is_running = False
@@ -116,8 +126,11 @@ class ShardKeeper:
 
     def read_file(self) -> None:
         """Read the file again. If it is wrong, the former content stays, and an alarm says why."""
+        path, shard = self._settings.shards.file, self.shard
         try:
-            found, shard = map_in_file(self._settings), self.shard
+            content = read_shard_file(path) if path else None
+            found = content and _own_map(self._settings, content)
+            self.newer_in_file, self.split_in_file = None, content and content.split
             if found is not None and shard is not None and found.version >= shard.map.version:
                 self._require_same_tenants(shard, found)
             self._in_file, self.file_problem = found, None
@@ -129,10 +142,14 @@ class ShardKeeper:
         is_edited = found.version == shard.map.version and found.placement != shard.map.placement
         if is_edited or any(shard.number in move for move in moves):
             self._in_file = None
+            hint = "undo the edit; only `crdtmem shards split` moves tenants"
+            if found.version > shard.map.version:
+                self.newer_in_file = found
+                hint += ". After a restore from before a split, let this node reach the new shard"
             raise ConfigError(
                 f"[place] in {self._settings.shards.file} differs from what shard {shard.number} "
                 "has recorded, so the file is ignored",
-                hint="undo the edit; only `crdtmem shards split` moves tenants",
+                hint=hint,
             )
 
     def map(self, shard: Shard) -> ShardMap:

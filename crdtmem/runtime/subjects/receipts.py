@@ -51,6 +51,10 @@ LIST_ERASURES_HINT: Final = "`crdtmem receipt` and `memory.erasures()` list all"
 """The hint of an error about an unknown erasure."""
 
 _NEVER_US: Final = 1 << 62
+_COPIED: Final = (
+    "a shard has taken this erasure from another one, and has removed only what is marked; if "
+    "words, --derived or --replace were used, erase the person again with them"
+)
 
 
 def acknowledgement(
@@ -96,6 +100,10 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
     signed = {row["replica"] for row in rows}
     former = [one for one in epoch.records.keys() - epoch.members if _is_of_shard(engine, one)]
     copies = _reasons_copies_remain(engine, waits).get(identity)
+    unmarked = [UNTRACEABLE] if written_by_earlier_versions(engine) else []
+    if identity in (copied := _unrepeated_copies(engine)):
+        unmarked.append(_COPIED)
+        copies = copies or copied[identity]
     return {
         "receipt": VERSION,
         "cluster": f"{engine.cluster_id:016x}",
@@ -121,7 +129,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
             ],
             "backups": _backups_before_erasure(engine, erasure),
             "archive": is_archived,
-            "unmarked": UNTRACEABLE if written_by_earlier_versions(engine) else "",
+            "unmarked": "; ".join(unmarked),
             "places": [
                 {"node": epoch.name_of(replica), "place": place}
                 for replica, report in sorted(done.items())
@@ -149,7 +157,8 @@ def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any
     erased, epoch = engine.replica.erased, engine.epoch
     waits, archived = _store_blockers(engine, own_wait_reason), in_archive(engine)
     archive_waits = _why_archive_is_pending(engine) if archived else ""
-    copies = _reasons_copies_remain(engine, waits)
+    earlier = _reasons_copies_remain(engine, waits)
+    copies = _unrepeated_copies(engine) | earlier
     listed: list[dict[str, Any]] = []
     for one in sorted(erased.erasures.values(), key=lambda one: (-one.at_us, one.id)):
         met, done = erased.seen_by(one.id), _reports(engine, one.id, waits)
@@ -175,7 +184,7 @@ def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any
                 "in_archive": one.id in archived,
                 "archive_waits": archive_waits if one.id in archived else "",
                 "copies_wait": copies.get(one.id, ""),
-                "unmarked": UNTRACEABLE if one.id in copies else "",
+                "unmarked": UNTRACEABLE if one.id in earlier else "",
                 "complete": _is_erased(one.id, done, waits, archived) and not copies.get(one.id),
             }
         )
@@ -197,6 +206,14 @@ def _reasons_copies_remain(engine: Engine, waits: Mapping[int, ErasureBlocker]) 
         return _is_erased(identity, _reports(engine, identity, waits), waits, archived)
 
     return {identity: why_copies_remain(engine, identity, is_complete) for identity in earlier}
+
+
+def _unrepeated_copies(engine: Engine) -> dict[str, str]:
+    """Map each erasure that came from another shard to why it is not whole, or to ``""``."""
+    erasures = engine.replica.erased.erasures.values()
+    repeated = {identity for one in erasures for identity in one.repeats}
+    copies = [one for one in erasures if one.first_us and one.id not in repeated]
+    return {one.id: _COPIED if one.is_wider else "" for one in copies}
 
 
 def in_archive(engine: Engine) -> set[str]:

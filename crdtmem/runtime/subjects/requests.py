@@ -247,13 +247,11 @@ async def erase_subject(
     the errors of ``find_events`` if events have to be searched.
     """
     (name,) = subjects_of(subject)
-    reason, requested_by = plain(reason), plain(requested_by)
-    if type(reason) is not str or type(requested_by) is not str:
-        raise InvalidValue("reason and requested_by are texts", hint="pass two texts")
-    replaced = subjects_of(replace)
-    if identity and not _ERASURE_ID.fullmatch(identity):
-        raise InvalidValue(f"{identity!r:.60} is no id of an erasure", hint="leave it out")
-    if identity in runtime.engine.replica.erased.erasures:
+    reason, requested_by, replaced = plain(reason), plain(requested_by), subjects_of(replace)
+    _check_request(reason, requested_by, identity)
+    places, earlier = list(places), runtime.engine.replica.erased.erasures.get(identity)
+    is_wider = bool(places or derived or replaced)
+    if earlier is not None and not (earlier.first_us and is_wider):
         return identity
     found = await places_about(runtime, turns, name)
     places = await _with_event_copies(runtime, places)
@@ -287,9 +285,47 @@ async def erase_subject(
         named += places_of_names
     hashes = _hashes_of(secret, named)
     value = record_value(secret, name, hashes, reason, requested_by, now_us, replaced)
-    identity = await _submit(runtime, value, [*found, *named], writes, identity)
+    value |= _fields_for_shards(runtime.engine, name, is_wider=is_wider)
+    identity = await _submit_request(runtime, value, [*found, *named], writes, identity)
     if replaced:
         await turns.run(_pseudonymize_authors(runtime.engine))
+    return identity
+
+
+def _check_request(reason: Any, requested_by: Any, identity: str) -> None:
+    if type(reason) is not str or type(requested_by) is not str:
+        raise InvalidValue("reason and requested_by are texts", hint="pass two texts")
+    if identity and not _ERASURE_ID.fullmatch(identity):
+        raise InvalidValue(f"{identity!r:.60} is no id of an erasure", hint="leave it out")
+
+
+def _fields_for_shards(engine: Engine, name: str, *, is_wider: bool) -> dict[str, Any]:
+    """Return the fields of a record that only shards need: see ``copied_erasures``."""
+    if engine.replica.shard is None:
+        return {}
+    held = engine.replica.erased.erasures.values()
+    return {
+        "wider": is_wider,
+        "repeats": [one.id for one in held if one.first_us and one.names(name)],
+    }
+
+
+async def _submit_request(
+    runtime: Runtime,
+    value: dict[str, Any],
+    places: Iterable[Found],
+    writes: Iterable[Transaction],
+    identity: str,
+) -> str:
+    """Commit the erasure that a caller has asked for, and return its id.
+
+    The shard may have copied that erasure from another one meanwhile. A record cannot grow, so what
+    the request has found then gets an erasure of its own.
+    """
+    if identity not in value.get("repeats", ()):
+        return await _submit(runtime, value, places, writes, identity)
+    if (rest := f"shard-rest-of-{identity}") not in runtime.engine.replica.erased.erasures:
+        await _submit(runtime, value | {"by": "crdtmem"}, places, writes, rest)
     return identity
 
 
@@ -338,6 +374,14 @@ async def drop_other_tenants(runtime: Runtime, shard: Shard, identity: str = "")
     value = record_value(secret, unused_subject, (), reason, "crdtmem", runtime.now_us())
     value["keeps"] = shard.map.placement.as_value(), shard.number
     await _submit(runtime, value, (), identity=identity or shard.drop_id)
+
+
+async def submit_copy(
+    runtime: Runtime, identity: str, value: dict[str, Any], found: list[Found], named: list[Found]
+) -> None:
+    """Commit another shard's record of an erasure, with ``named`` as its places on this shard."""
+    places = b"".join(sorted(set(_hashes_of(value["secret"], named))))
+    await _submit(runtime, value | {"places": places}, [*found, *named], identity=identity)
 
 
 def _hashing_secret(engine: Engine) -> bytes:

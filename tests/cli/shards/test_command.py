@@ -126,7 +126,7 @@ def test_shards_of_one_machine_are_run_used_and_split(folder: Path) -> None:
 
 @pytest.mark.deep
 def test_erase_reaches_the_other_shards_and_doctor_names_the_one_it_missed(folder: Path) -> None:
-    with Running(folder, 2, "--count=2", "--prefix=app") as ready:
+    with Running(folder, 2, "--count=2", "--prefix=app", "--set=shards.compare_ms=0") as ready:
         node = f"--node={ready[0]['control']}"
         with connect_sync(ready[0]["control"], timeout_ms=60_000) as memory:
             for user in USERS:

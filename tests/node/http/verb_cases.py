@@ -491,6 +491,7 @@ def _cases_of_subjects() -> list[Case]:
         Case("erasures_digest", (), _tells_no_erasure, _result),
         Case("shards", (0,), None),
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),
+        Case("shard_records", (1, (0,) * 64), None, refused="not_covered"),
         Case("release", (2,), None, refused="not_covered"),
         Case("erasure_sources", ("nobody", (), ()), None),
         Case("erasures", (), asks("GET", "/v1/admin/erasures", part="erasures"), _lists),

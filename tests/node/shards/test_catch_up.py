@@ -1,0 +1,327 @@
+"""A shard that was away or restored takes what holds for all from the other shards."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from crdtmem import Memory, Policy, Unauthenticated, connect
+from crdtmem.cli.shards.survey import problems_of, records_lacking, survey
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
+from crdtmem.errors import ConditionFailed, UnknownName
+from crdtmem.node.access.tokens import draw_token, write_key_file
+from crdtmem.node.health import shards as shard_health
+from crdtmem.node.shards import catch_up
+from crdtmem.node.shards.comparison import Holdings
+from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
+from crdtmem.replica.transaction import Operation
+from crdtmem.runtime.subjects.receipts import faults_of
+from tests.support.inside import run
+from tests.support.shard_fleet import Fleet, erase_at_one_shard, fleet_of
+from tests.support.waiting import eventually, eventually_answered
+
+pytestmark = pytest.mark.slow
+
+TWO = {"": [0], "app": [0, 1]}
+CAUGHT_UP = {"caught_up": True, "not_compared": {}, "lacks": 0}
+APP = ("app",)
+
+
+def _deep(case: Any) -> Any:
+    return pytest.param(case, marks=pytest.mark.deep)
+
+
+async def _key(client: Any, **wanted: Any) -> Any:
+    return await client.call("create_api_key", ({"name": "k", "author": "bot", **wanted},))
+
+
+async def _doctor(fleet: Fleet) -> list[str]:
+    states = await survey(fleet.map, connect)
+    found = [*problems_of(states), *await records_lacking(fleet.map, states, connect)]
+    return [words for words, _ in found]
+
+
+def _alarms(fleet: Fleet, shard: int) -> list[str]:
+    health = fleet.nodes[shard, "eu"].health
+    health.check()
+    return [one["message"] for one in health.board.as_value() if one["name"].startswith("shard")]
+
+
+def _quota(fleet: Fleet, shard: int) -> int | None:
+    return fleet.nodes[shard, "eu"].memory.engine.replica.policies.of(APP).quota_keys
+
+
+async def _until_complete(client: Any) -> None:
+    async def are_complete() -> bool:
+        return all(one["complete"] for one in await client.erasures())
+
+    await eventually_answered(are_complete, "complete erasures")
+
+
+def test_restored_shard_takes_revocation_key_policy_and_erasure_by_itself() -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            admin, tenant = await fleet.client(), fleet.tenant_on(1)
+            leaked = await _key(admin)
+            marked = admin.session(about="adalbert").space(*tenant)
+            await marked.put("city", "Timbuktu")
+            await marked.stream("calls").publish("Timbuktu")
+            await admin.space(*tenant).put("stays", 1)
+            backup = await fleet.back_up(1)
+            await admin.call("revoke_api_key", (leaked["id"],))
+            new = await _key(admin)
+            await admin.space(*APP).set_policy(Policy(quota_keys=7))
+            identity = await admin.erase("adalbert", reason="asked")
+
+            await fleet.restore(1, backup)
+            assert await _doctor(fleet) == [
+                f"the revocation of the API key {leaked['id']} has not reached shard 1",
+                f"the erasure {identity} has not reached shard 1",
+                f"the API key {new['id']} has not reached shard 1",
+                "the policy of 'app' has not reached shard 1",
+            ]
+            health = await (await fleet.client(1)).call("health", ())
+            assert [*health["comparison"]["not_compared"]] == ["0"]
+
+            node = await fleet.restore(1, backup, shards__compare_ms=50)
+            await eventually(lambda: node.shard_catch_up.status() == CAUGHT_UP, "the comparison")
+            with pytest.raises(Unauthenticated):
+                await fleet.client(1, key=leaked["key"])
+            assert await (await fleet.client(1, key=new["key"])).space(*tenant).get("stays") == 1
+            assert _quota(fleet, 1) == 7
+            await _until_complete(admin := await fleet.client())
+            assert faults_of(await admin.receipt(identity, subject="adalbert")) == []
+            assert (
+                fleet.files_with("Timbuktu", "eu-*") == fleet.files_with("adalbert", "eu-*") == []
+            )
+            assert await _doctor(fleet) == []
+            assert len(await admin.call("audit", (10, "catch up"))) == 4
+
+    run(play)
+
+
+def test_latest_policy_counts_and_a_deleted_one_stays_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(catch_up, "UNDER_WAY_US", 0)
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            first, second = (fleet.nodes[at, "eu"].memory for at in range(2))
+            await first.space(*APP).set_policy(Policy(quota_keys=1))
+            await second.space(*APP).set_policy(Policy(quota_keys=2))
+            for shard in (1, 0, 1):
+                assert await fleet.compare(shard) == CAUGHT_UP
+            assert [_quota(fleet, at) for at in range(2)] == [2, 2]
+
+            async with first.session().transaction() as draft:
+                draft.transaction.add(Operation(SYSTEM_SPACE, REGISTER, policy_key(APP), "delete"))
+            await fleet.compare(0)
+            await fleet.nodes[0, "eu"].shard_catch_up.records.commit_deletions()
+            await fleet.stop(0)
+            await fleet.start_all()
+            for shard in (0, 1, 0):
+                assert await fleet.compare(shard) == CAUGHT_UP
+            assert [_quota(fleet, at) for at in range(2)] == [None, None]
+
+    run(play)
+
+
+def test_idle_comparison_lists_and_writes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers, answer = [], Holdings.answer
+
+    def noting(*given: Any) -> Any:
+        answers.append(answer(*given))
+        return answers[-1]
+
+    monkeypatch.setattr(Holdings, "answer", noting)
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            admin = await fleet.client()
+            await admin.call("revoke_api_key", ((await _key(admin))["id"],))
+            await admin.space(*APP).set_policy(Policy(quota_keys=7))
+            for _ in range(2):
+                assert await fleet.compare(1) == CAUGHT_UP
+            # Each shard has the policy with a time of its own, so that is listed once.
+            assert [len(one["buckets"]) for one in answers] == [1, 0]
+            assert await admin.call("audit", (10, "catch up")) == []
+
+    run(play)
+
+
+def test_record_that_a_client_may_still_send_is_left_to_it_but_no_revocation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(catch_up, "UNDER_WAY_US", 3_600_000_000)
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            key, node = await _key(await fleet.client()), fleet.nodes[0, "eu"]
+            await node.memory.space(*APP).set_policy(Policy(quota_keys=1))
+            await node.gate.records.revoke(key["id"], "ops", 5)
+            assert await fleet.compare(1) == {"caught_up": False, "not_compared": {}, "lacks": 1}
+            record = fleet.nodes[1, "eu"].gate.records.find(key["id"])
+            assert (_quota(fleet, 1), record.revoked_us, record.revoked_by) == (None, 5, "ops")
+
+    run(play)
+
+
+@pytest.mark.parametrize("cause", ["away", "key", "limited", "version"])
+def test_shard_that_cannot_compare_serves_and_says_why(
+    cause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shard_health, "_SILENT_US", -1)
+
+    def refuse(*_: Any) -> None:
+        raise UnknownName("no such verb")
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            if cause == "away":
+                await fleet.stop(1)
+            elif cause == "version":
+                fleet.nodes[1, "eu"].state_gate.handlers["shard_records"] = refuse
+            else:
+                limited = await _key(await fleet.client(), role="admin", spaces=[APP])
+                key = limited["key"] if cause == "limited" else draw_token()
+                write_key_file(fleet.folder / "admin.key", key)
+                await fleet.stop(0)
+                await fleet.start(0, http__admin_key_file=str(fleet.folder / "admin.key"))
+            await fleet.until_ready()
+            why = (await fleet.compare(0))["not_compared"]["1"]
+            said = {
+                "away": "eu-1/sock",
+                "key": "not valid",
+                "limited": "limits",
+                "version": "0.5.0",
+            }
+            assert said[cause] in why
+            (alarm,) = _alarms(fleet, 0)
+            assert "cannot compare itself with shard 1" in alarm
+            client = await fleet.client()
+            await client.space(*fleet.tenant_on(0)).put("k", 1)
+            assert (await client.call("health", ()))["ready"]
+
+    run(play)
+
+
+async def _erase_without(fleet: Fleet, shard: int, person: str, **options: Any) -> str:
+    """Erase while a shard is away, and start it again; return the id."""
+    await fleet.stop(shard)
+    identity = await erase_at_one_shard(fleet.nodes[0, "eu"], person, **options)
+    await fleet.start_all()
+    return identity
+
+
+@pytest.mark.parametrize("kind", ["entry", "event"])
+def test_erasure_is_not_taken_if_the_person_has_returned(kind: str) -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            await _erase_without(fleet, 1, "ada")
+            admin = await fleet.client()
+            space = admin.session(about="ada").space(*fleet.tenant_on(1))
+            await (space.put("k", 1) if kind == "entry" else space.stream("s").publish(1))
+            assert (await fleet.compare(1))["lacks"] == 1
+            assert len(await admin.mentions(about="ada")) == 1
+            assert ["newer than the erasure" in one for one in _alarms(fleet, 1)] == [True]
+            # A later erasure removes the newer data, also if the shard misses that one too.
+            await _erase_without(fleet, 1, "ada")
+            assert [(await fleet.compare(1))["lacks"] for _ in range(2)] == [1, 0]
+            assert await (await fleet.client()).mentions(about="ada") == []
+            assert _alarms(fleet, 1) == []
+
+    run(play)
+
+
+@pytest.mark.parametrize("is_late_request", [False, _deep(True)])
+def test_copy_of_a_wider_erasure_is_complete_only_with_a_request(is_late_request: bool) -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            await (await fleet.client()).space(*fleet.tenant_on(1)).put("ada", "Timbuktu")
+            identity = await _erase_without(fleet, 1, "ada", replace=["ada"])
+            assert await fleet.compare(1) == CAUGHT_UP
+            admin = await fleet.client()
+
+            async def is_signed() -> bool:
+                return not (await admin.receipt(identity))["pending"]
+
+            await eventually_answered(is_signed, "all signatures")
+            assert not (await admin.erasures())[0]["complete"]
+            assert "erase the person again" in "".join(faults_of(await admin.receipt(identity)))
+            if is_late_request:
+                node = fleet.nodes[1, "eu"]
+                await erase_at_one_shard(node, "ada", replace=["ada"], identity=identity)
+            else:
+                await admin.erase("ada", reason="asked", replace=["ada"])
+            await _until_complete(admin)
+            assert faults_of(await admin.receipt(identity)) == []
+            assert await admin.space(*fleet.tenant_on(1)).get("ada") is None
+
+    run(play)
+
+
+def test_restored_shard_abroad_gets_no_name_of_a_resident_tenant() -> None:
+    async def play() -> None:
+        async with fleet_of(None) as fleet:
+            sites = {0: fleet.site(0, ["us"]), 1: fleet.site(1, ["eu"]), 2: fleet.site(2, ["eu"])}
+            fleet.write_file({"": [0], "europe": [1, 2]}, sites)
+            await fleet.start_all()
+            admin, tenant = await fleet.client(1), ("europe", "kunde")
+            backups = [await fleet.back_up(0, "us"), await fleet.back_up(2)]
+            key = await _key(admin, author="jutta", spaces=[tenant])
+            await admin.call("revoke_api_key", (key["id"],))
+            await admin.space("europe").set_policy(Policy(predicates={"wohnort": "latest"}))
+            for shard, region, backup in ((0, "us", backups[0]), (2, "eu", backups[1])):
+                await fleet.restore(shard, backup, region)
+                assert await fleet.compare(shard, region) == CAUGHT_UP
+            for text in ("kunde", "jutta", "wohnort"):
+                assert fleet.files_with(text, "eu-2")
+                assert fleet.files_with(text, "us-*") == []
+
+    run(play)
+
+
+@pytest.mark.parametrize("knows_from", ["file", _deep("split in file"), _deep("third shard")])
+def test_shard_restored_from_before_its_split_gives_up_the_tenants(knows_from: str) -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            before, backup = fleet.map, await fleet.back_up(0)
+            split = await fleet.begin_split(0, 2, APP)
+            await fleet.finish_split(split)
+            moved, old_file = fleet.tenant_on(2), fleet.folder / "old.toml"
+            await (await fleet.client()).space(*moved).put("plan", "new")
+            write_shard_file(old_file, ShardFile(before, split if "split" in knows_from else None))
+            fleet.nodes[1, "eu"].shards.read_file()
+            given = {} if knows_from == "file" else {"shards__file": str(old_file)}
+            if knows_from != "third shard":
+                await fleet.stop(1)
+            node = await fleet.restore(0, backup, **given)
+            await (await fleet.client()).space(*moved).put("only here", "Timbuktu")
+            assert "shards 0 and 2 both claim some tenants" in await _doctor(fleet)
+
+            await fleet.compare(0)
+            assert node.shards.shard.map.placement == fleet.map.placement
+            assert await (await fleet.client()).space(*moved).get("plan") == "new"
+            assert ["was restored" in one for one in _alarms(fleet, 0)] == [True]
+            if knows_from == "file":
+                await _release(fleet, moved)
+
+    run(play)
+
+
+async def _release(fleet: Fleet, moved: tuple[str, ...]) -> None:
+    """The data stays until the command of the split is repeated while the new shard serves."""
+    await fleet.stop(2)
+    with pytest.raises(ConditionFailed, match="keeps the data"):
+        await fleet.command().require_finished(fleet.map, 0, 2)
+    await fleet.stop(0)
+    async with Memory.open(f"sqlite:///{fleet.folder}/eu-0/store.db") as store:
+        assert "Timbuktu" in str([one async for one in store.export(moved)])
+    await fleet.start_all()
+    await fleet.until_ready()
+    await fleet.command().require_finished(fleet.map, 0, 2)
+    await eventually(lambda: not fleet.files_with("Timbuktu", "eu-0"), "the erasure")
+    assert _alarms(fleet, 0) == []
