@@ -18,12 +18,14 @@ import pytest
 from crdtmem import Context, Forbidden, Observed, Overloaded
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
+from crdtmem.crdt.user_groups import group_of
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
 from crdtmem.node.shards.forwarding import Caller, Forwarding
 from tests.node.http.http_memory import path_of
 from tests.support.certificates import write_certificate
 from tests.support.inside import run, settings_of, started
+from tests.support.scripted_model import ScriptedModel
 from tests.support.serving import events_of
 from tests.support.shard_fleet import Fleet, fleet_of
 from tests.support.waiting import PATIENCE_S, eventually_answered
@@ -418,3 +420,42 @@ async def test_forwarding_refuses_beyond_its_bounds(
     await pool.close()
     assert dropped.nodes.closed
     assert kept.nodes.closed
+
+
+@pytest.mark.slow
+@played
+async def test_spread_users_of_mem0_learn_on_all_shards_and_need_only_their_own(
+    impatient: None,
+) -> None:
+    with ScriptedModel() as model:
+        learn = {"url": model.url, "model": "scripted", "spaces": "app", "spread": True}
+        async with served(**{f"learn__{name}": one for name, one in learn.items()}) as (
+            fleet,
+            port,
+        ):
+            owner, key = fleet.map.placement.owner, await make_key(port, "write", ["app"])
+            users = {owner(group_of(("app",), f"u{at}")): f"u{at}" for at in range(20)}
+            assert users.keys() == {0, 1, 2}
+
+            def ask(method: str, path: str, body: Any = None) -> Any:
+                path = f"/mem0-spread/app{path}"
+                return port.ask(1, method, path, body, key=key, X_Timeout_Ms="50000")
+
+            ids = {}
+            for shard, user in users.items():
+                said = {"messages": [{"role": "user", "content": "I have a cat."}], "user_id": user}
+                (row,) = (await ask("POST", "/v3/memories/add/", said))[1]["results"]
+                assert row["memory"] == "The user has a cat."
+                assert await fleet.nodes[shard, "eu"].memory.count("app", datatype="fact") == 2
+                ids[shard] = row["id"]
+            everybody = {"query": "cat", "filters": {"user_id": "*"}}
+            _, found = await ask("POST", "/v3/memories/search/", everybody)
+            assert {row["id"] for row in found["results"]} == set(ids.values())
+            assert (await ask("GET", "/v1/entities/"))[1]["count"] == 3
+
+            await fleet.stop(0)  # It has the space ``app`` itself.
+            own = {"query": "cat", "filters": {"user_id": users[2]}}
+            _, found = await ask("POST", "/v3/memories/search/", own)
+            assert [row["id"] for row in found["results"]] == [ids[2]]
+            assert (await ask("DELETE", f"/v1/memories/{ids[2]}/"))[0] == 200
+            assert (await ask("POST", "/v3/memories/search/", everybody))[0] == 503
