@@ -30,6 +30,7 @@ from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
 from crdtmem.client.router import Choice, Router, Work
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, parse_dot
 from crdtmem.crdt.placement import shard_of_replica
@@ -432,7 +433,7 @@ class RoutedCalls(Router):
         return merged_erasures(await self.each(_concerned, ShardClient.erasures))
 
     async def _receipt(self, ask: Work[Any], *_: Any) -> dict[str, Any]:
-        return merged_receipt(await self._where_known(ask))
+        return merged_receipt([*map(thaw, await self._where_known(ask))])
 
     async def _where_known(self, ask: Work[Any]) -> list[Any]:
         """Return the answers of all shards that know a name; raise ``UnknownName`` if none does."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -50,6 +51,7 @@ class StoredFacts:
         self._read = read
         self._scopes = scopes
         self._values: dict[str, Value | None] = {}
+        self._reads: dict[str, asyncio.Lock] = {}
         self._rulings = Rulings(self._find, claim_digest)
 
     def _find(self, key: str) -> Value | None:
@@ -64,9 +66,12 @@ class StoredFacts:
                 return rule(self._rulings)
             except _Unread as unread:
                 (key,) = unread.args
-            reading = await self._read(key)
-            is_shown = reading.exists and is_within(self._scopes, reading.value)
-            self._values[key] = reading.value if is_shown else None
+            # Concurrent rules often lack the same fact.
+            async with self._reads.setdefault(key, asyncio.Lock()):
+                if key not in self._values:
+                    reading = await self._read(key)
+                    is_shown = reading.exists and is_within(self._scopes, reading.value)
+                    self._values[key] = reading.value if is_shown else None
 
 
 def is_restatement(fact: Fact, claim: Mapping[str, Any]) -> bool:

@@ -21,7 +21,7 @@ from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
 
-_BASES_AT_ONCE: Final = 16
+_FACTS_AT_ONCE: Final = 128
 
 
 class _PastFacts(FactsRead):
@@ -89,20 +89,23 @@ async def _facts_of_bases(
     """Return for each event the facts of its basis, as they were then.
 
     A read of the past waits several times for the store and for a thread, which takes long at a
-    busy node. So the bases of several events are read at once.
+    busy node. So many facts are read at once.
     """
-    facts: list[list[str]] = [[] for _ in events]
-    waiting = iter(zip(events, facts, strict=True))
+    # Any client may have written the header.
+    bases: list[Any] = [event.headers.get("basis") for event in events]
+    facts = [_listed(basis, "facts") for basis in bases]
+    waiting = (
+        (known, at, past, str(basis.get("context")))
+        for basis, known in zip(bases, facts, strict=True)
+        for past in [_PastFacts(backend, space)]
+        for at in range(len(known))
+    )
 
     async def read() -> None:
-        for event, known in waiting:
-            # Any client may have written the header.
-            basis: Any = event.headers.get("basis")
-            past = _PastFacts(backend, space)
-            for fact in _listed(basis, "facts"):
-                known.append(await _fact(past, fact, str(basis.get("context"))))
+        for known, at, past, context in waiting:
+            known[at] = await _fact(past, known[at], context)
 
-    await asyncio.gather(*[read() for _ in events[:_BASES_AT_ONCE]])
+    await asyncio.gather(*[read() for _ in range(min(_FACTS_AT_ONCE, sum(map(len, facts))))])
     return facts
 
 

@@ -12,6 +12,8 @@ import io
 import json
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -87,6 +89,10 @@ _JSON: Final = "application/json"
 _MSGPACK: Final = "application/msgpack"
 
 
+_answered_at: ContextVar[str] = ContextVar("answered_at")
+"""The header ``X-Context`` of a task's latest answer."""
+
+
 def path_of(space: SpaceName, *rest: str) -> str:
     """Return the path of a space, or of something in it."""
     labels = ",".join(quote(label, safe="") for label in space)
@@ -145,7 +151,9 @@ class HttpMemory(MemoryBase):
         asked = "&".join(f"{name}={quote(str(value))}" for name, value in (query or {}).items())
         url = URL(f"{self.base}{path}{'?' if asked else ''}{asked}", encoded=True)
         async with self.http.request(method, url, data=data, headers=named) as answer:
-            return self._decode(answer.status, answer.content_type, await answer.read())
+            said = self._decode(answer.status, answer.content_type, await answer.read())
+            _answered_at.set(answer.headers.get("X-Context", ""))
+            return said
 
     @contextlib.asynccontextmanager
     async def stream(self, path: str) -> AsyncIterator[AsyncIterator[tuple[str, Any, str | None]]]:
@@ -296,7 +304,9 @@ class HttpMemory(MemoryBase):
             also=tuple(said["also"]),
             exists=said["exists"],
             unknown_resolver=said["unknown_resolver"],
-            vector=(await self.joined() if as_of is None else Context.of(as_of)).vector,
+            vector=(
+                Context.parse(_answered_at.get()) if as_of is None else Context.of(as_of)
+            ).vector,
             before=said.get("before"),
         )
         assert str(reading.observed) == said["observed"]
@@ -536,9 +546,11 @@ class HttpMemory(MemoryBase):
         headers = {} if query.at_least is None else {"X-Context": str(query.at_least)}
         said = await self.ask("POST", path_of(space, "facts", "recall"), body, headers=headers)
         context = None if said["context"] is None else Context.parse(said["context"])
-        return RecallPage(
-            [hit_of(hit) for hit in said["hits"]], context, said["behind"], said["model"]
-        )
+        hits = [
+            replace(hit, is_trusted_answer=hit.id in said["trusted"])
+            for hit in map(hit_of, said["hits"])
+        ]
+        return RecallPage(hits, context, said["behind"], said["model"])
 
     async def spaces(self, *, prefix: SpaceName = (), system: bool = False) -> list[SpaceName]:
         """Return the spaces that hold anything, sorted."""
