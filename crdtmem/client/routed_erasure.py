@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -21,7 +22,7 @@ from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
-from crdtmem.errors import LimitExceeded, Unreachable
+from crdtmem.errors import LimitExceeded, MalformedFrame, Unreachable
 from crdtmem.replica.subjects.mentions import Mention, sources_of
 
 
@@ -51,7 +52,12 @@ class RoutedErasure:
             places = await self._held_places(client)
             cited = () if client.nodes.shard in self._older else tuple(self._cited_names())
             body = self._subject, reason, by, places, derived, names, identity, cited
-            await client.answer("erase", *body)
+            if self._places and not places:
+                # A shard that is restored then learns from this one that it has lost some places.
+                with suppress(MalformedFrame):  # A node of 0.4.0 does not know the flag.
+                    await client.answer("erase", *body, True)
+                    return
+            await client.answer("erase", *body, False)
 
         if derived:
             await self._trace_evidence()

@@ -336,7 +336,7 @@ class VerbReads(InternalBackend):
         from crdtmem.crdt.subjects import subjects_of
 
         named = [encode_mention(place) for place in places]
-        body = subject, reason, requested_by, named, derived, subjects_of(replace), "", ()
+        body = subject, reason, requested_by, named, derived, subjects_of(replace), "", (), False
         identity: str = await self._answer("erase", *body)
         return identity
 

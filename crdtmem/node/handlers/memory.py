@@ -762,6 +762,7 @@ class _MemoryVerbs:
         replace: frozenset[str],
         identity: str,
         sources: Iterable[str],
+        places_elsewhere: bool,
     ) -> Work:
         from crdtmem.api.wire.queries import decode_mention
         from crdtmem.runtime.subjects.requests import erase_subject
@@ -772,6 +773,7 @@ class _MemoryVerbs:
             self._memory.runtime, self._memory.turns, subject,
             reason=reason, requested_by=requested_by, places=named, derived=derived,
             replace=replace, identity=identity, sources=frozenset(sources),
+            places_elsewhere=places_elsewhere,
         )  # fmt: skip
 
     async def erasure_sources(

@@ -12,8 +12,8 @@ A comparison only adds. A record that a shard lacks is never a reason to remove 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache, cached_property, lru_cache
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, lru_cache
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -131,7 +131,10 @@ def shared_spaces(placement: Placement) -> frozenset[SpaceName]:
 class Holdings:
     """The records of one shard, and the map by which it decides which shards may have them."""
 
-    def __init__(self, records: Iterable[Record], known: ShardMap) -> None:
+    def __init__(
+        self, records: Iterable[Record], known: ShardMap, former: Holdings | None = None
+    ) -> None:
+        """``former`` lends the holders of its keys, whose search takes most of the time."""
         self.by_kind: dict[str, dict[str, Record]] = {kind: {} for kind in KINDS}
         self._buckets: list[list[Record]] = [[] for _ in range(BUCKETS)]
         for record in records:
@@ -139,7 +142,12 @@ class Holdings:
             if record.kind in self.by_kind:
                 self.by_kind[record.kind][record.name] = record
                 self._buckets[record.bucket].append(record)
-        self._known, self._holders = known, cache(known.holders)
+        self._known: ShardMap = known
+        self._holders: Callable[[tuple[SpaceName, ...]], list[int]] = (
+            former._holders
+            if former is not None and former._known == known
+            else lru_cache(2 * MOST_KEYS)(known.holders)
+        )
         self._digests: dict[int, list[int]] = {}
 
     def holders(self, record: Record) -> Collection[int]:

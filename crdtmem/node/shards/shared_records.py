@@ -68,7 +68,8 @@ class SharedRecords:
                 made = former.get(name)
                 self._made[name] = made if made and made[0] is source else (source, _of(source))
             records = [record for _, some in self._made.values() for record in some]
-            self._held = revision, Holdings([*records, *self._policies(known)], known)
+            before = None if self._held is None else self._held[1]
+            self._held = revision, Holdings([*records, *self._policies(known)], known, before)
         return self._held[1]
 
     def _entries(self, key: str) -> tuple[Entry, ...]:

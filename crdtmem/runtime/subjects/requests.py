@@ -234,6 +234,7 @@ async def erase_subject(
     replace: Iterable[str] = (),
     identity: str = "",
     sources: frozenset[str] = frozenset(),
+    places_elsewhere: bool = False,
 ) -> str:
     """Erase a subject, and the places of some mentions; return the id of the erasure.
 
@@ -241,7 +242,7 @@ async def erase_subject(
     transitively. The names in ``replace`` become pseudonyms in the entries that stay: as authors,
     keys, fields and elements of sets. ``identity`` is the id of the same erasure on other shards;
     nothing is done if this one has it already. ``sources`` are the names of what it removes there,
-    for ``derived``: see ``erasure_sources``.
+    for ``derived``: see ``erasure_sources``. ``places_elsewhere`` says that it has places there.
 
     Raises ``ConditionFailed`` while a member runs a version that cannot carry out erasures, and
     the errors of ``find_events`` if events have to be searched.
@@ -250,7 +251,7 @@ async def erase_subject(
     reason, requested_by, replaced = plain(reason), plain(requested_by), subjects_of(replace)
     _check_request(reason, requested_by, identity)
     places, earlier = list(places), runtime.engine.replica.erased.erasures.get(identity)
-    is_wider = bool(places or derived or replaced)
+    is_wider = bool(places or places_elsewhere or derived or replaced)
     if earlier is not None and not (earlier.first_us and is_wider):
         return identity
     found = await places_about(runtime, turns, name)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,8 +22,10 @@ from crdtmem.node.shards.comparison import Holdings
 from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.subjects.receipts import faults_of
+from tests.compatibility.released_node import unpacked
+from tests.support.capabilities import needs
 from tests.support.inside import run
-from tests.support.shard_fleet import Fleet, erase_at_one_shard, fleet_of
+from tests.support.shard_fleet import PATIENCE_MS, Fleet, erase_at_one_shard, fleet_of
 from tests.support.waiting import eventually, eventually_answered
 
 pytestmark = pytest.mark.slow
@@ -259,6 +265,83 @@ def test_copy_of_a_wider_erasure_is_complete_only_with_a_request(is_late_request
             await _until_complete(admin)
             assert faults_of(await admin.receipt(identity)) == []
             assert await admin.space(*fleet.tenant_on(1)).get("ada") is None
+
+    run(play)
+
+
+def test_erasure_is_incomplete_after_a_restore_brings_back_what_words_had_found() -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            admin = await fleet.client()
+            await admin.space(*fleet.tenant_on(1)).put("note", "Ada Miller called")
+            backup, found = await fleet.back_up(1), await admin.mentions("ada miller")
+            await admin.erase("ada", reason="asked", places=found)
+            await fleet.restore(1, backup)
+            assert await fleet.compare(1) == CAUGHT_UP
+            (listed,) = await (await fleet.client()).erasures()
+            assert "erase the person again" in listed["copies_wait"]
+
+    run(play)
+
+
+@pytest.mark.deep
+def test_members_that_all_compare_take_an_erasure_and_a_revocation_alike() -> None:
+    async def play() -> None:
+        async with fleet_of(TWO, ("eu", "us")) as fleet:
+            admin, regions = await fleet.client(), ("eu", "us")
+            key = await _key(admin)
+            session = admin.session(about="ada", durability="all")
+            await session.space(*fleet.tenant_on(1)).put("city", "Timbuktu")
+            for region in regions:
+                await fleet.stop(1, region)
+            first = fleet.nodes[0, "eu"]
+            identity = await erase_at_one_shard(first, "ada")
+            await first.gate.records.revoke(key["id"], "", 5)
+            joined = await first.memory.joined()
+            await fleet.nodes[0, "us"].memory.wait_for(joined, timeout_ms=PATIENCE_MS)
+            await fleet.start_all()
+            await fleet.until_ready()
+            await asyncio.gather(*[fleet.compare(1, region) for region in regions])
+            await _until_complete(admin := await fleet.client())
+            assert faults_of(await admin.receipt(identity)) == []
+            assert fleet.files_with("Timbuktu") == []
+            for region in regions:
+                with pytest.raises(Unauthenticated):
+                    await fleet.client(1, region, key=key["key"])
+
+    run(play)
+
+
+@pytest.mark.deep
+def test_shard_of_0_4_0_is_named_and_still_gets_erasures(tmp_path: Path) -> None:
+    needs("releases")
+
+    async def play() -> None:
+        async with fleet_of(None) as fleet:
+            fleet.write_file(TWO, {at: fleet.site(at, ["eu"]) for at in range(2)})
+            await fleet.start_all(0)
+            (home := fleet.folder / "eu-1").mkdir()
+            given = {"region": "eu", "store": f"sqlite:///{home}/store.db", "listen": "127.0.0.1:0"}
+            given |= {
+                "control_socket": home / "sock",
+                "shards.file": fleet.file,
+                "shards.number": 1,
+            }
+            older = await asyncio.create_subprocess_exec(
+                sys.executable, "-P", "-m", "crdtmem", "node",
+                *[f"--set={name}={value}" for name, value in given.items()],
+                env=os.environ | unpacked("0.4.0", tmp_path), stdout=asyncio.subprocess.PIPE,
+            )  # fmt: skip
+            try:
+                assert (await older.stdout.readline()).startswith(b"ready")
+                assert "before 0.5.0" in (await fleet.compare(0))["not_compared"]["1"]
+                admin = await fleet.client()
+                await admin.space(*fleet.tenant_on(0)).put("note", "Ada Miller called")
+                await admin.erase("ada", reason="asked", places=await admin.mentions("miller"))
+                await _until_complete(admin)
+            finally:
+                older.terminate()
+                await older.wait()
 
     run(play)
 
