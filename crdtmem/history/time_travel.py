@@ -14,10 +14,12 @@ it. A context that this replica has not joined is waited for.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from crdtmem.api.versions import (
     KeyHistory,
@@ -88,6 +90,7 @@ class HistoryReader:
         self._moments = Moments(runtime, self._log)
         self._recent = RecentExcerpts(runtime, self._log)
         self._times = BoundedDict[frozenset[tuple[int, int]], tuple[object, int]](_TIMES_KEPT)
+        self._finding_time = WeakValueDictionary[frozenset[tuple[int, int]], asyncio.Lock]()
         self._first = FirstPages(lambda asked: self._log.attempt(partial(self._pages, asked)))
 
     @property
@@ -228,11 +231,12 @@ class HistoryReader:
 
     async def _cached_time_of(self, vector: VersionVector) -> int:
         """Do as ``_time_of``, once for all keys of a moment: it reads a record per replica."""
-        name, cuts = frozenset(vector.items()), self._cuts
-        known = self._times.get(name)
-        if known is None or known[0] != cuts:
-            known = cuts, await self._log.attempt(partial(self._time_of, vector))
-            self._times.put(name, known)
+        name = frozenset(vector.items())
+        async with self._finding_time.setdefault(name, asyncio.Lock()):
+            known, cuts = self._times.get(name), self._cuts
+            if known is None or known[0] != cuts:
+                known = cuts, await self._log.attempt(partial(self._time_of, vector))
+                self._times.put(name, known)
         return known[1]
 
     async def _time_of(self, vector: VersionVector) -> int:

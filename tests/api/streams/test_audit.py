@@ -160,6 +160,7 @@ def test_audit_reads_the_bases_of_several_events_at_once(monkeypatch: pytest.Mon
             await facts.add(f"The budget is {number} euros.", key="budget")
             await space.stream("calls").publish(1, key="run", basis=await facts.recall("Budget?"))
         monkeypatch.setattr(Memory, "read", counted)
+        monkeypatch.setattr("crdtmem.api.streams.audit._FACTS_AT_ONCE", 16)
         known = [event["known"][0] for event in await space.audit("run")]
         assert [int(line.split()[3]) for line in known] == [*range(20)]
         assert max(most) == 16

@@ -359,10 +359,16 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
 async def _read_context(exchange: HttpExchange) -> web.StreamResponse:
     """Return the node's context, once it has joined ``at_least``."""
     query = exchange.query()
-    if query.at_least is not None:
+    if query.at_least is None:
+        token = await exchange.wait_for_context()
+    else:
+        # Only the shards that a context names have to answer.
         wanted = encode_context(Context.parse(query.at_least))
-        await exchange.ask("wait", (wanted, query.timeout_ms))
-    token = await exchange.wait_for_context()
+        seen, timeout_ms = exchange.at_least(), exchange.timeout_ms()
+        joined = await exchange.ask("wait", (wanted, query.timeout_ms))
+        if seen is not None:
+            joined = joined.merge(await exchange.ask("wait", (encode_context(seen), timeout_ms)))
+        token = str(joined)
     return exchange.reply({"context": token}, context=token)
 
 
