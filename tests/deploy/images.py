@@ -6,18 +6,21 @@ machine trusts, and is kept with the servers of the tests.
 
 from __future__ import annotations
 
+import re
 import shutil
 import ssl
+import subprocess
 from pathlib import Path
 from typing import Final
 
 from crdtmem.version import __version__
 from tests.deploy.sandbox import Sandbox
 from tests.support.capabilities import ROOT
-from tests.support.servers import cached
+from tests.support.servers import cached, program
 
 BASE: Final = "localhost/python-stand-in"
 IMAGE: Final = "localhost/crdtmem"
+HAPROXY: Final = "localhost/haproxy:2.6"
 BUILD_S: Final = 1_200
 
 _PACKAGES: Final = "python3,python3-venv,python-is-python3,ca-certificates,openssl"
@@ -37,6 +40,19 @@ def build(builder: Sandbox) -> None:
         f"--file={ROOT}/deploy/container/Dockerfile", ROOT,
         timeout_s=BUILD_S,
     )  # fmt: skip
+    if builder.attempt("buildah", "inspect", "--type=image", HAPROXY).returncode:
+        _add_haproxy(builder)
+
+
+def _add_haproxy(builder: Sandbox) -> None:
+    """Make a stand-in for the proxy's image: the base with this machine's HAProxy."""
+    haproxy = program("haproxy")
+    linked = subprocess.run(["ldd", haproxy], capture_output=True, text=True, check=True).stdout
+    builder.run("buildah", "from", "--pull-never", "--name=haproxy", BASE)
+    for path in (haproxy, *re.findall(r"=> (/\S+)", linked)):
+        target = Path(path).parent.resolve() / Path(path).name
+        builder.run("buildah", "copy", "haproxy", Path(path).resolve(), target)
+    builder.run("buildah", "commit", "--rm", "--format=docker", "haproxy", HAPROXY)
 
 
 def _import_base(builder: Sandbox) -> None:

@@ -27,6 +27,7 @@ from tests.support.waiting import wait_until
 Object = dict[str, Any]
 
 NAMESPACE: Final = "default"
+_DOMAIN: Final = "cluster.local"
 _NETWORK: Final = "pods"
 _RESTRICTIONS: Final = {
     "allowPrivilegeEscalation": (False, ["--security-opt=no-new-privileges"]),
@@ -64,22 +65,30 @@ class Pods:
         """Start a pod, and return when its containers run; claims of an earlier start stay."""
         pod = self.pods[name]
         for volume in pod.spec["volumes"]:
+            shutil.rmtree(self.folder(pod.name, volume["name"]), ignore_errors=True)
             self._fill(pod, volume)
         for claim in pod.claims:
             self._make_folder(pod, claim, 0o2775)
+        # Only the proxy reads the search list, which doubles the wait for an absent name.
+        search = [] if pod.claims else [f"--dns-search=svc.{_DOMAIN}"]
         # This container holds the pod's network, as the kubelet's pause container does.
         self._podman.run(
             "--detach", f"--name={name}", f"--hostname={name}", f"--network={_NETWORK}",
             *[f"--network-alias={host}" for host in pod.hosts], "--stop-signal=KILL",
             "--no-healthcheck", "--image-volume=ignore", "--entrypoint=sleep",
             # Kubernetes denies an absent pod's name at once; podman's name server stays silent.
-            "--dns-option=timeout:1", "--dns-option=attempts:1",
+            "--dns-option=timeout:1", "--dns-option=attempts:1", *search,
             f"localhost/{pod.spec['containers'][0]['image']}", "infinity",
         )  # fmt: skip
         for container in pod.spec.get("initContainers", ()):
             self._podman.run("--rm", *self._options(pod, container))
         for container in pod.spec["containers"]:
             self._podman.run("--detach", *self._options(pod, container))
+
+    def refresh(self, name: str) -> None:
+        """Give a running pod the present content of its Secrets and ConfigMaps."""
+        for volume in self.pods[name].spec["volumes"]:
+            self._fill(self.pods[name], volume)
 
     def delete(self, name: str) -> dict[str, int]:
         """End a pod within its grace period, and return the exit code of each container."""
@@ -145,7 +154,9 @@ class Pods:
                 ]
                 if spec.get("serviceName") in hosts:
                     hosts.append(f"{name}.{spec['serviceName']}")
-                hosts += [f"{host}.{NAMESPACE}.svc" for host in hosts]
+                hosts += [
+                    f"{host}.{NAMESPACE}.svc{end}" for host in hosts for end in ("", f".{_DOMAIN}")
+                ]
                 yield Pod(name, spec["template"]["spec"], claims, hosts)
 
     def _make_folder(self, pod: Pod, volume: str, mode: int) -> Path:
@@ -157,7 +168,6 @@ class Pods:
         return folder
 
     def _fill(self, pod: Pod, volume: Object) -> None:
-        shutil.rmtree(self.folder(pod.name, volume["name"]), ignore_errors=True)
         folder = self._make_folder(pod, volume["name"], 0o2777)
         match volume:
             case {"emptyDir": _}:
@@ -165,14 +175,17 @@ class Pods:
             case {"secret": source}:
                 given = self._secrets[source["secretName"]].iterdir()
                 files = {path.name: path.read_bytes() for path in given}
+                if "items" in source:
+                    files = {item["path"]: files[item["key"]] for item in source["items"]}
             case {"configMap": source}:
                 data = self._of_kind("ConfigMap")[source["name"]]["data"]
                 files = {name: text.encode() for name, text in data.items()}
             case _:
                 raise AssertionError(f"unknown kind of volume: {volume}")
         for name, content in files.items():
-            (folder / name).write_bytes(content)
-            (folder / name).chmod(source.get("defaultMode", 0o644))
+            (folder / ".new").write_bytes(content)
+            (folder / ".new").chmod(source.get("defaultMode", 0o644))
+            (folder / ".new").replace(folder / name)
 
     def _options(self, pod: Pod, container: Object) -> list[str]:
         """Return the arguments of ``podman run`` for a container."""
@@ -192,7 +205,7 @@ class Pods:
         for mount in container["volumeMounts"]:
             folder, mode = self.folder(pod.name, mount["name"]), mount.get("readOnly")
             options.append(f"--volume={folder}:{mount['mountPath']}:{'ro' if mode else 'rw'}")
-        variables = _variables(pod, container)
+        variables = _variables(pod, container, self._secrets)
         options += [f"--env={name}={value}" for name, value in variables.items()]
         command = [_expanded(word, variables) for word in container.get("command", ())]
         options += [f"--entrypoint={word}" for word in command[:1]]
@@ -212,14 +225,19 @@ def make_secrets(folder: Path, rings: Sequence[str], hosts: Sequence[str]) -> di
     for ring in rings:
         create_ring(secrets[ring] / "keys")
     assert crdtmem("keys", "generate", str(secrets["admin"] / "key")).returncode == 0
-    names = ",".join(f"DNS:{host}" for host in hosts)
-    documented_certificates(folder, ("DNS:memory.example,IP:127.0.0.1", names))
-    for made, key in (("node.pem", "tls.crt"), ("node.key", "tls.key"), ("ca.pem", "ca.crt")):
-        (folder / made).rename(secrets["tls"] / key)
+    make_certificate(secrets["tls"], hosts)
     return secrets
 
 
-def _variables(pod: Pod, container: Object) -> dict[str, str]:
+def make_certificate(secret: Path, hosts: Sequence[str]) -> None:
+    """Fill the folder of a Secret with a new authority, and its certificate for ``hosts``."""
+    names = ",".join(f"DNS:{host}" for host in hosts)
+    documented_certificates(secret.parent, ("DNS:memory.example,IP:127.0.0.1", names))
+    for made, key in (("node.pem", "tls.crt"), ("node.key", "tls.key"), ("ca.pem", "ca.crt")):
+        (secret.parent / made).replace(secret / key)
+
+
+def _variables(pod: Pod, container: Object, secrets: Mapping[str, Path]) -> dict[str, str]:
     found: dict[str, str] = {}
     for entry in container.get("env", ()):
         match entry:
@@ -227,6 +245,8 @@ def _variables(pod: Pod, container: Object) -> dict[str, str]:
                 found[entry["name"]] = _expanded(text, found)
             case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
                 found[entry["name"]] = pod.name
+            case {"valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}:
+                found[entry["name"]] = (secrets[secret] / key).read_text()
             case _:
                 raise AssertionError(f"unknown kind of variable: {entry}")
     return found

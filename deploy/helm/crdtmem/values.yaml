@@ -68,7 +68,7 @@ clients:
   #    user id, which alone may open the socket.
   #    With shards, a client goes to the other shards over TLS, so a sidecar needs an API key: put one into
   #    CRDTMEM_KEY, from a Secret. The chart gives it the authority, and names that file in CRDTMEM_CLIENT__CA.
-  #    Commands read both variables; a program passes them as `key=` and `ca=` to `connect`.
+  #    Commands read both variables; a program passes them to `connect` as `key=`, stripped, and `ca=`.
   sidecars: []
   # -- Further volumes of the pod, for them.
   volumes: []
@@ -80,7 +80,8 @@ clients:
   tlsSecret: ""
   # -- Secret with an API key for operators under the key `key`:
   #    crdtmem keys generate key && kubectl create secret generic crdtmem-admin --from-file=key
-  #    Shards need it: their nodes show it to each other.
+  #    Shards need it: their nodes show it to each other. For `kubectl exec … crdtmem` to reach other shards,
+  #    add --key-file /etc/crdtmem/admin/key.
   adminKeySecret: ""
 
 # Kafka's clients: see ../../../docs/kafka-clients.md. They come over TLS, with an API key each, and begin
