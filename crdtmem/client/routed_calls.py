@@ -484,9 +484,7 @@ class RoutedCalls(Router):
             raise InvalidValue("the spaces of a key are no list of spaces") from error
 
         def holders(known: ShardMap) -> list[int]:
-            owners = {one for space in spaces for one in known.placement.owners_below(space)}
-            regions = {region for number in owners for region in known.sites[number].nodes}
-            return [number for number, site in known.sites.items() if site.nodes.keys() <= regions]
+            return known.holders(spaces)
 
         made: dict[str, Any] = await self.on(holders(await self.current_map())[0], ask)
         try:
