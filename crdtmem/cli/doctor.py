@@ -197,7 +197,7 @@ async def _problems_of_shards(
 ) -> list[dict[str, Any]]:
     """Return what is wrong with the nodes of all shards, in the form of alarms; add their notes."""
     from crdtmem.api.shards.answers import LACKING
-    from crdtmem.cli.shards.survey import ERASE_AGAIN, problems_of, records_lacking, survey
+    from crdtmem.cli.shards.survey import missed_erasure, problems_of, records_lacking, survey
     from crdtmem.crdt.shard_map import ShardMap
 
     connect = connector(where["timeout_ms"], where["config_path"])
@@ -212,8 +212,7 @@ async def _problems_of_shards(
         states += await survey(known, connect, *sorted(further))
     problems = list(problems_of(states))
     for erasure in [] if problems else await client.erasures():
-        words = f"the erasure {erasure['id']} has not reached shard"
-        problems += [(f"{words} {at}", ERASE_AGAIN) for at in erasure.get(LACKING, ())]
+        problems += [missed_erasure(erasure["id"], at) for at in erasure.get(LACKING, ())]
     try:
         problems += await records_lacking(known, states, connect)
     except Forbidden:

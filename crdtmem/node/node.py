@@ -153,7 +153,7 @@ class Node:
         self.judges = NodeJudges(memory, settings.judge)
         self.learners = NodeLearners(memory, settings.learn)
         self.shards = ShardKeeper(memory, settings)
-        self.shard_catch_up = self._new_catch_up()
+        self.shard_catch_up = ShardCatchUp(memory, settings, self.shards, self.gate, self.audit)
         verbs = {
             **shard_verbs(memory, self.shards, self.shard_catch_up.records),
             **memory_verbs(memory),
@@ -185,10 +185,6 @@ class Node:
         memory.services.after_restart.append(self.service.end_connections)
         self.faces: list[Face] = []
         memory.engine.replica.on_shard.append(self._shard_changed)
-
-    def _new_catch_up(self) -> ShardCatchUp:
-        parts = self.memory, self.settings, self.shards, self.gate.records, self.audit
-        return ShardCatchUp(*parts, is_ready=lambda: not not_ready(self))
 
     def _set_up_recall(self) -> None:
         """Give recall the node's bounds on memory, and tell the mesh its model."""
@@ -266,7 +262,7 @@ class Node:
             node.learners.start()
             node.health.start()
             await node._await_founding()
-            await node.shard_catch_up.await_first(node.health.check)
+            await node.shard_catch_up.await_first()
         except BaseException:
             await node.stop()
             raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from itertools import permutations
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
@@ -16,8 +16,6 @@ from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.node.shards.comparison import Record
-
-ERASE_AGAIN: Final = "erase the person again"
 
 Connect = Callable[[Sequence[str]], Opening[Client]]
 """Connects to the first of some nodes that answers, with the key and certificates of a command."""
@@ -112,6 +110,11 @@ def problems_of(states: Sequence[NodeState]) -> Iterator[tuple[str, str]]:
             yield f"shards {one} and {other} both claim some tenants", remedy
 
 
+def missed_erasure(identity: str, shard: int) -> tuple[str, str]:
+    """Return the problem of an erasure that a shard lacks, with its remedy."""
+    return f"the erasure {identity} has not reached shard {shard}", "erase the person again"
+
+
 async def records_lacking(
     known: ShardMap, states: Sequence[NodeState], connect: Connect
 ) -> list[tuple[str, str]]:
@@ -135,11 +138,11 @@ async def records_lacking(
         for record, source, obstacle in differences(
             Holdings(records, known), number, others, now_us()
         ):
-            words = f"{record.title} has not reached shard {number}"
+            words = f"shard {number} lacks {record.title}"
             if obstacle is not None:
                 found.append((f"{words}: {obstacle.reason}", obstacle.remedy))
             elif record.kind == ERASED:
-                found.append((words, ERASE_AGAIN))
+                found.append(missed_erasure(record.name, number))
             else:
                 found.append((words, f"repeat it, or let that shard reach shard {source}"))
     return found

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -34,7 +34,8 @@ from crdtmem.errors import (
 )
 from crdtmem.memory import Memory
 from crdtmem.node.access.audit import Audit
-from crdtmem.node.access.key_records import KeyRecords, commit_as_node
+from crdtmem.node.access.gate import Gate
+from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.access.tokens import find_key
 from crdtmem.node.settings import Settings
 from crdtmem.node.shards.comparison import (
@@ -133,13 +134,12 @@ class ShardCatchUp:
         memory: Memory,
         settings: Settings,
         keeper: ShardKeeper,
-        keys: KeyRecords,
+        gate: Gate,
         audit: Audit,
-        is_ready: Callable[[], bool],
     ) -> None:
         self._memory, self._settings, self._keeper = memory, settings, keeper
-        self._audit, self._is_ready = audit, is_ready
-        self.records = SharedRecords(memory, keys)
+        self._audit = audit
+        self.records = SharedRecords(memory, gate.records)
         self.others: dict[int, OtherShard] = {}
         self.left: list[Difference] = []
         """What the last comparison found, and this node could not take."""
@@ -164,16 +164,15 @@ class ShardCatchUp:
             if self._is_on:
                 self._memory.runtime.spawn(self._run())
 
-    async def await_first(self, check_health: Callable[[], None]) -> None:
-        """Give the first comparison a moment, so that a restored node starts without old keys.
+    def _can_compare(self) -> bool:
+        """Return whether the node holds its shard's state and may write; it may still lag."""
+        shard, engine = self._keeper.shard, self._memory.engine
+        is_member = engine.epoch.is_member and not engine.membership.state_wait.is_waiting
+        return shard is not None and shard.is_recorded and is_member and engine.replica.writable
 
-        A node that has yet to catch up with its own members does not wait.
-        """
-        shard = self._keeper.shard
-        if not self._is_on or shard is None or not shard.is_recorded:
-            return
-        check_health()
-        if self._is_ready():
+    async def await_first(self) -> None:
+        """Give the first comparison a moment, so that a restored node starts without old keys."""
+        if self._is_on and self._can_compare():
             with suppress(TimeoutError):
                 async with asyncio.timeout(_START_S):
                     await self._tried.wait()
@@ -212,8 +211,7 @@ class ShardCatchUp:
         pauses = Backoff(min(_SOON_S, pause_s), pause_s, jitter=(0.8, 1.0))
         try:
             while not self._memory.runtime.closed:
-                shard = self._keeper.shard
-                if shard is None or not shard.is_recorded or not self._is_ready():
+                if not self._can_compare():
                     await asyncio.sleep(_SOON_S)
                     continue
                 if await self.compare():

@@ -143,7 +143,9 @@ def test_erase_reaches_the_other_shards_and_doctor_names_the_one_it_missed(folde
         assert 0 < len(said("subject", "ada", node)["entries"]) < len(USERS)
         assert "has not reached shard 1" in crdtmem("doctor", node).stdout
         said(*erase)
-        assert "has not reached" not in crdtmem("doctor", node).stdout
+        found = crdtmem("doctor", node).stdout
+        assert "has not reached" not in found
+        assert "shard 1 lacks the policy of 'app'" in found
 
 
 @pytest.mark.slow

@@ -83,10 +83,10 @@ def test_restored_shard_takes_revocation_key_policy_and_erasure_by_itself() -> N
 
             await fleet.restore(1, backup)
             assert await _doctor(fleet) == [
-                f"the revocation of the API key {leaked['id']} has not reached shard 1",
+                f"shard 1 lacks the revocation of the API key {leaked['id']}",
                 f"the erasure {identity} has not reached shard 1",
-                f"the API key {new['id']} has not reached shard 1",
-                "the policy of 'app' has not reached shard 1",
+                f"shard 1 lacks the API key {new['id']}",
+                "shard 1 lacks the policy of 'app'",
             ]
             health = await (await fleet.client(1)).call("health", ())
             assert [*health["comparison"]["not_compared"]] == ["0"]
