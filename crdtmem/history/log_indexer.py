@@ -45,7 +45,7 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.reader import REGISTER
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import batch_holding
-from crdtmem.runtime.compaction import read_compacted
+from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.history_cuts import read_beginning
 from crdtmem.runtime.history_expiry import read_space_beginnings, redacted_through
 from crdtmem.store import LogRecord, Store
@@ -257,7 +257,7 @@ class LogIndexer:
                 if commits:
                     await self.with_index(_add_commits, commits)
                     continue
-                records = await self.in_store(partial(_read_slice, index.position))
+                records = await self.in_store(partial(read_slice, after=index.position))
                 if not records:
                     # The last ordinals may have no record.
                     break
@@ -411,7 +411,7 @@ class LogIndexer:
 
     async def following(self, ordinal: int) -> AsyncGenerator[list[LogRecord], None]:
         """Yield the records after an ordinal, a slice at a time."""
-        while records := await self.in_store(partial(_read_slice, ordinal)):
+        while records := await self.in_store(partial(read_slice, after=ordinal)):
             yield records
             ordinal = records[-1].ordinal
 
@@ -498,18 +498,6 @@ def _add_commits(index: LogIndex, commits: Iterable[_Commit]) -> None:
     for commit in commits:
         first = commit.last_ordinal - len(commit.batches) + 1
         index.add_decoded(first, commit.batches, commit.arrived_at_us)
-
-
-def _read_slice(position: int, store: Store) -> list[LogRecord]:
-    """Read the next records after an ordinal, up to the limits of a slice."""
-    records: list[LogRecord] = []
-    size = 0
-    for record in store.replay(after_ordinal=position):
-        records.append(record)
-        size += len(record.data)
-        if len(records) >= _SLICE_RECORDS or size >= _SLICE_BYTES:
-            break
-    return records
 
 
 def _holds_any(spans: Mapping[int, tuple[int, int]], store: Store) -> bool:
