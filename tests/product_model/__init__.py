@@ -50,8 +50,11 @@ Shards
 One slow test plays the rules on one of several shards, then gives all its spaces to a new shard by
 a split, and plays the rules again there against the same model. Calls that need all shards, such as
 ``erase``, then go only through the doors that reach them all. In one region, HTTP and the console
-ask a node of another shard, which forwards every request. The model's spaces are on one shard at a
-time; ``tests/node/shards`` compares the answers for spaces on three shards with those of one node.
+ask a node of another shard, which forwards every request.
+
+A second test *spreads* the model's spaces, and so its persons, over three shards. Each door opens
+at the nodes of all shards in turn, and a split, a dead shard and a restored one lie between the
+rounds. It leaves out the rules that know the nodes of a space, such as those of tasks and budgets.
 
 Tasks and groups
 ----------------

@@ -42,10 +42,17 @@ _schemas = count()
 class Cluster:
     """The running nodes by region. Each has the folder ``nodes/REGION``."""
 
-    def __init__(self, folder: Path, server: Postgres | None = None, shards: bool = False) -> None:
-        self.is_sharded, self.shard = shards, 0
+    def __init__(
+        self,
+        folder: Path,
+        server: Postgres | None = None,
+        shards: bool = False,
+        spread: bool = False,
+    ) -> None:
+        self.is_sharded, self.is_spread, self.shard = shards, spread, 0
+        self._turns = count()
         self.others: list[Node] = []
-        """The nodes of the other shards, which own no space of the model."""
+        """The nodes of the other shards, which own spaces of the model only in a spread run."""
         self._shard_file = folder / "shards.toml"
         self.folder = folder / "nodes"
         self.folder.mkdir()
@@ -74,7 +81,8 @@ class Cluster:
     def _start_second_shard(self) -> None:
         home = self.folder.with_name("second")
         sites = {0: self._site(self.folder), 1: self._site(home, REGIONS[:1])}
-        placement = Placement.from_value({"": [0], "stays": 0, "elsewhere": 1})
+        spread = {"shop/eu": 0, "lab": 1} if self.is_spread else {}
+        placement = Placement.from_value({"": [0], "stays": 0, "elsewhere": 1} | spread)
         write_shard_file(self._shard_file, ShardFile(ShardMap(1, placement, sites)))
         home.mkdir()
         given = {"region": REGIONS[0], "control_socket": f"{home}/{REGIONS[0]}/store.sock"}
@@ -102,9 +110,22 @@ class Cluster:
         command = SplitRun(self._shard_file, connect, lambda _: None, PATIENCE_MS)
         self.run(lambda: command.finish(split))
 
-    def http_node(self, region: str) -> Node:
-        """Return the node that a region's HTTP clients ask: in one region, of another shard."""
-        return self.others[0] if self.is_sharded and region == REGIONS[0] else self.nodes[region]
+    def node_of_door(self, region: str, name: str) -> Node:
+        """Return the node at which a new door opens: in a spread run, of each shard in turn.
+
+        In other sharded runs, the HTTP clients of one region ask a node of another shard.
+        """
+        if self.is_spread:
+            here = [one for one in self.all_nodes if one.memory.region == region]
+            return here[next(self._turns) % len(here)]
+        is_forwarded = self.is_sharded and (region, name) == (REGIONS[0], "http")
+        return self.others[0] if is_forwarded else self.nodes[region]
+
+    @property
+    def all_nodes(self) -> list[Node]:
+        """The running nodes that hold spaces of the model."""
+        running = [node for node in self.others if not node.stopping.is_set()]
+        return [*self.nodes.values(), *(running if self.is_spread else ())]
 
     def run(self, call: Callable[[], Any]) -> Any:
         """Make a call on the loop of the nodes, and return its awaited result."""
@@ -192,13 +213,13 @@ class Cluster:
         self.run(pack_all)
 
     def context(self, region: str) -> Context:
-        return self.run(self.nodes[region].memory.joined)
+        return self.settle() if self.is_spread else self.run(self.nodes[region].memory.joined)
 
     def settle(self) -> Context:
         """Wait until each running node has what any had when this began; return that context."""
 
         async def settled() -> Context:
-            memories, written = [node.memory for node in self.nodes.values()], Context()
+            memories, written = [node.memory for node in self.all_nodes], Context()
             for memory in memories:
                 written = written.merge(await memory.joined())
             for memory in memories:
@@ -213,7 +234,9 @@ class Cluster:
         Slices are decompressed, and the server's statistics count as a file.
         """
         found = {}
-        for path in [*self.folder.rglob("*"), *self.archive.rglob("*")]:
+        homes = [Path(node.settings.control_socket).parent for node in self.others]
+        folders = [self.folder, self.archive, *(homes if self.is_spread else ())]
+        for path in [path for folder in folders for path in folder.rglob("*")]:
             # An index may replace its file at this moment, and retention a slice.
             try:
                 found[path] = path.read_bytes() if path.is_file() else b""

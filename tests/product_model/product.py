@@ -51,6 +51,8 @@ class Record:
     """The server that keeps the store of one node, and the tables of bridges."""
     shards: bool = False
     """Whether the cluster is one of several shards, and is split by the rule ``split_shard``."""
+    spread: bool = False
+    """Whether the model's spaces lie on all shards; then every door must reach them all."""
     runs: int = 0
     rules: Counter[str] = field(default_factory=Counter)
     answers: Counter[str] = field(default_factory=Counter)
@@ -89,7 +91,7 @@ class Product:
         self._folder = tempfile.TemporaryDirectory(prefix="cm-", dir="/tmp")
         self.folder = Path(self._folder.name)
         self.record, self.model = record, Model()
-        self.cluster = Cluster(self.folder, record.server, record.shards)
+        self.cluster = Cluster(self.folder, record.server, record.shards, record.spread)
         self.trace: list[str] = []
         self.keys: list[Key] = []
         self.moments: list[Moment] = []
@@ -131,7 +133,8 @@ class Product:
 
     def embedded(self, call: Call, region: str = "") -> Any:
         """Make a call at a node without a door, and without any check."""
-        return self.door(Embedded, region or next(iter(self.cluster.nodes))).perform(call)
+        kind = Socket if self.record.spread else Embedded
+        return self.door(kind, region or next(iter(self.cluster.nodes))).perform(call)
 
     # ------------------------------------------------------------------ across features
 

@@ -209,7 +209,8 @@ class Step:
 
     def _needs_all_shards(self, call: Call) -> bool:
         """Return whether a door that reaches only one shard would do or answer something else."""
-        return self.cluster.is_sharded and links_of(call)[0].name in _OF_ALL_SHARDS
+        is_of_all = self.cluster.is_spread or links_of(call)[0].name in _OF_ALL_SHARDS
+        return self.cluster.is_sharded and is_of_all
 
     def _reference(self, call: Call) -> tuple[Any, Any]:
         """Return the context of the node, and then its answer to an embedded caller."""

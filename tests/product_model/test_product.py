@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections import Counter
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -14,13 +15,16 @@ from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.client.connection import NodeConnection as Connection
 from tests.product_model.answers import differences
+from tests.product_model.doors.command import Command
+from tests.product_model.doors.http import Http
 from tests.product_model.doors.kafka import Kafka
-from tests.product_model.doors.python import CALLED, Socket
+from tests.product_model.doors.mcp import Mcp
+from tests.product_model.doors.python import CALLED, Socket, WebSocket
 from tests.product_model.doors.released import released_doors
 from tests.product_model.known_faults import KNOWN_FAULTS
-from tests.product_model.machine import play, tour
+from tests.product_model.machine import play, started, tour
 from tests.product_model.product import DOORS, Fault, Record
-from tests.product_model.step import COSTLY, RULES, SHOP
+from tests.product_model.step import COSTLY, RULES, SHOP, SPACES, Step
 from tests.support.capabilities import needs
 from tests.support.depth import deep
 from tests.support.store_places import shared_server
@@ -44,6 +48,15 @@ def public_methods() -> set[str]:
         and (inspect.isfunction(member) or isinstance(member, property))
         and inspect.getattr_static(kind, name) is member
     }
+
+
+_OF_SPREAD_SPACES = """
+    put_register write_beside delete_or_prolong_register switch_flag count change_set change_map
+    change_log write_blob list_keys set_policy tell_a_change tell_an_addition add_fact_with_details
+    confirm_fact update_or_delete_fact disagree list_facts ask relate_facts write_file publish
+    view_stream look_back undo erase find_person export_and_import read_console make_key revoke_key
+""".split()  # noqa: SIM905 - a list would take a line for each
+"""The rules that know no node and no region of a space."""
 
 
 @pytest.fixture
@@ -91,6 +104,29 @@ def test_product_agrees_with_its_model_on_three_shards_before_and_after_a_split(
     cheap = [name for name in rules if name not in COSTLY]
     play(record, [*cheap, "split_shard", *rules])
     assert record.answers.keys() == {door.name for door in DOORS}
+
+
+@pytest.mark.slow
+def test_spaces_and_persons_on_three_shards_give_the_answers_of_one() -> None:
+    record = Record(KNOWN_FAULTS, [Socket, WebSocket, Http, Command, Mcp], shards=True, spread=True)
+    names = [*_OF_SPREAD_SPACES]
+    with started(record) as product:
+        for event in (
+            "split_shard",
+            "lose_other_shard",
+            "restore_other_shard",
+            "compare_everything",
+        ):
+            Random(event).shuffle(names)
+            for number, name in enumerate([*names[: deep(len(names), usually=12)], event]):
+                labels = [*dict.fromkeys(SPACES)][number % 3]
+                Step(product, Random(f"{event} {number}"), labels=labels).play(name)
+            # The next doors open at other nodes.
+            product.close_doors()
+        for name in ("find_person", "erase", "undo"):
+            Step(product, Random(name)).play(name)
+        owner = product.cluster.nodes["eu"].shards.shard.map.placement.owner
+        assert {owner(one.space) for one in product.model.places} == {0, 1, 2}
 
 
 @pytest.mark.slow

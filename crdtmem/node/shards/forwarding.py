@@ -16,6 +16,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
+from functools import reduce
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.select import decode_query
@@ -26,6 +27,7 @@ from crdtmem.api.wire.verbs import VERBS
 from crdtmem.client.client import Client
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import RoutedCalls
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import NotCovered, Overloaded
 from crdtmem.node.access.tokens import read_key_file
 from crdtmem.node.settings import Settings
@@ -107,7 +109,8 @@ class ForwardingClient(Client):
             case "select":
                 page = await self._select(decode_query(body))
                 items = [(one.space, one.key, one.reading, one.score) for one in page]
-                return (items, page.after), self.seen
+                contexts = [one.reading.context for one in page]
+                return (items, page.after), reduce(Context.merge, contexts, Context())
             case "count":
                 return await self._count(decode_query(body)), encode_context(self.seen)
         declared = VERBS[verb]

@@ -292,9 +292,9 @@ class HttpMemory(MemoryBase):
         path = path_of(space, DATATYPES_BY_CODE[datatype].name, key)
         query = {"siblings": "true", **({} if as_of is None else {"as_of": str(as_of)})}
         said = await self.ask("GET", path, headers=headers, query=query)
-        return await self._reading(said, as_of)
+        return await self._reading(said)
 
-    async def _reading(self, said: dict[str, Any], as_of: Context | None) -> Reading:
+    async def _reading(self, said: dict[str, Any]) -> Reading:
         """Return an answer that shows siblings as a reading."""
         reading = Reading(
             said["value"],
@@ -304,9 +304,7 @@ class HttpMemory(MemoryBase):
             also=tuple(said["also"]),
             exists=said["exists"],
             unknown_resolver=said["unknown_resolver"],
-            vector=(
-                Context.parse(_answered_at.get()) if as_of is None else Context.of(as_of)
-            ).vector,
+            vector=Context.parse(_answered_at.get()).vector,
             before=said.get("before"),
         )
         assert str(reading.observed) == said["observed"]
@@ -334,7 +332,7 @@ class HttpMemory(MemoryBase):
         if as_of is not None:
             query["as_of"] = str(as_of)
         said = await self.ask("GET", path, headers=headers, query=query)
-        return await self._reading(said, as_of)
+        return await self._reading(said)
 
     async def read_updates(
         self, space: SpaceName, key: str, *, after: Context | None = None, **asked: Any
@@ -362,7 +360,7 @@ class HttpMemory(MemoryBase):
         query = {name: value for name, value in given.items() if value is not None}
         path = path_of(space, "log", key)
         said = await self.ask("GET", path, headers=headers, query={"siblings": "true", **query})
-        return await self._reading(said, as_of)
+        return await self._reading(said)
 
     async def read_events(
         self,
@@ -451,7 +449,7 @@ class HttpMemory(MemoryBase):
             body["resolver"] = query.resolver
         said = await self.ask("POST", "/v1/items/select", {**body, "siblings": True})
         items = [
-            Item(tuple(row["space"]), row["key"], await self._reading(row, None), row.get("score"))
+            Item(tuple(row["space"]), row["key"], await self._reading(row), row.get("score"))
             for row in said["items"]
         ]
         return Selected(items, said["cursor"])

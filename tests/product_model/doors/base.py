@@ -37,7 +37,7 @@ class Door:
     def __init__(self, cluster: Cluster, region: str, key: str | None) -> None:
         self.cluster, self.region, self.key = cluster, region, key
         self.node = cluster.nodes[region]
-        ready = self.node.readiness()
+        ready = cluster.node_of_door(region, self.name).readiness()
         self.socket, self.http = ready["control"], ready["http"]
 
     def ask(self, call: Call) -> Answer:

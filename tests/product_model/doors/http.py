@@ -29,7 +29,6 @@ class Http(AsyncDoor):
 
     def __init__(self, cluster: Cluster, region: str, key: str | None) -> None:
         super().__init__(cluster, region, key)
-        self.http = cluster.http_node(region).readiness()["http"]
         self.memory = cluster.run(self.open)
 
     def answer(self, call: Call) -> Answer:

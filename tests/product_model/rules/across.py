@@ -56,7 +56,9 @@ def check_everything(step: Step) -> None:
     )  # fmt: skip
     for spaces, check in features:
         for space in list(spaces):
-            check(step, space)
+            # Kafka's door numbers the writers of one shard.
+            if check is not check_topic or not step.cluster.is_spread:
+                check(step, space)
     check_archived(step)
     check_repeated(step)
     check_taken(step)

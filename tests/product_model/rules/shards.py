@@ -17,7 +17,7 @@ from tests.product_model.calls import MEMORY
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.doors.command import run_command
 from tests.product_model.doors.python import Socket
-from tests.product_model.step import Step, costly_rule
+from tests.product_model.step import SHOP, Step, costly_rule
 from tests.support.inside import start
 from tests.support.shard_fleet import erase_at_one_shard
 from tests.support.waiting import wait_until
@@ -39,7 +39,9 @@ def split_shard(step: Step) -> None:
     )
     assert known.version == 2
     for node in cluster.others:
-        assert cluster.run(node.memory.spaces) == []
+        kept = cluster.run(node.memory.spaces)
+        assert all(known.placement.owner(space) != cluster.shard for space in kept), kept
+        assert cluster.is_spread or not kept
     # The new shard has all erasures, keys and policies of the others.
     states = cluster.run(lambda: survey(known, connect))
     step.expect(cluster.run(lambda: records_lacking(known, states, connect)), [])
@@ -53,7 +55,7 @@ def lose_other_shard(step: Step) -> None:
     key, person = _plant(step)
 
     def while_dead(_: Path) -> None:
-        step.product.door(Socket, step.region).perform(step.space.get("city"))
+        step.product.door(Socket, step.region).perform(MEMORY.space(*SHOP).get("city"))
         # A client would wait for the dead shard until its time-out, with this result.
         node = step.cluster.nodes[step.region]
         step.cluster.run(lambda: erase_at_one_shard(node, person))

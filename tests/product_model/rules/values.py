@@ -9,7 +9,7 @@ from pycrdt import Doc, Text
 from crdtmem import Context, Observed, Policy
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.version_vector import VersionVector
-from tests.product_model.calls import IT, MEMORY, items, within
+from tests.product_model.calls import IT, MEMORY, items, plain, within
 from tests.product_model.model import REMOVED, Model, Place
 from tests.product_model.step import Step, rule
 
@@ -267,6 +267,13 @@ def commit_transaction(step: Step) -> None:
     check_key(step, counter)
 
 
+def _without_contexts(found: Any) -> Any:
+    """Return a page without its contexts. Over HTTP, one stands for the items of all shards."""
+    if type(found := plain(found)) is dict:
+        return {name: _without_contexts(one) for name, one in found.items() if name != "context"}
+    return [*map(_without_contexts, found)] if type(found) is list else found
+
+
 @rule
 def list_keys(step: Step) -> None:
     places = [step.place("register", key) for key in REGISTERS]
@@ -276,7 +283,8 @@ def list_keys(step: Step) -> None:
     step.expect([key for key in REGISTERS if "register" in datatypes.get(key, ())], held)
     for place, value in zip(places, step.read(step.space.get_many(list(REGISTERS))), strict=True):
         compare_value(step, value, step.model, place)
-    selected = step.read(MEMORY.select(step.labels))
+    view = {"view": _without_contexts} if step.cluster.is_spread else {}
+    selected = step.read(MEMORY.select(step.labels), **view)
     own = [one.key for one in selected if one.space == step.labels and one.key in REGISTERS]
     step.expect(own, held)
     # Requests for tasks and rights lie in spaces below, and end by themselves.

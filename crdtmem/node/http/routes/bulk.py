@@ -383,7 +383,7 @@ def _query(exchange: HttpExchange, body: Count, **page: Any) -> tuple[Any, ...]:
 async def _select(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of items, once ``X-Context`` has been joined."""
     body: Select = await exchange.body()
-    await _context_of(exchange, tuple(body.prefix), below=True)
+    joined = Context.parse(await _context_of(exchange, tuple(body.prefix), below=True))
     near = None if body.near is None else vector_bytes(exchange.plain(body.near))
     page: dict[str, Any] = {"after": body.cursor, "limit": body.limit, "newest": body.newest}
     page |= {"near": near, "metric": body.metric, "resolver": body.resolver}
@@ -394,7 +394,8 @@ async def _select(exchange: HttpExchange) -> web.StreamResponse:
         shown = await exchange.reading_as_value(reading, siblings=body.siblings)
         scored = {} if near is None else {"score": score}
         rows.append({"space": list(space), "key": key, **scored, **shown})
-    return await exchange.reply_long({"items": rows, "cursor": cursor}, context=str(context))
+    token = str(context.merge(joined))
+    return await exchange.reply_long({"items": rows, "cursor": cursor}, context=token)
 
 
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
