@@ -58,7 +58,7 @@ from crdtmem.replica.shard import Handover, Shard
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.wall_clock import elapsed_us, now_us
 
-UNDER_WAY_US: Final = 10_000_000
+UNDER_WAY_US: Final = {KEY: 10_000_000, POLICY: 10_000_000, ERASED: 20_000_000}
 """A younger record is left to its client, which sends it to all shards, unless it is older than
 the node's start. The request of an erasure finds more than its record can. Revocations never wait.
 """
@@ -347,8 +347,7 @@ class ShardCatchUp:
             offers[number] = [*listed, *policies.values()]
         own, at_us = self.records.holdings(self._keeper.map(shard)), now_us()
         found = differences(own, shard.number, offers, at_us)
-        due_us = max(self._started_us, at_us - UNDER_WAY_US)
-        due = [one for one in found if one.record.kind == REVOKED or one.record.at_us <= due_us]
+        due = [one for one in found if self._is_due(one.record, at_us)]
         left = [one for one in due if one.obstacle]
         for kind in (REVOKED, KEY, POLICY, ERASED):
             some = [one for one in due if one.record.kind == kind and not one.obstacle]
@@ -364,6 +363,10 @@ class ShardCatchUp:
                 if bucket not in unsettled:
                     other.settled[bucket] = digest
         return len(due) > len(left)
+
+    def _is_due(self, record: Record, at_us: int) -> bool:
+        wait_us = UNDER_WAY_US.get(record.kind)
+        return wait_us is None or record.at_us <= max(self._started_us, at_us - wait_us)
 
     async def _take(self, kind: str, lacking: list[Difference], own: Holdings) -> list[Difference]:
         """Take records of one kind; return those that remain, with their obstacles."""

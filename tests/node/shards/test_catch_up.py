@@ -18,7 +18,7 @@ from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.health import shards as shard_health
 from crdtmem.node.shards import catch_up
-from crdtmem.node.shards.comparison import Holdings
+from crdtmem.node.shards.comparison import POLICY, Holdings
 from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.subjects.receipts import faults_of
@@ -111,7 +111,7 @@ def test_restored_shard_takes_revocation_key_policy_and_erasure_by_itself() -> N
 def test_latest_policy_counts_and_a_deleted_one_stays_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(catch_up, "UNDER_WAY_US", 0)
+    monkeypatch.setitem(catch_up.UNDER_WAY_US, POLICY, 0)
 
     async def play() -> None:
         async with fleet_of(TWO) as fleet:
@@ -161,7 +161,7 @@ def test_idle_comparison_lists_and_writes_nothing(monkeypatch: pytest.MonkeyPatc
 def test_record_that_a_client_may_still_send_is_left_to_it_but_no_revocation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(catch_up, "UNDER_WAY_US", 3_600_000_000)
+    monkeypatch.setitem(catch_up.UNDER_WAY_US, POLICY, 3_600_000_000)
 
     async def play() -> None:
         async with fleet_of(TWO) as fleet:
