@@ -34,9 +34,9 @@ def split_shard(step: Step) -> None:
     # Only the first node of the new shard has the history.
     product.has_gaps, product.backups = True, {}
     step.key = None
-    known = ShardMap.from_value(
-        product.door(Socket, step.region).perform(MEMORY.call("shards", (0,)))
-    )
+    # A node of the new shard: other shards learn of the split only within a second.
+    with connect_sync(cluster.nodes[step.region].readiness()["control"]) as memory:
+        known = ShardMap.from_value(memory.call("shards", (0,)))
     assert known.version == 2
     for node in cluster.others:
         kept = cluster.run(node.memory.spaces)
