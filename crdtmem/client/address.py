@@ -96,6 +96,11 @@ def _socket_url(node_url: str) -> str:
     return f"{scheme}://{shown}{'' if port is None else f':{port}'}{path}"
 
 
+def is_key(text: str) -> bool:
+    """Return whether a text has the form of an API key."""
+    return _KEY.fullmatch(text) is not None
+
+
 def check_key(key: str, addresses: Iterable[Address]) -> None:
     """Raise ``ConfigError`` for a malformed API key, or one that would be sent unencrypted."""
     if not isinstance(key, str) or not _KEY.fullmatch(key):

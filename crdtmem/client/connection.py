@@ -284,7 +284,7 @@ class NodeConnection:
     async def authenticate(self, key: str, deadline_s: float, verb: str = "authenticate") -> None:
         """Use the rights of an API key from now on. Raises ``Unauthenticated``.
 
-        With the verb ``act_as``, ``key`` is the name in the certificate that stands for the key.
+        With the verb ``act_as``, ``key`` may also be the name in a certificate.
         """
         try:
             identity = await self.call(verb, (key,), deadline_s)

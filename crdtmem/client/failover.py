@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 from crdtmem.api.wire.values import decode_context, encode_context
 from crdtmem.backoff import Backoff
-from crdtmem.client.address import Address
+from crdtmem.client.address import Address, is_key
 from crdtmem.client.connection import AnswerParts, NodeConnection, copy_error
 from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
@@ -125,7 +125,7 @@ class Nodes:
         """The shard of these nodes, once one has named it; nodes of other shards are not used."""
         self.map_version = 0
         self.acts_as = ""
-        """The name of a certificate whose rights each connection takes: a node forwards for it."""
+        """An API key or a certificate's name, whose rights each connection of a node takes."""
         self.covered: tuple[SpaceName, ...] = ()
         """The prefixes of the spaces that the API key is limited to."""
         self.closed = False
@@ -390,7 +390,10 @@ class Nodes:
         connection = await open_connection(address, **times, key=self.key, tls=self.tls)
         if self.acts_as:
             deadline_s = asyncio.get_running_loop().time() + self._open_ms / 1_000
-            await connection.authenticate(self.acts_as, deadline_s, "act_as")
+            # A node of 0.4.0 takes a key only the usual way, and then counts its requests.
+            is_older = "further_options" not in connection.greeting
+            verb = "authenticate" if is_older and is_key(self.acts_as) else "act_as"
+            await connection.authenticate(self.acts_as, deadline_s, verb)
         return connection
 
     async def _await_seen(self, connection: NodeConnection) -> None:

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from crdtmem.api.shards.answers import own_parts
 from crdtmem.api.shards.tenants import concerned_shards
-from crdtmem.client.address import Address, check_key, parse_addresses
+from crdtmem.client.address import Address, check_key, is_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.failover import CallBackoff, Nodes
 from crdtmem.crdt.batch import SpaceName
@@ -149,8 +149,8 @@ class Router:
     def _addresses(self, number: int) -> Sequence[Address]:
         assert self.map is not None
         addresses = parse_addresses(self.map.sites[number].addresses(self._first_nodes.region))
-        if self._first_nodes.key is not None:
-            check_key(self._first_nodes.key, addresses)
+        for key in filter(is_key, (self._first_nodes.key or "", self._first_nodes.acts_as)):
+            check_key(key, addresses)
         return addresses
 
     async def on(self, number: int, work: Work[T]) -> T:

@@ -122,6 +122,11 @@ class Credential:
             (verb, _with_request_limit(handler, rate)) for verb, handler in self._checked.items()
         )
 
+    @property
+    def uncounted(self) -> Mapping[str, Handler]:
+        """The verbs with all checks but that of the rate of requests."""
+        return self._checked
+
     def for_request(self) -> Credential:
         """Count one request, and return a credential whose verbs do not count.
 

@@ -28,9 +28,10 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import asynccontextmanager, contextmanager
+from copy import copy
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar
 from urllib.parse import parse_qsl, unquote
 from weakref import WeakValueDictionary
 
@@ -176,6 +177,7 @@ class HttpExchange:
 
     __slots__ = (
         "_data",
+        "_is_lasting",
         "credential",
         "face",
         "has_written",
@@ -198,7 +200,7 @@ class HttpExchange:
         self.target = found
         self.route: Route = found.route
         self.plain: Callable[[Any], Any] = value_of_json
-        self.has_written = False
+        self.has_written = self._is_lasting = False
         self._data = b""
 
     # ------------------------------------------------------------------ path, query, body
@@ -570,7 +572,17 @@ class HttpExchange:
         """Stop counting the request against admission limits: it now only waits for other nodes."""
         connection = self.request.protocol
         assert isinstance(connection, HttpConnection)
-        connection.release_request()
+        if not self._is_lasting:
+            connection.release_request()
+
+    def lasting(self) -> Self:
+        """Return a copy that calls verbs with the request's rights after it has been answered.
+
+        It releases no admission, since the connection may be serving another request by then.
+        """
+        twin = copy(self)
+        twin._is_lasting, twin._data = True, b""
+        return twin
 
     async def gather(self, verb: str, body: Any) -> list[Any]:
         """Call a verb that answers in parts, and return them as one list."""

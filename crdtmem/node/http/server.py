@@ -64,6 +64,7 @@ from gossip.transport.tcp import stop_accepting
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
     from crdtmem.node.shards.forwarding import Forwarding
+    from crdtmem.replica.shard import Shard
 
 LINE_BYTES: Final = 64 * 1024
 """Longest request line: eight labels and a key of 1 KiB each, every byte percent-encoded."""
@@ -310,16 +311,18 @@ class HttpFace:
         if self.settings.tls.clients and request.transport is not None:
             certificate_name = name_of_client(request.transport.get_extra_info("peercert"))
         credential = self._credential_of(request, certificate_name)
-        shard, is_whole = self.node.shards.shard, False
+        shard, is_named = self.node.shards.shard, False
         if shard is not None:
             target, is_named = named_shard(target, request.headers, shard)
-            is_whole = not is_named
         found = self.router.find(request.method, target)
         self.requests[found.route.name] += 1
         # A WebSocket counts each of its messages, and ends with its key as a control socket does.
         key = None if found.route.name == "socket" else credential
         given = self, request, found, credential if key is None else key.for_request()
-        exchange = self._sharded_exchange(*given) if is_whole else HttpExchange(*given)
+        if shard is None or is_named:
+            exchange = HttpExchange(*given)
+        else:
+            exchange = self._sharded_exchange(shard, *given)
         if found.query and found.route.query is None:
             exchange.refuse_unexpected_query()
         exchange.refuse_unexpected_body()
@@ -328,21 +331,18 @@ class HttpFace:
         return await self._run_while_key_is_valid(key, exchange)
 
     def _sharded_exchange(
-        self, *given: *tuple[HttpFace, web.BaseRequest, RouteMatch, Credential | None]
+        self, shard: Shard, *given: *tuple[HttpFace, web.BaseRequest, RouteMatch, Credential | None]
     ) -> HttpExchange:
         """Return the exchange of a request that may concern other shards."""
         # Imported here, so that a node without shards does not load the client.
         from crdtmem.node.http.sharded_exchange import ShardedExchange
-        from crdtmem.node.shards.forwarding import Caller, Forwarding
+        from crdtmem.node.shards.forwarding import Forwarding
 
         if self._forwarding is None:
             self._forwarding = Forwarding(self.node.settings, self.node.readiness()["control"])
         _, request, _, credential = given
-        caller = Caller()
-        if credential is not None and credential.certificate:
-            caller = Caller(certificate=credential.certificate)
-        elif credential is not None:
-            caller = Caller(key=_token_of(request.headers["Authorization"]))
+        key = _token_of(request.headers.get("Authorization", ""))
+        caller = self._forwarding.caller_of(credential, key, shard.map)
         return ShardedExchange(self._forwarding, caller, *given)
 
     async def _run_while_key_is_valid(

@@ -59,7 +59,8 @@ class ShardedExchange(HttpExchange):
 
     def of_this_shard(self) -> HttpExchange:
         """Return the same request, with verbs that reach only the node's own shard."""
-        return HttpExchange(self.face, self.request, self.target, self.credential)
+        own = HttpExchange(self.face, self.request, self.target, self.credential)
+        return own.lasting() if self._is_lasting else own
 
     async def other_shards(self, space: SpaceName | None) -> Sequence[InternalBackend]:
         """Return the caller's client at the shard of a space, or those at all shards."""
@@ -78,8 +79,8 @@ class ShardedExchange(HttpExchange):
                 with self._client(self.space) as client:
                     return await client.router.at(self.space, lambda one: one.call(verb, body))
             is_open = concerned_shards(self._shard.map.placement) is None
-            if is_open and VERBS[verb].routing in _OF_CONTEXTS:
-                with concerning([self.space]):
+            if is_open and (verb == "spaces" or VERBS[verb].routing in _OF_CONTEXTS):
+                with concerning([self.space], below=verb == "spaces"):
                     return await self.ask(verb, body)
         if not self._is_answered_here(verb, body):
             return await self._forward(verb, body, on_part)
@@ -166,6 +167,8 @@ class ShardedExchange(HttpExchange):
             self.require(verb, body)
         try:
             with self._client(space) as client:
+                if space and space not in HIDDEN_SPACES and "X-Timeout-Ms" in self.request.headers:
+                    await client.reach(space, self.timeout_ms())
                 return await client.forward(verb, body, on_part)
         except CrdtmemError as error:
             if space and verb in _NEWER_THAN_SHARDS and is_unknown_verb(error):

@@ -55,6 +55,7 @@ from crdtmem.errors import (
 )
 from crdtmem.node.access.gate import Credential, Gate
 from crdtmem.node.access.grant import Grant
+from crdtmem.node.access.tokens import KEY_PREFIX
 from crdtmem.node.containers import LONG_PAYLOAD, messages_in_slices
 from crdtmem.node.handlers.request import KEEP_ALIVE_S, LATER, Handler, Quick
 from crdtmem.node.pace import CHECK_S
@@ -720,18 +721,21 @@ class ControlConnection:
     def _authenticate(self, request: ControlRequest, verb: str, body: Any, gate: Gate) -> None:
         """Serve the client with the rights of the API key that it sent, or of a certificate.
 
-        A node names a certificate when it forwards for that client. Only an operator may, who could
-        create a key with these rights anyway.
+        A node sends ``act_as`` when it forwards for a client, whose requests it has counted. Only
+        an operator may, who could create a key with these rights anyway.
         """
         if type(body) is not tuple or len(body) != 1 or type(body[0]) is not str:
             raise MalformedFrame(f"the body of {verb}", hint="send one text")
         if verb == "authenticate":
             self._use(gate.credential_of(body[0]))
         elif self.grant is None or self.grant.is_operator:
-            self._use(gate.credential_of_certificate(body[0]))
+            is_key = body[0].startswith(KEY_PREFIX)
+            credential = (gate.credential_of if is_key else gate.credential_of_certificate)(body[0])
+            self._use(credential)
+            self._handlers = credential.uncounted
         else:
             raise Forbidden(
-                "only an operator may act as the client of a certificate",
+                "only an operator may act as another client",
                 hint="give the forwarding node a key for all spaces in http.admin_key_file",
             )
         assert self.grant is not None

@@ -1,9 +1,12 @@
 """Carries out a caller's requests at other shards, by the routing of the Python client.
 
 The node keeps a client for each caller, which presents the caller's API key. Each shard therefore
-checks the rights, counts the rate and writes the audit log as if the caller had connected to it,
-and a caller without a key is forwarded without one. The node cannot present a caller's certificate:
-it then connects as an operator, and takes the rights of that certificate before the first request.
+checks the rights and writes the audit log as if the caller had connected to it, and a caller
+without a key is forwarded without one.
+
+In two cases the node connects as an operator, and takes the caller's rights before the first
+request (``act_as``). It cannot present a caller's certificate. And it has counted a request against
+the rate of its key already, while a shard would count each verb of that request again.
 
 Invariants: a request is forwarded once, because it travels by the client protocol, which nodes
 never forward; clients, open requests and their bytes are bounded; an answer has the form in which
@@ -24,11 +27,15 @@ from crdtmem.api.wire.feeds import encode_part
 from crdtmem.api.wire.queries import encode_mention
 from crdtmem.api.wire.values import decode_write_options, encode_conflict, encode_context
 from crdtmem.api.wire.verbs import VERBS
+from crdtmem.client.address import parse_addresses
 from crdtmem.client.client import Client
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import RoutedCalls
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import NotCovered, Overloaded
+from crdtmem.errors import NotCovered, Overloaded, Unreachable
+from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.tokens import read_key_file
 from crdtmem.node.settings import Settings
 from crdtmem.replica.changes import Lagging
@@ -45,6 +52,7 @@ MOST_OPEN_BYTES: Final = 64 * 1024 * 1024
 """The bodies of all open requests."""
 
 _IDLE_S: Final = 30.0
+_LEAST_CONNECT_S: Final = 2.0
 _RETRY_MS: Final = 1_000
 _RECORDS_PER_PART: Final = 500
 _SENT_AS_ROWS: Final[dict[str, Callable[[Any], Any]]] = {
@@ -57,10 +65,11 @@ OnPart = Callable[[Any], Awaitable[None]]
 
 
 class Caller(NamedTuple):
-    """The API key of a caller, or the name in its certificate; neither for the node's owner."""
+    """The API key of a caller, or the name in its certificate; empty for the node's owner."""
 
-    key: str = ""
-    certificate: str = ""
+    secret: str = ""
+    is_acted: bool = False
+    """Whether the node connects for itself, and then takes the caller's rights by ``act_as``."""
 
 
 class ForwardingClient(Client):
@@ -68,15 +77,15 @@ class ForwardingClient(Client):
 
     def __init__(self, settings: Settings, url: str, shard: int, caller: Caller) -> None:
         tls, key_file = settings.client, settings.http.admin_key_file
-        own: dict[str, Any] = {"key": caller.key or None}
-        if caller.certificate:
+        own: dict[str, Any] = {"key": caller.secret or None}
+        if caller.is_acted:
             own = {
                 "key": read_key_file(key_file) if key_file else None,
                 "certificate": tls.certificate or None,
                 "private_key": tls.key or None,
             }
         super().__init__(url, ca=tls.ca or None, **own)
-        self.nodes.shard, self.nodes.acts_as = shard, caller.certificate
+        self.nodes.shard, self.nodes.acts_as = shard, caller.secret if caller.is_acted else ""
         self.open_requests: Counter[int | None] = Counter()
         """By the shard that they wait for; ``None`` stands for several."""
         self.used_s = 0.0
@@ -100,6 +109,16 @@ class ForwardingClient(Client):
             one.region != region and region in known.sites[number].nodes
             for number, one in self._shards.clients.items()
         )
+
+    async def reach(self, space: SpaceName, timeout_ms: int) -> None:
+        """Connect to the shard of a space, or raise ``Unreachable`` sooner than a call would."""
+        try:
+            async with asyncio.timeout(max(_LEAST_CONNECT_S, timeout_ms / 1_000)):
+                await self._shards.owner(space)
+        except TimeoutError:
+            number = (await self._shards.current_map()).placement.owner(space)
+            words = f"shard {number}: no node has answered within X-Timeout-Ms"
+            raise Unreachable(words, hint="retry", shards=[number]) from None
 
     async def forward(self, verb: str, body: Any, on_part: OnPart | None) -> Any:
         """Return the answer to a verb, and pass its parts to ``on_part``."""
@@ -176,6 +195,18 @@ class Forwarding:
         self._closing: set[asyncio.Task[None]] = set()
         self._open_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
+
+    def caller_of(self, credential: Credential | None, key: str, known: ShardMap) -> Caller:
+        """Return the caller of a request; ``key`` is the secret that it has sent, if any."""
+        if credential is None:
+            return Caller()
+        if credential.certificate:
+            return Caller(credential.certificate, is_acted=True)
+        if credential.rate is None:
+            return Caller(key)
+        settings, urls = self._settings, [one.addresses("") for one in known.sites.values()]
+        has_own = bool(settings.http.admin_key_file or settings.client.certificate)
+        return Caller(key, has_own or all(one.path for one in parse_addresses(urls)))
 
     @contextmanager
     def client_of(

@@ -54,6 +54,7 @@ from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
 
 _KEYS_AT_ONCE: Final = 1_000
+_BYTES_PER_SLICE: Final = 32 << 10
 _KEYS_PER_SLICE: Final = 100
 """Looking for words in so many small documents takes a few milliseconds."""
 
@@ -198,7 +199,7 @@ def mentions(
             for key in keys:
                 yield from _document_mentions(table, key, query)
         else:
-            yield [mention for key in keys for mention in _key_mentions(table, key, query)]
+            yield from _mentions_in_slices(table, keys, query)
 
 
 def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
@@ -366,15 +367,29 @@ def _is_admitted(entry: Entry, query: MentionQuery) -> bool:
     return stamp.physical_us >= query.since_us and query.admits(stamp.author, *named)
 
 
-def _key_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Mention]:
-    name = DATATYPES_BY_CODE[table.datatype].name
-    for name_of_field, entry in _entries(table, key):
-        if _is_admitted(entry, query):
-            shown = shown_field(table.datatype, name_of_field)
-            place = main_space_of(table.space), name, key, shown
+def _mentions_in_slices(
+    table: Table, keys: Iterable[str], query: MentionQuery
+) -> Iterator[list[Mention]]:
+    """Yield the mentions in some keys; a slice also ends within a key, such as a large blob."""
+    name, found, size_bytes = DATATYPES_BY_CODE[table.datatype].name, list[Mention](), 0
+    for key in keys:
+        for name_of_field, entry in _entries(table, key):
+            if not _is_admitted(entry, query):
+                continue
+            place = (
+                main_space_of(table.space),
+                name,
+                key,
+                shown_field(table.datatype, name_of_field),
+            )
             value = _with_next_part(table, key, name_of_field, entry[1], query)
-            if found := _mention_if_words_match(query, place, value, _stamp_of(entry)):
+            if mention := _mention_if_words_match(query, place, value, _stamp_of(entry)):
+                found.append(mention)
+            size_bytes += len(value) if query.words and type(value) in (str, bytes) else 0
+            if size_bytes >= _BYTES_PER_SLICE:
                 yield found
+                found, size_bytes = [], 0
+    yield found
 
 
 def _with_next_part(

@@ -242,7 +242,31 @@ async def test_console_shows_the_queues_of_all_shards_and_erases_on_all() -> Non
         assert status == 409
 
 
+@played
+async def test_consumer_takes_and_commits_at_a_node_of_another_shard() -> None:
+    async with served(TWO) as (fleet, port):
+        far = fleet.tenant_on(1)
+        stream = (await fleet.client()).space(*far).stream("orders")
+        await stream.publish("first")
+        path = path_of(far, "stream", "orders", "groups", "packers", "consumers", "ann")
+        taken = await port.good(0, "POST", f"{path}/take", {"wait_ms": int(PATIENCE_S * 1_000)})
+        assert [one["value"] for one in taken["events"]] == ["first"]
+        await port.good(0, "POST", f"{path}/commit", {"batch": taken["batch"]})
+        assert await stream.lag(await stream.group("packers")) == 0
+        assert await port.good(0, "DELETE", path) == {"left": True}
+
+
 # ------------------------------------------------------------------ shards that are away
+
+
+@played
+async def test_timeout_of_a_request_ends_the_wait_for_a_shard(monkeypatch: Any) -> None:
+    monkeypatch.setattr(forwarding, "_LEAST_CONNECT_S", 0.0)
+    async with served(TWO) as (fleet, port):
+        await fleet.stop(1)
+        path = path_of(fleet.tenant_on(1), "register", "a")
+        status, problem = await port.ask(0, "GET", path, X_Timeout_Ms="50")
+        assert (status, problem["shards"], "X-Timeout-Ms" in problem["detail"]) == (503, [1], True)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -254,7 +278,14 @@ async def test_request_needs_only_its_shards_and_passes_over_none() -> None:
             await port.good(0, "PUT", path_of(space, "register", "a"), {"value": 1}, X_About="kim")
         await fleet.stop(2)
         name = ",".join(spaces[1])
-        for path in (path_of(spaces[1], "keys"), f"/v1/export?space={name}", "/cluster", "/"):
+        pages = [f"/spaces/{','.join(space)}" for space in spaces[:2]]
+        for path in (
+            *pages,
+            path_of(spaces[1], "keys"),
+            f"/v1/export?space={name}",
+            "/cluster",
+            "/",
+        ):
             await port.good(0, "GET", path)
         await port.good(0, "POST", "/v1/items/select", {"prefix": spaces[1]})
         erasure = {"subject": "kim", "reason": "asked"}
@@ -320,6 +351,18 @@ async def test_forwarded_request_has_the_rights_and_the_author_of_its_key() -> N
         assert [status for status, _ in refused] == [403] * 5, refused
         audited = await port.good(0, "GET", "/shard/0/v1/admin/audit?action=read")
         assert far[1] not in str([one["details"] for one in audited["records"]])
+
+
+@played
+async def test_forwarded_request_counts_once_against_the_rate_of_its_key() -> None:
+    async with served(TWO) as (fleet, port):
+        far = fleet.tenant_on(1)
+        await port.good(0, "PUT", path_of(far, "register", "a"), {"value": 1})
+        key = await make_key(port, "read", far, rate=1)
+        await port.good(0, "GET", path_of(far, "keys"), key=key)
+        assert not fleet.nodes[1, "eu"].service.errors["overloaded"]
+        asked = [port.ask(0, "GET", path_of(far, "keys"), key=key) for _ in range(20)]
+        assert 429 in [status for status, _ in await asyncio.gather(*asked)]
 
 
 @played

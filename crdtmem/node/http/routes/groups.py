@@ -160,15 +160,6 @@ class LeftGroup(AnswerModel):
     left: bool = Field(description="Whether this node had the consumer.")
 
 
-class _LastingExchange(HttpExchange):
-    """Calls verbs with the rights of a request, also after that request has been answered."""
-
-    __slots__ = ()
-
-    def release_admission(self) -> None:
-        """Do nothing: the connection may be serving another request by now."""
-
-
 def _stream(exchange: HttpExchange, options: WriteOptions) -> Stream[Any]:
     return Session(RequestBackend(exchange), options).space(*exchange.space).stream(exchange.key)
 
@@ -240,10 +231,10 @@ async def _subscription(
     former = consumer.subscription
     if former is not None and terms == consumer.terms and not (consumer.batch and consumer.held()):
         return former
-    lasting = _LastingExchange(
-        exchange.face, exchange.request, exchange.target, exchange.credential
+    name, stream = (
+        _name(exchange),
+        _stream(exchange.lasting(), replace(options, about=(), after=None)),
     )
-    name, stream = _name(exchange), _stream(lasting, replace(options, about=(), after=None))
     # Under the same name the new instance gets the buckets of the former, which then only ends.
     joined: SharedSubscription = await stream.subscribe(
         name.group, shared=True, consumer=name.consumer, after=body.after, **terms
