@@ -161,7 +161,9 @@ class ShardedExchange(HttpExchange):
     async def _forward(self, verb: str, body: Any, on_part: OnPart | None) -> Any:
         space = named_space(verb, body)
         if verb == "commit":
-            space = next((one for one, _ in written_spaces(body[1].steps)), None)
+            # A policy may go to several shards.
+            written = written_spaces(body[1].steps)
+            space = next((None if is_policy else one for one, is_policy in written), None)
         else:
             # A refusal must not depend on whether the other shard answers, or knows the key.
             self.require(verb, body)
