@@ -23,6 +23,7 @@ from pydantic import TypeAdapter
 from yarl import URL
 
 from crdtmem.client.client import Client, connect
+from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, CrdtmemError, Forbidden
 from crdtmem.node.access.grant import Role
@@ -192,6 +193,10 @@ async def provide(served: Served, route: Route, space: str) -> str:
         await home.blob("k").write(b"The office is closed")
     elif route.tag == "durable streams":
         await served.ask("PUT", f"/streams/{space}/{DURABLE}", [])
+    elif route.path.startswith("/mem0-spread"):
+        group = group_of(home.name, "ada")
+        facts = served.node.memory.space(*group).facts.of(user="ada")
+        return f"{group[-1]}.{(await facts.add('The office is closed', key='k')).id}"
     elif route.tag in ("facts", "mem0", "pages"):
         facts = home.facts.of(user="ada") if route.tag == "mem0" else home.facts
         return (await facts.add("The office is closed", key="k")).id

@@ -31,7 +31,7 @@ _OPERATORS: Final = {
     "verify", "backup", "checkpoint", "rescue_list", "rescue", "evict", "exclude", "rejoin",
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",
     "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts", "hand_over",
-    "release", "load", "record", "erasure_sources",
+    "release", "load", "record", "erasure_sources", "shard_records",
 }  # fmt: skip
 _OF_TEAM: Final = (("team", "notes"), ("team", "tasks"))
 
