@@ -191,7 +191,8 @@ def walk(
     The keys are those that a table held when its turn came. A slice without keys is only a pause.
     """
     views = TableViews(state, 0)
-    pause: tuple[Table, list[str]] = Table((), 0, next(iter(state.shapes.values()))), []
+    # The table of a pause is empty but has a real datatype, so callers need no case for it.
+    pause: tuple[Table, list[str]] = Table((), *next(iter(state.shapes.items()))), []
     for number, table in enumerate(tables, 1):
         if number % TABLES_PER_SLICE == 0:
             yield pause

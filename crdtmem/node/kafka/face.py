@@ -76,7 +76,11 @@ class KafkaFace:
     @property
     def url(self) -> str:
         """The address for the clients of this node's region, as ``bootstrap.servers`` takes it."""
-        host, port = self.service.listeners[self._node.settings.region]
+        listener = self.service.listeners.get(self._node.settings.region)
+        if listener is None:
+            # The control socket and HTTP answer before this face has started.
+            return self._settings.listen
+        host, port = listener
         return f"{f'[{host}]' if ':' in host else host}:{port}"
 
     async def start(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -13,6 +13,7 @@ from crdtmem import Policy
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.kafka.caller import Caller
+from crdtmem.node.kafka.face import KafkaFace
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.runtime.streams import read_ahead
 from crdtmem.store.streams.archive import extent_of
@@ -347,5 +348,14 @@ def test_too_large_record_and_full_quota_write_nothing() -> None:
         assert await client.values() == []
         await brokers.node().memory.space("team").set_policy(Policy(quota_keys=1))
         assert (await client.topic("team.more"))["error_code"] == Code.POLICY_VIOLATION
+
+    play(scene)
+
+
+def test_node_tells_its_addresses_before_the_listener_has_started() -> None:
+    async def scene(brokers: Brokers) -> None:
+        node = brokers.node()
+        with patch.object(node, "faces", [KafkaFace(node)]):
+            assert node.readiness()["kafka"] == "127.0.0.1:0"
 
     play(scene)
