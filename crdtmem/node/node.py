@@ -332,8 +332,13 @@ class Node:
         self.memory.services.after_restart.append(face.end_connections)
 
     def _log_sealing(self) -> None:
-        """Log whether traffic between nodes is sealed, and where a new key ring was written."""
-        path = ring_path(self.settings)
+        """Log which traffic is not protected, and where a new key ring was written."""
+        path, kafka = ring_path(self.settings), self.settings.kafka
+        if self.settings.http.require_key and kafka.listen and not kafka.asks_for_keys:
+            _log.warning(
+                "HTTP requires a key, but every program on this machine can read, write and "
+                "delete streams at Kafka's port: set kafka.require_key"
+            )
         if self.settings.isolated:
             _log.warning("isolated, as set: this node connects to no other node and admits none")
         elif self.settings.mesh.plain_text:

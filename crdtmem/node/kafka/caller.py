@@ -1,6 +1,6 @@
 """One client's access to the memory: its rights, its limits, and its errors as Kafka's codes.
 
-Writes go through the verb ``commit``, and reads are checked and audited as the verb ``events``. So
+Writes go through the verb ``commit``, and reads are checked as the verb ``events``. So
 API keys, rates, quotas, rules and shards apply as at every other door.
 """
 
@@ -14,14 +14,15 @@ from crdtmem import errors
 from crdtmem.api.wire.values import encode_write_options
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import Field, Slot
-from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS
+from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, greatest_value
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.grant import Grant, Role
+from crdtmem.node.access.rules import admit
 from crdtmem.node.handlers.shard_guard import require_owned, shown_spaces
 from crdtmem.node.http.handler_call import VerbCall
-from crdtmem.node.kafka.names import Place, place_of, topic_of
+from crdtmem.node.kafka.names import DEFAULT_SPACE, Place, place_of, topic_of
 from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.shards import OtherShards
 from crdtmem.node.kafka.wire.codes import Code, Refusal
@@ -37,6 +38,7 @@ Body: TypeAlias = dict[str, Any]
 FAILURES: Final = (Refusal, errors.CrdtmemError)
 """The errors that become the code of a topic, partition or group."""
 
+_NAME: Final = "kafka-name"
 _MOST_REFUSED: Final = 1_000
 
 _CODES: Final[Mapping[type[errors.CrdtmemError], Code]] = {
@@ -141,14 +143,28 @@ class Caller:
 
     # ------------------------------------------------------------------ topics
 
-    def place(self, topic: str) -> Place:
-        """Return the stream of a topic that the client may read; it need not exist."""
+    def place(self, topic: str, *, consumes: bool = False) -> Place:
+        """Return the stream of a topic that the client may read; it need not exist.
+
+        ``logs`` and ``kafka.logs`` would be one stream, so only the name that created it counts.
+        With ``consumes`` the audit log notes a read; producers ask for metadata too.
+        """
         place = place_of(topic)
         self.memory.engine.membership.state_wait.require_caught_up()
-        if self.grant is not None:
+        if self.grant is not None and consumes:
             self.service.node.gate.require_read(self.grant, "events", tuple(place))
+        elif self.grant is not None:
+            admit(self.grant, "events", tuple(place))
         require_owned(self.memory, place.space)
+        if (name := _created_as(place, self.fields(place)) or topic) != topic:
+            words = f"{topic} would be the stream of the topic {name}; choose another name"
+            raise Refusal(Code.INVALID_TOPIC_EXCEPTION, words)
         return place
+
+    async def create(self, topic: str, place: Place, *steps: tuple[Any, ...]) -> None:
+        """Create a topic by some operations, and store its name if the stream has two."""
+        named = [("set", _NAME, topic)] if place.space == DEFAULT_SPACE else []
+        await self.change(place, *steps, *named)
 
     def fields(self, place: Place) -> Mapping[Field, Slot]:
         """Return the state of a stream."""
@@ -161,9 +177,9 @@ class Caller:
             return True
         return bool((await self.memory.read_events(*place, last=1)).events)
 
-    async def existing(self, topic: str) -> Place:
+    async def existing(self, topic: str, *, consumes: bool = False) -> Place:
         """Return the stream of a topic that exists, and that the client may read."""
-        place = self.place(topic)
+        place = self.place(topic, consumes=consumes)
         if not await self.exists(place):
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
         return place
@@ -178,7 +194,8 @@ class Caller:
                 continue
             for stream, fields in list(table.view().slots.items()):
                 await self.take_turns()
-                if _is_topic(fields) and (topic := topic_of(Place(space, stream))):
+                place = Place(space, stream)
+                if _is_topic(fields) and (topic := _created_as(place, fields) or topic_of(place)):
                     yield topic, fields
                     if (count := count + 1) == _MOST_TOPICS:
                         return
@@ -240,3 +257,12 @@ class Caller:
 def _is_topic(fields: Mapping[Field, Slot]) -> bool:
     """Return whether a stream has more than cuts and rules, which outlast its deletion."""
     return any(name not in CUTS and not str(name).startswith(ATTRIBUTE + RULE) for name in fields)
+
+
+def _created_as(place: Place, fields: Mapping[Field, Slot]) -> str | None:
+    """Return the name under which a client has created a topic of the default space."""
+    held = fields.get(ATTRIBUTE + _NAME) if place.space == DEFAULT_SPACE else None
+    name = None if held is None else greatest_value(as_siblings(held))
+    # Any program may have set the attribute.
+    short = topic_of(place)
+    return name if short and name in (short, f"{DEFAULT_SPACE[0]}.{short}") else None

@@ -53,7 +53,8 @@ def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
     return [name[1:] for name in fields if type(name) is str and name.startswith(GROUP)]
 
 
-def _positions(caller: Caller, place: Place, group: str) -> Positions:
+def positions_of(caller: Caller, place: Place, group: str) -> Positions:
+    """Return the stored offsets of a group in a stream."""
     fields = caller.fields(place)
     native = fields.get(GROUP + group)
     stored = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group))]
@@ -72,7 +73,8 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
     A member steps back only from an offset that it can know. A higher one that has come from
     another region since, as when a cut heals, is concurrent with the member's commit, and stays.
     """
-    place, service, group = await caller.existing(topic), caller.service, body["group_id"]
+    place = await caller.existing(topic, consumes=True)
+    service, group = caller.service, body["group_id"]
     if not parts:
         return
     async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
@@ -82,7 +84,7 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
             async with asyncio.timeout(_ENDS_S):
                 for writer, last in lasts.items():
                     ends[writer] = await service.logs.of(place, writer).ends(last)
-        positions = _positions(caller, place, group)
+        positions = positions_of(caller, place, group)
         starts = {writer: service.logs.of(place, writer).start for writer in lasts}
         if not positions.exists:
             positions.begin(
@@ -228,7 +230,7 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
 
 
 async def _require_readable(caller: Caller, topic: str) -> None:
-    caller.place(topic)
+    caller.place(topic, consumes=True)
 
 
 def _without_offsets(topic: Body, code: Code) -> Body:
@@ -240,7 +242,7 @@ def _without_offsets(topic: Body, code: Code) -> Body:
 def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
     """Return the offsets of some partitions; without ``every`` only those that there are."""
     place, partitions = place_of(topic["name"]), []
-    positions = _positions(caller, place, group)
+    positions = positions_of(caller, place, group)
     for index in topic["partition_indexes"]:
         try:
             writer = caller.writer(index)

@@ -158,6 +158,14 @@ class Coordinator:
         if group in self._groups:
             self._groups[group].stand_by(now_ms, is_standing_by)
 
+    def reassign(self, now_ms: int) -> None:
+        """Rebalance all groups, since topics have more partitions.
+
+        Some clients never notice new partitions by themselves, and others only after minutes.
+        """
+        for found in self._groups.values():
+            found.reassign(now_ms)
+
     def drop(self, group: GroupId) -> None:
         """Forget a group. Its requests that wait get ``NOT_COORDINATOR``."""
         if (found := self._groups.pop(group, None)) is not None:

@@ -25,9 +25,9 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
 from crdtmem.api.export import to_json
-from crdtmem.crdt.codec import freeze, unpack
+from crdtmem.crdt.codec import freeze, pack, unpack
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import Dot
+from crdtmem.crdt.entries import Dot, parse_dot
 from crdtmem.crdt.streams.event import bucket_of_row
 from crdtmem.crdt.streams.publication import HEXADECIMAL, KAFKA, SPELLING
 from crdtmem.crdt.subjects import subjects_of
@@ -46,7 +46,11 @@ _DOT: Final = "crdtmem-dot"
 _RESERVED: Final = frozenset({_KIND, _ANSWERS, _ABOUT, _AUTHOR, _DOT})
 """The headers of a record that stand for parts of the event."""
 
-_OPENING: Final = (b"{", b"[")
+OPENING: Final = (b"{", b"[")
+"""The beginnings of the JSON that is stored as a value."""
+
+_UNDOES: Final = "undoes"
+_OVERHEAD_BYTES: Final = 256
 _MOST_SPELLED_BYTES: Final = 4 << 20
 _NO_PARTS: Final = (None, "", "", None, "")
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
@@ -65,20 +69,31 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=_members)
 
 
-def publication(place: Place, stripe: int, record: Record) -> Operation:
-    """Return the operation that publishes a record; raises ``InvalidValue``."""
+def publication(place: Place, stripe: int, record: Record, most_bytes: int = 1 << 20) -> Operation:
+    """Return the operation that publishes a record; raises ``InvalidValue``.
+
+    JSON is stored as text if its value and its spelling would exceed an event's ``most_bytes``.
+    """
     _, time_ms, raw_key, raw_value, raw_headers = record
     own: dict[str, Any] = {"bucket": stripe, "time_ms": time_ms}
     headers, key = {KAFKA: own}, _text(raw_key)
     if raw_key is not None and not (key and type(key) is str):
         own["hex"], key = True, raw_key.hex()
     value = _value(raw_value, own)
+    if raw_value and 8 * len(raw_value) > most_bytes and type(value) not in (str, bytes):
+        rest_bytes = len(pack((raw_key, raw_headers))) + _OVERHEAD_BYTES
+        if len(pack(value)) + len(own.get(SPELLING, b"")) + 2 * rest_bytes > most_bytes:
+            own.pop(SPELLING, None)
+            value = raw_value.decode()
     if not raw_headers:
         arguments = value, "", key or "", headers
         return Operation(place.space, StreamType.code, place.stream, "publish", arguments)
     texts = [(name, _text(raw)) for name, raw in raw_headers]
     given, last = [one for one in texts if one[0] not in _RESERVED], dict(texts)
     named = {name: one for name, one in given if name != KAFKA}
+    if named.get(_UNDOES) and parse_dot(named[_UNDOES]) is None:
+        # Among an event's headers, this name stands for the dot of another event.
+        del named[_UNDOES]
     if given != sorted(named.items()):
         own["headers"] = [
             name if name in named and named[name] == one else (name, one) for name, one in given
@@ -102,7 +117,7 @@ def _text(raw: bytes | None) -> Any:
 def _value(raw: bytes | None, own: dict[str, Any]) -> Any:
     """Return the value of a record, and add its spelling to ``own`` if it needs one."""
     text = _text(raw)
-    if raw is None or type(text) is not str or not raw[:64].lstrip().startswith(_OPENING):
+    if raw is None or type(text) is not str or not raw[:64].lstrip().startswith(OPENING):
         return text
     try:
         check_json(raw)

@@ -15,6 +15,7 @@ from typing import Final
 
 from crdtmem.errors import HistoryGap
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
+from crdtmem.node.kafka.commits import groups_in, positions_of
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
@@ -65,7 +66,7 @@ class _Fetch:
         """Check the partitions of a topic, and assign them to their writers."""
         caller = self._caller
         try:
-            place = await caller.existing(topic)
+            place = await caller.existing(topic, consumes=True)
         except FAILURES as error:
             self._fail(parts, error)
             return
@@ -239,7 +240,7 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
     searched: dict[tuple[Place, int, int], dict[int, StoredEvent]] = {}
 
     async def find(topic: str, index: int, time_ms: int) -> Body:
-        place, writer = await caller.existing(topic), caller.writer(index)
+        place, writer = await caller.existing(topic, consumes=True), caller.writer(index)
         caller.require_leader(topic, index)
         log, stripe = caller.service.logs.of(place, writer), index % STRIPES
         if time_ms == _EARLIEST:
@@ -252,7 +253,8 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
         try:
             async with asyncio.timeout_at(until_s):
                 if time_ms == _LATEST:
-                    return {"offset": (await log.ends(last))[stripe]}
+                    end = (await log.ends(last))[stripe]
+                    return {"offset": _at_least_committed(caller, log, stripe, end)}
                 if search not in searched:
                     is_newest = time_ms == _NEWEST
                     found = log.newest(last) if is_newest else log.at_time(time_ms, last)
@@ -272,3 +274,15 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
             partitions.append({"partition_index": index, **found})
         topics.append({"name": topic["name"], "partitions": partitions})
     return {"topics": topics}
+
+
+def _at_least_committed(caller: Caller, log: WriterLog, stripe: int, end: int) -> int:
+    """Return the end of a partition, raised to the commits that an erasure has left beyond it.
+
+    Sarama would take such a commit for invalid, and reset its group.
+    """
+    if not caller.memory.engine.replica.erased.erasures:
+        return end
+    groups = groups_in(caller.fields(log.place))
+    held = [positions_of(caller, log.place, one).of(log.writer, stripe, 0) for one in groups]
+    return max([end, *[one.offset for one in held if one.offset <= log.joined + 1]])

@@ -272,6 +272,10 @@ class Group:
             self._is_standing_by = is_standing_by
             self._rebalance(now_ms)
 
+    def reassign(self, now_ms: int) -> None:
+        """Let the leader assign anew, for which it asks for the partitions again."""
+        self._rebalance(now_ms)
+
     def dissolve(self) -> None:
         """Remove all members and deadlines; requests that wait are sent to another coordinator."""
         for member_id in [*self.members, *self.pending]:

@@ -1,4 +1,7 @@
-"""Answers Produce and InitProducerId: each batch of records is one transaction of the local writer.
+"""Answers Produce and InitProducerId: a batch of records is one transaction of the local writer.
+
+Clients bound a batch by its bytes alone. One that is too much for a transaction takes several, one
+after the other, and each has an operation id of its own.
 
 The batch of an idempotent producer gets an operation id, so its retry counts once at any node that
 has the first attempt, also after a restart. No node therefore keeps sequence numbers. Their other
@@ -11,28 +14,45 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from contextlib import suppress
+import zlib
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import unpack_dot
-from crdtmem.errors import NotCaughtUp, WrongShard
+from crdtmem.crdt.features import HISTORY_ON_REQUEST
+from crdtmem.crdt.limits import Limits
+from crdtmem.errors import LimitExceeded, NotCaughtUp, WrongShard
+from crdtmem.node.access.rules import admit
+from crdtmem.node.containers import MOST_CONTAINERS
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
-from crdtmem.node.kafka.events import publication
+from crdtmem.node.kafka.events import OPENING, publication
 from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.topics import least_regions
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
-from crdtmem.node.kafka.wire.records import read_batches
-from crdtmem.replica.transaction import Operation
+from crdtmem.node.kafka.wire.records import Record, read_batches
+from crdtmem.replica.transaction import Committed, Operation, Transaction
 
 NO_TRANSACTIONS: Final = "transactions are not offered; use a broker and `crdtmem bridge`"
 
 _QUICK_BYTES: Final = 64 << 10
 _QUICK_RECORDS: Final = 500
 """A larger batch is decoded on a thread."""
+
+_USUAL_BYTES: Final = 256 << 10
+_USUAL_RATIO: Final = 8
+"""Admission has counted a batch's compressed bytes. A batch that unpacks to more than both of
+these, or has too many records for a transaction, waits for a place among the few *large* ones."""
+
+MOST_RECORDS: Final = 200_000
+"""More than fit into the mebibyte that Kafka allows a batch by default."""
+
+_GROWTH: Final = 4
+"""As an event, with its spelling and its numbers, a record has at most so many times its bytes."""
 
 _UNWRITTEN_RECORDS: Final = 2_000
 _UNWRITTEN_BYTES: Final = 2 << 20
@@ -43,6 +63,7 @@ _RECORDS_PER_BATCH: Final = 20
 
 _HELD_BACK_MS: Final = 5_000
 _FIRST_SERVED_VERSION: Final = 3
+_SINCE_0_5: Final = frozenset({HISTORY_ON_REQUEST})
 _CHECKSUM: Final = slice(17, 21)
 _RETRIED: Final = frozenset({
     Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_ENOUGH_REPLICAS, Code.KAFKA_STORAGE_ERROR,
@@ -54,7 +75,11 @@ _RETRIED: Final = frozenset({
 class _Batch(NamedTuple):
     """A decoded batch. ``producer`` is its id and epoch; the id is -1 without idempotence."""
 
-    operations: list[Operation]
+    records: Sequence[Record]
+    first: list[Operation]
+    """The operations of its first transaction."""
+    operations_from: Callable[[int], list[Operation]]
+    """Returns those of the transaction that begins with a record. Can run on any thread."""
     size_bytes: int
     producer: tuple[int, int]
     sequence: int
@@ -77,21 +102,28 @@ async def produce(caller: Caller, request: Request) -> Body:
             responses.append({"name": topic["name"], "partition_responses": answers})
             for part in topic["partition_data"]:
                 answers.append(answer := {"index": part["index"], "base_offset": -1})
-                try:
-                    _require_offered(request)
-                    place = place_of(topic["name"])
-                    # ``_write`` meets these again, and then holds back the producer's next batches.
-                    with suppress(NotCaughtUp, WrongShard):
-                        caller.place(topic["name"])
-                    batch = await _decoded(caller, place, part["index"], part["records"] or b"")
-                except FAILURES as error:
-                    _refuse(answer, caller.refusal(error))
-                    await asyncio.sleep(0)  # Decompressing it may have taken long.
-                    continue
-                write = _write(caller, request.body, topic["name"], batch, answer)
+                # Holds the place of a large batch, until its records are on this node's disk.
+                async with AsyncExitStack() as large:
+                    try:
+                        _require_offered(request)
+                        place = place_of(topic["name"])
+                        if caller.grant is not None:
+                            admit(caller.grant, "commit", (None, Transaction()))
+                        # ``_write`` meets these again, and then holds back the next batches.
+                        with suppress(NotCaughtUp, WrongShard):
+                            caller.place(topic["name"])
+                        data = part["records"] or b""
+                        batch = await _decoded(caller, place, part["index"], data, large)
+                    except FAILURES as error:
+                        _refuse(answer, caller.refusal(error))
+                        await asyncio.sleep(0)  # Decompressing it may have taken long.
+                        continue
+                    held = large.pop_all()
+                write = _write(caller, request.body, topic["name"], batch, answer, held)
                 writes.append(writing.create_task(write))
-                records += len(batch.operations) + _RECORDS_PER_BATCH
+                records += len(batch.records) + _RECORDS_PER_BATCH
                 size_bytes += batch.size_bytes
+                del batch
                 if records > _UNWRITTEN_RECORDS or size_bytes > _UNWRITTEN_BYTES:
                     await asyncio.wait(writes)
                     writes, records, size_bytes = [], 0, 0
@@ -111,20 +143,35 @@ def _refuse(answer: Body, refusal: Refusal) -> None:
     answer.update(error_code=refusal.code, error_message=refusal.message or None)
 
 
-async def _decoded(caller: Caller, place: Place, partition: int, data: bytes) -> _Batch:
-    limits, decode = caller.memory.limits, partial(_decode, place, partition % STRIPES, data)
+async def _decoded(
+    caller: Caller, place: Place, partition: int, data: bytes, large: AsyncExitStack
+) -> _Batch:
+    """Decode a batch within growing bounds; for a large one, ``large`` first takes a place."""
+    limits, compute = caller.memory.limits, caller.memory.runtime.compute
+    decode = partial(_decode, place, partition % STRIPES, data, limits)
     if len(data) <= _QUICK_BYTES:
-        try:
+        with _UnlessTooLarge():
             return decode(_QUICK_BYTES, _QUICK_RECORDS)
-        except Refusal as refusal:
-            if refusal.code is not Code.MESSAGE_TOO_LARGE:
-                raise
-    return await caller.memory.runtime.compute(
-        partial(decode, limits.batch_bytes, limits.batch_deltas)
-    )
+    usual_bytes = min(max(_USUAL_BYTES, _USUAL_RATIO * len(data)), limits.batch_bytes)
+    with _UnlessTooLarge():
+        return await compute(partial(decode, usual_bytes, limits.batch_deltas))
+    await large.enter_async_context(caller.service.large_batches)
+    return await compute(partial(decode, limits.batch_bytes, MOST_RECORDS))
 
 
-def _decode(place: Place, stripe: int, data: bytes, most_bytes: int, most_records: int) -> _Batch:
+class _UnlessTooLarge:
+    """Ends a ``with`` block quietly if a batch exceeds the bounds with which it was read."""
+
+    def __enter__(self) -> None:
+        """Do nothing."""
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        return isinstance(error, Refusal) and error.code is Code.MESSAGE_TOO_LARGE
+
+
+def _decode(
+    place: Place, stripe: int, data: bytes, limits: Limits, most_bytes: int, most_records: int
+) -> _Batch:
     """Decode the records of a partition. Can run on any thread."""
     batches = read_batches(data, most_bytes=most_bytes, most_records=most_records)
     if len(batches) != 1 or not batches[0].records or batches[0].is_control:
@@ -132,45 +179,105 @@ def _decode(place: Place, stripe: int, data: bytes, most_bytes: int, most_record
     (batch,) = batches
     if batch.is_transactional:
         raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
-    operations = [publication(place, stripe, record) for record in batch.records]
-    producer = batch.producer_id, batch.producer_epoch
-    return _Batch(operations, batch.size_bytes, producer, batch.base_sequence, data[_CHECKSUM])
+    records = batch.records
+    is_small = batch.size_bytes <= min(MOST_CONTAINERS, limits.batch_bytes // _GROWTH)
+
+    def operations_from(start: int) -> list[Operation]:
+        some = records[start : start + limits.batch_deltas]
+        some = some if is_small else some[: _fitting(some, limits)]
+        return [publication(place, stripe, one, limits.value_bytes) for one in some]
+
+    first = operations_from(0)
+    # A client splits a batch that is too large, and would then repeat what was written of it.
+    if any(len(one[3] or b"") > limits.value_bytes for one in records[len(first) :]):
+        raise LimitExceeded(f"a record has over {limits.value_bytes} bytes", hint="split it")
+    producer, checksum = (batch.producer_id, batch.producer_epoch), data[_CHECKSUM]
+    return _Batch(
+        records, first, operations_from, batch.size_bytes, producer, batch.base_sequence, checksum
+    )
 
 
-async def _write(caller: Caller, body: Body, topic: str, batch: _Batch, answer: Body) -> None:
+def _fitting(records: Sequence[Record], limits: Limits) -> int:
+    """Return how many records have the bytes, maps and lists of one transaction; at least one."""
+    size_bytes = containers = 0
+    for count, (_, _, key, value, headers) in enumerate(records):
+        size_bytes += len(key or b"") + len(value or b"")
+        size_bytes += sum([len(name) + len(one or b"") for name, one in headers]) if headers else 0
+        if value and value[:64].lstrip().startswith(OPENING):
+            containers += value.count(b"{") + value.count(b"[")
+        if count and (_GROWTH * size_bytes > limits.batch_bytes or containers > MOST_CONTAINERS):
+            return count
+    return len(records)
+
+
+async def _write(
+    caller: Caller, body: Body, topic: str, batch: _Batch, answer: Body, large: AsyncExitStack
+) -> None:
     """Commit a batch, and complete the answer for its partition."""
-    partition, operation_id = answer["index"], None
+    partition = answer["index"]
     source = topic, partition, *batch.producer
-    if batch.producer[0] >= 0:
-        # With the checksum, since a producer that splits a batch uses its sequence again.
-        named = repr((*source, batch.sequence, batch.checksum)).encode()
-        operation_id = hashlib.blake2b(named, digest_size=16).digest()
     sequence, until_ms, former = caller.refused.get(source, (0, 0, None))
-    if former is not None and batch.sequence > sequence and now_ms() < until_ms:
-        _refuse(answer, former)
-        return
-    caller.refused.pop(source, None)
-    try:
-        place = await caller.existing(topic)
-        writer = caller.writer(partition)
-        caller.require_leader(topic, partition)
-        durability = _durability(caller, place) if body["acks"] == -1 else "local"
-        committed = await caller.commit(
-            batch.operations,
-            operation_id=operation_id,
-            durability=durability,
-            timeout_ms=body["timeout_ms"],
-        )
-    except FAILURES as error:
-        refusal = caller.refusal(error)
-        _refuse(answer, refusal)
-        if operation_id is not None and refusal.code in _RETRIED:
-            copy = Refusal(refusal.code, refusal.message)  # Its traceback would keep the batch.
-            caller.refused.put(source, (batch.sequence, now_ms() + _HELD_BACK_MS, copy))
-        return
+    async with large:
+        if former is not None and batch.sequence > sequence and now_ms() < until_ms:
+            _refuse(answer, former)
+            return
+        caller.refused.pop(source, None)
+        try:
+            place = await caller.existing(topic)
+            writer = caller.writer(partition)
+            caller.require_leader(topic, partition)
+            durability = _durability(caller, place) if body["acks"] == -1 else "local"
+            terms = {"durability": durability, "timeout_ms": body["timeout_ms"]}
+            committed = await _commit(caller, source, batch, terms, large)
+        except FAILURES as error:
+            refusal = caller.refusal(error)
+            _refuse(answer, refusal)
+            if batch.producer[0] >= 0 and refusal.code in _RETRIED:
+                copy = Refusal(refusal.code, refusal.message)  # Its traceback would keep the batch.
+                caller.refused.put(source, (batch.sequence, now_ms() + _HELD_BACK_MS, copy))
+            return
     first = unpack_dot(committed.first)
     answer["base_offset"] = first.sequence if first.replica == writer else -1
     answer["log_start_offset"] = caller.service.logs.of(place, writer).start
+
+
+async def _commit(
+    caller: Caller, source: tuple[Any, ...], batch: _Batch, terms: Body, large: AsyncExitStack
+) -> Committed:
+    """Commit the transactions of a batch; return the outcome of the first."""
+    operations, outcomes, start = batch.first, list[Committed](), 0
+    while True:
+        end = start + len(operations)
+        identity = _operation_id(caller, source, batch, start, end)
+        is_last = end == len(batch.records)
+        if is_last and terms["durability"] != "local":
+            # A wait for other regions must not keep the large batches of other clients waiting.
+            await large.aclose()
+        given = terms if is_last else terms | {"durability": "local"}
+        outcomes.append(await caller.commit(operations, operation_id=identity, **given))
+        if is_last:
+            return outcomes[0]
+        operations.clear()
+        start = end
+        operations = await caller.memory.runtime.compute(partial(batch.operations_from, start))
+
+
+def _operation_id(
+    caller: Caller, source: tuple[Any, ...], batch: _Batch, start: int, end: int
+) -> bytes | None:
+    """Return the id of the transaction with some records of a batch; none without idempotence.
+
+    It covers their number and the last of them, since a producer that splits a batch uses its
+    sequence again. It does not cover their times, which KafkaJS takes anew for each attempt.
+    """
+    if batch.producer[0] < 0:
+        return None
+    _, _, key, value, _ = batch.records[end - 1]
+    content: object = end - start, zlib.crc32(value or b"", zlib.crc32(key or b""))
+    if end - start == len(batch.records) and caller.memory.engine.epoch.lacking(_SINCE_0_5):
+        content = batch.checksum  # A retry may reach a member of 0.4.0, whose ids have this.
+    named = repr((*source, batch.sequence + start, content)).encode()
+    return hashlib.blake2b(named, digest_size=16).digest()
 
 
 def _durability(caller: Caller, place: Place) -> str:

@@ -25,10 +25,14 @@ from crdtmem.wall_clock import elapsed_us
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
+_LARGE_AT_ONCE: Final = 2
 _READS_AT_ONCE: Final = 8
 """Fetches that read at the same time; each holds some megabytes."""
 
 _MOST_KNOWN: Final = 50_000
+_SETTLING_MS: Final = 1_500
+"""By then other nodes tell of new partitions too, and librdkafka's cached metadata is outdated."""
+
 _POLL_S: Final = 0.02
 
 
@@ -61,9 +65,13 @@ class Service:
         self.requests: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
         self.reading = asyncio.Semaphore(_READS_AT_ONCE)
+        self.large_batches = asyncio.Semaphore(_LARGE_AT_ONCE)
+        """Held while a batch is in memory that is much larger than its request."""
         self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
         self.known_offsets: BoundedDict[tuple[Place, str, int], int] = BoundedDict(_MOST_KNOWN)
         """By topic, group and partition, the offset that a client has last fetched or committed."""
+        self._writers = 0
+        self._reassign_ms: int | None = None
         self._brokers: dict[str, Brokers] = {}
         self._sleepers: dict[Place, set[asyncio.Event]] = {}
 
@@ -111,6 +119,7 @@ class Service:
         directory.refresh()
         self._brokers.clear()
         coordinator.tick(at_ms)
+        self._follow_writers(at_ms)
         self.client_regions = {group: self.client_regions[group] for group in coordinator.groups()}
         for group, client_regions in list(self.client_regions.items()):
             if not any(self.leads(client_region, group[1]) for client_region in client_regions):
@@ -126,6 +135,16 @@ class Service:
         self.hand_out_answers()
         if self not in self.node.runtime.subscriptions:
             self.node.runtime.subscriptions.append(self)
+
+    def _follow_writers(self, at_ms: int) -> None:
+        """Rebalance the groups a moment after topics have got the partitions of a new writer."""
+        writers = max(len(self.directory.writers), 1)
+        if writers != self._writers:
+            is_known = self._writers and self.coordinator.groups()
+            self._writers, self._reassign_ms = writers, at_ms + _SETTLING_MS if is_known else None
+        elif self._reassign_ms is not None and at_ms >= self._reassign_ms:
+            self._reassign_ms = None
+            self.coordinator.reassign(at_ms)
 
     def hand_out_answers(self) -> None:
         """Complete the requests that the coordinator has answered; each ticket is a future."""

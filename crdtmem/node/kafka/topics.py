@@ -97,7 +97,7 @@ async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> 
     place = caller.place(topic)
     if create and not await caller.exists(place):
         try:
-            await caller.change(place, ("set", _ATTRIBUTE, {}))
+            await caller.create(topic, place, ("set", _ATTRIBUTE, {}))
         except Forbidden as error:
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION) from error
     writers.update(await caller.service.logs.last_sequences(await caller.existing(topic)))
@@ -179,7 +179,7 @@ async def create_topics(caller: Caller, request: Request) -> Body:
             raise Refusal(Code.INVALID_REPLICATION_FACTOR, "the replication factor is below 1")
         settings = _changed({}, topic["configs"])
         if not request.body["validate_only"]:
-            await caller.change(place, ("set", _ATTRIBUTE, settings))
+            await caller.create(topic["name"], place, ("set", _ATTRIBUTE, settings))
             await _await_numbers(caller, [caller.memory.replica_id])
         counts = {"num_partitions": len(caller.partitions), "replication_factor": 1}
         configs = _configs(caller, place, settings.get(_IN_SYNC, 1))

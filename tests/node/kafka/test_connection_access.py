@@ -98,6 +98,7 @@ def test_read_is_audited_and_revocation_ends_a_waiting_fetch() -> None:
         key = await make_key(operator, "write", "team")
         client = await brokers.client(key=key)
         await client.topic()
+        assert await client.values() == []
 
         async def is_audited() -> bool:
             records = str(await operator.call("audit", (100,)))
@@ -165,3 +166,17 @@ def test_connections_beyond_the_limit_and_huge_frames_are_closed() -> None:
         assert brokers.node().admission.connections_refused["kafka.connections"] == 1
 
     play(scene, kafka__connections=2)
+
+
+def test_producer_is_not_audited_as_a_reader() -> None:
+    async def scene(brokers: Brokers) -> None:
+        operator, audit = await brokers.fleet.client(), brokers.node().audit
+        keys = [await make_key(operator, role, "team") for role in ("write", "read")]
+        producer, consumer = [await brokers.client(key=key) for key in keys]
+        await producer.topic()
+        await producer.put(b"x")
+        assert await consumer.values() == [b"x"]
+        await eventually(lambda: keys[1]["id"] in str(audit.latest(9, "read")), "audit record")
+        assert keys[0]["id"] not in str(audit.latest(9, "read"))
+
+    play(scene)
