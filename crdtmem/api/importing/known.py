@@ -897,7 +897,7 @@ class ImportPlanner:
             keys = []
             for event in named:
                 with locating_errors(event):
-                    keys.append(digest(self._space, identity_of(event)))
+                    keys.append(digest(self._place_of(event), identity_of(event)))
             held = await self._imported_digests(keys)
             found = set()
             for event, key in zip(named, keys, strict=True):

@@ -160,3 +160,16 @@ def test_import_spreads_an_export_and_the_memories_of_mem0(tmp_path: Path) -> No
         assert ("app",) not in await memory.spaces()
 
     with_memory(fresh_url(), body)
+
+
+def test_spread_import_keeps_two_files_of_one_name_apart(tmp_path: Path) -> None:
+    async def body(memory: Memory) -> None:
+        for text in ("Likes tea.", "Lives in Berlin."):
+            path = tmp_path / text[:5] / "notes.jsonl"
+            path.parent.mkdir()
+            path.write_text(json.dumps({"id": 1, "user": "alice", "text": text}) + "\n")
+            await import_events(memory, read_events(path), ("app",), spread=True)
+        facts = await memory.space("app").spread_facts.of(user="alice").get_all()
+        assert sorted(fact.text for fact in facts) == ["Likes tea.", "Lives in Berlin."]
+
+    with_memory(fresh_url(), body)
