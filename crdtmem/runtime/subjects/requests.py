@@ -8,6 +8,7 @@ removes the entries that only it holds: see ``replica.subjects.eraser``.
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Generator, Iterable
@@ -69,6 +70,8 @@ from crdtmem.runtime.turns import Turns
 from crdtmem.store.streams.archive import ARCHIVE_NEEDED_HINT, Archive, extent_of
 from crdtmem.store.streams.table import EventTable
 
+_log: Final = logging.getLogger("crdtmem")
+
 _ERASURE_ID: Final = re.compile("[0-9a-f]{1,16}-[0-9a-f]{8}")
 _MOST_BACKUPS: Final = 100
 _PLACES_PER_RECORD: Final = 10_000
@@ -127,12 +130,14 @@ async def find_events(
     query: MentionQuery,
     space: SpaceName | None,
     among: Callable[[SpaceName], bool] | None,
+    *,
+    only_stored: bool = False,
 ) -> list[Mention]:
     """Return the events in archive and store that a query finds, of one space or of all.
 
-    Raises ``HistoryGap`` if this process cannot read the archive, and ``NotCaughtUp``.
+    Raises ``HistoryGap`` if this process cannot read the archive, and ``NotCaughtUp``, unless the
+    caller asks for ``only_stored`` events.
     """
-    await require_events(runtime, space, among)
     search = EventSearch(query)
 
     async def look(rows: Iterable[EventRow]) -> None:
@@ -141,8 +146,10 @@ async def find_events(
             await asyncio.sleep(0)
 
     erased = runtime.engine.replica.erased
-    async for rows in archived_events(runtime, space, among, query.since_us):
-        await look(rows)
+    if not only_stored:
+        await require_events(runtime, space, among)
+        async for rows in archived_events(runtime, space, among, query.since_us):
+            await look(rows)
     # Events name no evidence.
     if not query.sources:
         async for rows in stored_events(runtime, query.about):
@@ -471,10 +478,14 @@ async def _with_event_copies(runtime: Runtime, places: Iterable[Mention]) -> lis
 
 
 async def _own_entries(runtime: Runtime, turns: Turns, subject: str) -> list[Mention]:
-    """Return the entries and events that are marked with a subject."""
+    """Return the entries that are marked with a subject, and those events that can be read here."""
     query = MentionQuery(about=subject)
     marked = await find_mentions(runtime, turns, query)
-    return marked + await find_events(runtime, query, None, None)
+    try:
+        return marked + await find_events(runtime, query, None, None)
+    except (HistoryGap, NotCaughtUp) as error:
+        _log.warning("an erasure with derived leaves the facts that cite unread events: %s", error)
+        return marked + await find_events(runtime, query, None, None, only_stored=True)
 
 
 async def _derived_from(runtime: Runtime, turns: Turns, sources: frozenset[str]) -> list[Mention]:

@@ -179,6 +179,9 @@ def test_archived_events_are_found_and_erased_by_their_words(tmp_path: Path) -> 
         with pytest.raises(HistoryGap, match="cannot be searched here") as gap:
             await memory.mentions("alice")
         assert "set archive" in gap.value.hint
+        await memory.space("a").facts.of(user="bob").add("Likes tea.")
+        await memory.erase("bob", reason="asked for it", derived=True)
+        assert not await memory.space("a").facts.of(user="bob").get_all()
 
     with_memory(store, scene, archive=_url(tmp_path))
     with_memory(store, without_archive)
