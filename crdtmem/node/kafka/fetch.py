@@ -283,6 +283,6 @@ def _at_least_committed(caller: Caller, log: WriterLog, stripe: int, end: int) -
     """
     if not caller.memory.engine.replica.erased.erasures:
         return end
-    groups = groups_in(caller.fields(log.place))
-    held = [positions_of(caller, log.place, one).of(log.writer, stripe, 0) for one in groups]
+    groups = [positions_of(caller, log.place, one) for one in groups_in(caller.fields(log.place))]
+    held = [group.of(log.writer, stripe, 0) for group in groups if not group.is_native]
     return max([end, *[one.offset for one in held if one.offset <= log.joined + 1]])

@@ -189,7 +189,7 @@ def _decode(
 
     first = operations_from(0)
     # A client splits a batch that is too large, and would then repeat what was written of it.
-    if any(len(one[3] or b"") > limits.value_bytes for one in records[len(first) :]):
+    if any(_size_of(one) > limits.value_bytes for one in records[len(first) :]):
         raise LimitExceeded(f"a record has over {limits.value_bytes} bytes", hint="split it")
     producer, checksum = (batch.producer_id, batch.producer_epoch), data[_CHECKSUM]
     return _Batch(
@@ -197,13 +197,18 @@ def _decode(
     )
 
 
+def _size_of(record: Record) -> int:
+    _, _, key, value, headers = record
+    in_headers = sum([len(name) + len(one or b"") for name, one in headers]) if headers else 0
+    return len(key or b"") + len(value or b"") + in_headers
+
+
 def _fitting(records: Sequence[Record], limits: Limits) -> int:
     """Return how many records have the bytes, maps and lists of one transaction; at least one."""
     size_bytes = containers = 0
-    for count, (_, _, key, value, headers) in enumerate(records):
-        size_bytes += len(key or b"") + len(value or b"")
-        size_bytes += sum([len(name) + len(one or b"") for name, one in headers]) if headers else 0
-        if value and value[:64].lstrip().startswith(OPENING):
+    for count, record in enumerate(records):
+        size_bytes += _size_of(record)
+        if (value := record[3]) and value[:64].lstrip().startswith(OPENING):
             containers += value.count(b"{") + value.count(b"[")
         if count and (_GROWTH * size_bytes > limits.batch_bytes or containers > MOST_CONTAINERS):
             return count
@@ -254,7 +259,14 @@ async def _commit(
             # A wait for other regions must not keep the large batches of other clients waiting.
             await large.aclose()
         given = terms if is_last else terms | {"durability": "local"}
-        outcomes.append(await caller.commit(operations, operation_id=identity, **given))
+        try:
+            outcomes.append(await caller.commit(operations, operation_id=identity, **given))
+        except LimitExceeded as error:
+            if not start or caller.refusal(error).code is not Code.MESSAGE_TOO_LARGE:
+                raise
+            # Clients would split the batch and send its first records again, under other ids.
+            words = f"the first {start} records are stored; then: {error.message}"
+            raise Refusal(Code.INVALID_RECORD, words) from error
         if is_last:
             return outcomes[0]
         operations.clear()

@@ -158,3 +158,29 @@ def test_open_port_beside_a_required_key_is_logged(tmp_path: Any, caplog: Any) -
 
     write_key_file(tmp_path / "key", draw_token())
     play(scene, http__require_key=True, http__admin_key_file=str(tmp_path / "key"))
+
+
+def test_half_written_batch_gets_a_code_that_clients_do_not_retry() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.topic()
+        refused = await client.produce([*VALUES, b"x" * brokers.node().memory.limits.value_bytes])
+        assert refused["error_code"] == Code.INVALID_RECORD
+        assert await client.values() == VALUES
+
+    play(scene, **SMALL)
+
+
+def test_native_group_does_not_raise_the_end_of_a_partition_after_an_erasure() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(b"order")
+        await client.put(b"later", partition=1)
+        ends = [await client.offset(partition) for partition in range(4)]
+        async with await brokers.stream().subscribe("native") as native:
+            assert len(await native.take(2)) == 2
+            await native.commit()
+        await brokers.node().memory.erase("alice", reason="asked")
+        assert [await client.offset(partition) for partition in range(4)] == ends
+
+    play(scene)
