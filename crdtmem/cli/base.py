@@ -400,7 +400,9 @@ def _given_tls_files(url: str = "", config_path: str | None = None) -> dict[str,
             raise
         return given  # Wrong settings must not keep an operator from the node's own socket.
     settings = {"certificate": tls.certificate, "private_key": tls.key, "ca": tls.ca}
-    return {name: given.get(name) or path or None for name, path in settings.items()}
+    if address.path and not (tls.certificate or given.get("certificate")):
+        del settings["private_key"]  # It belongs to a certificate that only HTTPS calls name.
+    return given | {name: given.get(name) or path or None for name, path in settings.items()}
 
 
 def _has_settings_file() -> bool:

@@ -14,6 +14,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from crdtmem.cli.base import _given_tls_files
 from crdtmem.client.address import parse_addresses
 from crdtmem.client.client import connect
 from crdtmem.client.tls import client_tls
@@ -467,3 +468,12 @@ def test_error_for_a_flawed_certificate_names_its_remedy(
         assert remedy in str(refused.value.hint)
 
     asyncio.run(scene())
+
+
+def test_private_key_of_the_settings_is_left_out_at_a_socket_without_a_certificate(
+    tmp_path: Path,
+) -> None:
+    config = tmp_path / "crdtmem.toml"
+    config.write_text('[client]\nkey = "client.key"\n')
+    assert "private_key" not in _given_tls_files("unix:///run/node.sock", str(config))
+    assert _given_tls_files("https://eu.example", str(config))["private_key"].endswith("client.key")
