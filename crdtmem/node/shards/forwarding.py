@@ -34,9 +34,9 @@ from crdtmem.client.routed_calls import RoutedCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import NotCovered, Overloaded, Unreachable
+from crdtmem.errors import NotCovered, Overloaded, Unauthenticated, Unreachable
 from crdtmem.node.access.gate import Credential
-from crdtmem.node.access.tokens import read_key_file
+from crdtmem.node.access.tokens import find_key
 from crdtmem.node.settings import Settings
 from crdtmem.replica.changes import Lagging
 from crdtmem.replica.paging import PART_BYTES, weigh
@@ -80,7 +80,7 @@ class ForwardingClient(Client):
         own: dict[str, Any] = {"key": caller.secret or None}
         if caller.is_acted:
             own = {
-                "key": read_key_file(key_file) if key_file else None,
+                "key": (find_key(key_file) or None) if key_file else None,
                 "certificate": tls.certificate or None,
                 "private_key": tls.key or None,
             }
@@ -229,6 +229,11 @@ class Forwarding:
         except NotCovered:
             # A shard may have been restored. Over HTTP, only ``X-Context`` carries what was seen.
             client.forget_seen()
+            raise
+        except Unauthenticated:
+            # The node's admin key may have been replaced; the next client reads its file again.
+            if caller.is_acted and self._clients.get(caller) is client:
+                self._drop(caller)
             raise
         finally:
             client.open_requests[to] -= 1

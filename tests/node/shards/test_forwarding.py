@@ -19,6 +19,7 @@ from crdtmem import Context, Forbidden, Observed, Overloaded
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.user_groups import group_of
+from crdtmem.errors import Unauthenticated
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
 from crdtmem.node.shards.forwarding import Caller, Forwarding
@@ -502,3 +503,34 @@ async def test_spread_users_of_mem0_learn_on_all_shards_and_need_only_their_own(
             assert [row["id"] for row in found["results"]] == [ids[2]]
             assert (await ask("DELETE", f"/v1/memories/{ids[2]}/"))[0] == 200
             assert (await ask("POST", "/v3/memories/search/", everybody))[0] == 503
+
+
+@played
+async def test_append_that_a_producer_repeats_at_another_shard_is_stored_once() -> None:
+    async with served() as (fleet, port):
+        path = f"/streams/{','.join(fleet.tenant_on(1))}/log"
+        headers = {"Content_Type": "application/json", "Producer_Id": "p", "Producer_Epoch": "0"}
+        for _ in ("first stream", "stream of the same name"):
+            await port.good(0, "PUT", path, b"", Content_Type="application/json")
+            for number in range(5):
+                sent = path, b"[%d]" % number
+                named = {**headers, "Producer_Seq": str(number)}
+                await asyncio.gather(*[port.good(at, "POST", *sent, **named) for at in (0, 1, 2)])
+            assert await port.good(2, "GET", path) == [*range(5)]
+            await port.good(2, "DELETE", path)
+
+
+@played
+async def test_client_of_a_caller_is_renewed_after_the_admin_key_was_refused(
+    tmp_path: Path,
+) -> None:
+    key_file = tmp_path / "admin.key"
+    write_key_file(key_file, draw_token())
+    settings = settings_of(tmp_path, "eu-0", region="eu", http__admin_key_file=str(key_file))
+    clients = Forwarding(settings, f"unix://{tmp_path}/node.sock")
+    caller = Caller("billing", is_acted=True)
+    with pytest.raises(Unauthenticated), clients.client_of(caller, 0, 1) as refused:
+        raise Unauthenticated("the API key is not valid")
+    with clients.client_of(caller, 0, 1) as renewed:
+        assert renewed is not refused
+    await clients.close()

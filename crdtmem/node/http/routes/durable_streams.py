@@ -36,6 +36,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import codecs
+import hashlib
 import re
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -652,6 +653,8 @@ async def _append(exchange: HttpExchange) -> web.StreamResponse:
             "an append without Content-Type is not possible", hint="send the type of the stream"
         )
     async with _write_lock(stream):
+        if producer is not None and exchange.face.node.shards.shard and not options.operation_id:
+            options = replace(options, operation_id=await _id_of_append(stream, producer, data))
         held = await stream.existing(producer)
         kind = held["content"][0]
         if data and _media_type(given["Content-Type"]) != _media_type(kind):
@@ -683,6 +686,16 @@ async def _append(exchange: HttpExchange) -> web.StreamResponse:
         held = {**held, "closed": True} if closes else held
         status = 200 if data and producer is not None else 204
         return await _append_response(stream, held, status, producer, str(committed.context))
+
+
+async def _id_of_append(stream: _DurableStream, producer: _Producer, data: bytes) -> bytes:
+    """Return an operation id that an append shares with its retry at a node of another shard.
+
+    Each node has a lock of its own, so both could pass the check of the sequence. The id covers the
+    tail, since a stream that was deleted and created again gets the same sequences again.
+    """
+    named = repr((stream.place, tuple(producer), str(await stream.tail()))).encode()
+    return hashlib.blake2b(named + data, digest_size=16).digest()
 
 
 async def _append_response(
