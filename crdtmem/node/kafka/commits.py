@@ -53,8 +53,7 @@ def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
     return [name[1:] for name in fields if type(name) is str and name.startswith(GROUP)]
 
 
-def positions_of(caller: Caller, place: Place, group: str) -> Positions:
-    """Return the stored offsets of a group in a stream."""
+def _positions(caller: Caller, place: Place, group: str) -> Positions:
     fields = caller.fields(place)
     native = fields.get(GROUP + group)
     stored = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group))]
@@ -84,7 +83,7 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
             async with asyncio.timeout(_ENDS_S):
                 for writer, last in lasts.items():
                     ends[writer] = await service.logs.of(place, writer).ends(last)
-        positions = positions_of(caller, place, group)
+        positions = _positions(caller, place, group)
         starts = {writer: service.logs.of(place, writer).start for writer in lasts}
         if not positions.exists:
             positions.begin(
@@ -242,7 +241,7 @@ def _without_offsets(topic: Body, code: Code) -> Body:
 def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
     """Return the offsets of some partitions; without ``every`` only those that there are."""
     place, partitions = place_of(topic["name"]), []
-    positions = positions_of(caller, place, group)
+    positions = _positions(caller, place, group)
     for index in topic["partition_indexes"]:
         try:
             writer = caller.writer(index)

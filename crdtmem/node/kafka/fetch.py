@@ -15,7 +15,6 @@ from typing import Final
 
 from crdtmem.errors import HistoryGap
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
-from crdtmem.node.kafka.commits import groups_in, positions_of
 from crdtmem.node.kafka.events import StoredEvent
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
@@ -253,8 +252,7 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
         try:
             async with asyncio.timeout_at(until_s):
                 if time_ms == _LATEST:
-                    end = (await log.ends(last))[stripe]
-                    return {"offset": _at_least_committed(caller, log, stripe, end)}
+                    return {"offset": (await log.ends(last))[stripe]}
                 if search not in searched:
                     is_newest = time_ms == _NEWEST
                     found = log.newest(last) if is_newest else log.at_time(time_ms, last)
@@ -274,15 +272,3 @@ async def list_offsets(caller: Caller, request: Request) -> Body:
             partitions.append({"partition_index": index, **found})
         topics.append({"name": topic["name"], "partitions": partitions})
     return {"topics": topics}
-
-
-def _at_least_committed(caller: Caller, log: WriterLog, stripe: int, end: int) -> int:
-    """Return the end of a partition, raised to the commits that an erasure has left beyond it.
-
-    Sarama would take such a commit for invalid, and reset its group.
-    """
-    if not caller.memory.engine.replica.erased.erasures:
-        return end
-    groups = [positions_of(caller, log.place, one) for one in groups_in(caller.fields(log.place))]
-    held = [group.of(log.writer, stripe, 0) for group in groups if not group.is_native]
-    return max([end, *[one.offset for one in held if one.offset <= log.joined + 1]])

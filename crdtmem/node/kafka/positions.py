@@ -44,9 +44,7 @@ class Positions:
             floors.join(_floor(value))
             for partition, position in value.items():
                 self._held[partition] = max(position, self._held.get(partition, position))
-        self.is_native = floors != native
-        """Whether a native consumer has committed last, so that no client knows the offsets."""
-        if self.is_native:
+        if floors != native:
             self._held = {
                 (writer, stripe): Position(last + 1, last)
                 for writer, last in (native or {}).items()

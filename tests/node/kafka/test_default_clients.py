@@ -124,14 +124,16 @@ def test_second_name_of_a_stream_is_refused_until_its_topic_is_deleted(names: An
     play(scene)
 
 
-def test_end_of_a_partition_stays_at_a_commit_after_an_erasure() -> None:
+def test_new_consumer_reaches_the_end_of_a_partition_after_an_erasure() -> None:
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client()
-        await client.put(b"order", record(b"order", headers=[("crdtmem-about", b"alice")]))
+        marked = record(b"order", headers=[("crdtmem-about", b"alice")])
+        first = await client.put(b"order", marked)
         end = await client.offset()
         assert await client.commit({0: end}) == {Code.NONE}
         await brokers.node().memory.erase("alice", reason="asked")
-        assert (await client.values(), await client.offset()) == ([b"order"], end)
+        assert await client.values() == [b"order"]
+        assert await client.offset() == first + 1
 
     play(scene)
 
@@ -169,18 +171,3 @@ def test_half_written_batch_gets_a_code_that_clients_do_not_retry() -> None:
         assert await client.values() == VALUES
 
     play(scene, **SMALL)
-
-
-def test_native_group_does_not_raise_the_end_of_a_partition_after_an_erasure() -> None:
-    async def scene(brokers: Brokers) -> None:
-        client = await brokers.client()
-        await client.put(b"order")
-        await client.put(b"later", partition=1)
-        ends = [await client.offset(partition) for partition in range(4)]
-        async with await brokers.stream().subscribe("native") as native:
-            assert len(await native.take(2)) == 2
-            await native.commit()
-        await brokers.node().memory.erase("alice", reason="asked")
-        assert [await client.offset(partition) for partition in range(4)] == ends
-
-    play(scene)
