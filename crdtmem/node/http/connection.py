@@ -22,6 +22,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.streams import StreamReader
 from aiohttp.web_protocol import RequestHandler
 from aiohttp.web_request import BaseRequest
 from aiohttp.web_response import Response, StreamResponse
@@ -43,6 +44,7 @@ class HttpConnection(RequestHandler):
     """One client's connection."""
 
     __slots__ = (
+        "_arriving",
         "_head",
         "_held",
         "_last_delivered",
@@ -77,6 +79,7 @@ class HttpConnection(RequestHandler):
         self.share = manager.admission.share()
         self._taken_bytes = -1
         self._meter: MessageMeter | None = None
+        self._arriving: StreamReader | None = None
         self._held = False
         self.on_message_bytes: Callable[[], None] | None = None
         """Called when bytes of a WebSocket's message have arrived: see ``awaited_bytes``."""
@@ -115,6 +118,21 @@ class HttpConnection(RequestHandler):
             self._end_wait_for_sending()
         self._received_bytes += len(data)
         super().data_received(data)
+        if self._messages:
+            self._follow_body(*self._messages[-1])
+
+    def _follow_body(self, message: object, body: StreamReader) -> None:
+        """Note the body that is arriving, and end it at once if the parser has found it malformed.
+
+        aiohttp only queues that error behind the request, which would wait for its time-out.
+        """
+        error = getattr(message, "exc", None)
+        if not isinstance(error, HttpProcessingError):
+            self._arriving = None if body.is_eof() else body
+        elif self._arriving is not None and not self._arriving.is_eof():
+            self._arriving.set_exception(_not_http(error, 400))
+            self._arriving.feed_eof()
+            self.close()
 
     # ------------------------------------------------------------------ a WebSocket
 
@@ -241,14 +259,7 @@ class HttpConnection(RequestHandler):
     ) -> StreamResponse:
         """Return the response to bytes that are not HTTP, as problem details."""
         if isinstance(exc, HttpProcessingError):
-            _log.debug("received a request that is not HTTP: %s", exc)
-            said = str(exc.message).splitlines()
-            refusal = Refusal(
-                "malformed_request",
-                f"not HTTP: {said[0]:.200}" if said else "not HTTP",
-                hint="use a client of HTTP/1.1; HTTPS needs http.tls.certificate",
-                status=status,
-            )
+            refusal = _not_http(exc, status)
         else:
             _log.error("a request failed unexpectedly", exc_info=exc)
             refusal = Refusal(
@@ -389,3 +400,14 @@ class HttpConnections(Server):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+
+def _not_http(error: HttpProcessingError, status: int) -> Refusal:
+    _log.debug("received a request that is not HTTP: %s", error)
+    said = str(error.message).splitlines()
+    return Refusal(
+        "malformed_request",
+        f"not HTTP: {said[0]:.200}" if said else "not HTTP",
+        hint="use a client of HTTP/1.1; HTTPS needs http.tls.certificate",
+        status=status,
+    )

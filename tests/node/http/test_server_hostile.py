@@ -101,6 +101,17 @@ def test_trailers_are_bounded(node: NodeProcess, trailers: bytes) -> None:
         assert wire.is_closed()
 
 
+@pytest.mark.parametrize("rest", [b"0\r\nX: " + b"a" * 200_000 + b"\r\n\r\n", b"no size\r\n"])
+def test_body_that_breaks_while_it_is_read_is_refused(node: NodeProcess, rest: bytes) -> None:
+    head = CHUNKED + b"Expect: 100-continue\r\n"
+    with Wire(node) as wire:
+        wire.send(put(head, b"", b"/v1/spaces/team/register/smuggled"))
+        assert wire.answer()[0] == 100
+        wire.send(b"b\r\n" + BODY + b"\r\n" + rest)
+        assert wire.refusal() == (400, "malformed_request")
+        assert wire.is_closed()
+
+
 @pytest.mark.parametrize(
     "garbage", [b"\x00\x01\x02\r\n\r\n", b"HELLO\r\n\r\n", b"\x16\x03\x01\x02\x00\r\n\r\n"]
 )
