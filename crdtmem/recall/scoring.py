@@ -53,6 +53,7 @@ from crdtmem.recall.cues import (
 )
 from crdtmem.recall.dates import DAY_US
 from crdtmem.recall.documents import NONE, ONE, Catalogue, Slots, ranked
+from crdtmem.recall.embedders.traits import Floor
 
 PARTS: Final = (
     "lexical", "semantic", "neighbours", "speaker", "recency", "trust", "confidence", "manner",
@@ -272,20 +273,23 @@ def related(
     lexical: NDArray[np.int64],
     semantic: NDArray[np.int64],
     wanted: Wanted,
-    floor: int,
+    floor: Floor,
     steps: int,
 ) -> NDArray[np.bool_]:
     """Return which of ``slots`` match the question, or have a neighbour that does.
 
     A text matches by two fifths of the words of a short question, or as many of a longer one; by a
-    semantic part of ``floor``; or by a mix of the two. Without a floor, any word or any positive
-    part will do. No weight and no bonus counts, so the answer is the same for every caller.
+    semantic part of ``floor``; or, if the floor allows it, by a mix of the two. Without a floor,
+    any word or any positive part will do. No weight and no bonus counts, so the answer is the same
+    for every caller.
     """
 
     def matches(at: NDArray[Any]) -> NDArray[np.bool_]:
         by_words = lexical[at] * _length(wanted) // _SHORT_QUESTION
-        by_both = by_words * max(floor, 1) + np.maximum(semantic[at], 0) * _RELATING_SHARE
-        is_match: NDArray[np.bool_] = by_both >= max(floor * _RELATING_SHARE, 1)
+        of_words = by_words * max(floor.cosine, 1)
+        of_meaning = np.maximum(semantic[at], 0) * _RELATING_SHARE
+        share = of_words + of_meaning if floor.adds_words else np.maximum(of_words, of_meaning)
+        is_match: NDArray[np.bool_] = share >= max(floor.cosine * _RELATING_SHARE, 1)
         return is_match
 
     found = matches(slots)

@@ -27,7 +27,7 @@ from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.dates import OUTSIDE, named_periods
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, ranked
-from crdtmem.recall.embedders.traits import PLAIN, Traits
+from crdtmem.recall.embedders.traits import PLAIN, Floor, Traits
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import (
@@ -247,7 +247,7 @@ class SpaceIndex:
             catalogue, candidates, lexical, semantic, speakers, now_us, weights, sought, live,
             nearness,
         )  # fmt: skip
-        floor = traits.floor_for(question) if weights.has_floor and vector is not None else 0
+        floor = traits.floor_for(question) if weights.has_floor and vector is not None else Floor()
         is_related = related(catalogue, candidates, lexical, semantic, sought, floor, steps)
         lexical[holding] = 0
         if vector is not None:

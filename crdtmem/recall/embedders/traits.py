@@ -25,6 +25,7 @@ from crdtmem.bounded_dict import BoundedDict
 from crdtmem.recall.documents import ONE
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.query_terms import focused, is_english, question_words
+from crdtmem.recall.scripts import is_piece
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
 
 _DEVIATIONS: Final = 4
@@ -35,6 +36,17 @@ _LEAST_DIMENSIONS: Final = 64
 
 _FOREIGN_FLOOR: Final = 6
 """An English model finds all texts of another language alike, so its floor is so much higher."""
+
+
+class Floor(NamedTuple):
+    """The standardised cosine from which a text is related to a question; 0 for none.
+
+    With ``adds_words``, a shared word lowers it. A shared piece must not: 天 (day) is in both
+    "tomorrow" and "Sunday", and a model that reads the language has judged the whole words.
+    """
+
+    cosine: int = 0
+    adds_words: bool = True
 
 
 class Traits(NamedTuple):
@@ -50,6 +62,8 @@ class Traits(NamedTuple):
     unit: int = ONE
     floor: int = 0
     is_english: bool = False
+    foreign_offset: int = 0
+    """How much more alike a multilingual model finds unrelated texts outside English."""
 
     def to_embed(self, question: str, names: Collection[str]) -> str:
         """Return the text of a question to embed; ``names`` are the words that name speakers.
@@ -67,10 +81,14 @@ class Traits(NamedTuple):
             return found
         return np.where(found, (found - self.usual) * ONE // self.unit, 0)
 
-    def floor_for(self, question: str) -> int:
+    def floor_for(self, question: str) -> Floor:
         """Return the floor for a question."""
-        is_foreign = self.is_english and not is_english(question)
-        return self.floor * _FOREIGN_FLOOR if is_foreign else self.floor
+        if not self.floor or is_english(question):
+            return Floor(self.floor)
+        if self.is_english:
+            return Floor(self.floor * _FOREIGN_FLOOR)
+        is_in_pieces = self.reads_sentences and any(map(is_piece, question_words(question)))
+        return Floor(self.floor + self.foreign_offset, adds_words=not is_in_pieces)
 
 
 def _of_transformer(usual: int, deviation: int, floor_deviations: float = 3) -> Traits:
@@ -89,10 +107,9 @@ _KNOWN: Final = {
     ("sentence-transformers", "all-MiniLM-L6-v2"): _of_transformer(36_000, 72_000)._replace(
         is_english=True
     ),
-    # In other languages than English it finds unrelated texts more alike.
     ("sentence-transformers", "paraphrase-multilingual-MiniLM-L12-v2"): _of_transformer(
         36_000, 88_000, 3.5
-    ),
+    )._replace(foreign_offset=ONE // 8),
 }
 
 _FACTS: Final = (

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import numpy as np
 import pytest
 
 from crdtmem import AgentMemory, Memory
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.errors import Unreachable
+from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.embedders.base import FunctionEmbedder
+from crdtmem.recall.embedders.choice import TRANSFORMERS
 from crdtmem.recall.embedders.traits import measured_traits
+from crdtmem.recall.space_index import SpaceIndex
 from tests.recall.models import MODELS, remember
 from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, with_memory
@@ -158,3 +163,28 @@ def test_answer_to_the_end_of_a_long_message_is_not_weak(repeats):
         assert str(found[0].fact) == FACTS[1]
 
     with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize(
+    ("text", "question", "cosine", "is_weak"),
+    [
+        ("Runs ten kilometres on Sunday", "Will it rain on Sunday afternoon?", 0.3, False),
+        ("每个星期天跑十公里", "明天会下雨吗", 0.35, True),
+        ("每个星期天跑十公里", "做什么运动", 0.45, False),
+        ("每个星期天跑十公里", "星期天做什么", 0.1, False),
+        ("Wears shoes of size 39", "How tall am I?", 0.36, False),
+        ("Trägt Schuhgröße 39", "Wie groß bin ich?", 0.36, True),
+    ],
+)
+def test_multilingual_floor_is_higher_outside_english_and_ignores_a_shared_ideograph(
+    text, question, cosine, is_weak
+):
+    name, version = TRANSFORMERS["multilingual"].split("/")
+    vectors = {text: [1.0, 0.0], question: [cosine, (1 - cosine**2) ** 0.5]}
+    embedder = FunctionEmbedder(lambda texts: [vectors[one] for one in texts], name, 2, version)
+    with closing(SpaceIndex(2, is_small=True)) as index:
+        index.add([SearchDocument("fact", 1, text)])
+        index.add_vectors([1], embedder.embed([text]).rows)
+        (vector,) = embedder.embed([question]).rows
+        hits = index.search(question, vector, traits=measured_traits(embedder))
+    assert (not hits) == is_weak
