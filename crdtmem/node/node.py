@@ -27,6 +27,8 @@ from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Final
 
+from crdtmem.api.opening import Opening
+from crdtmem.client.client import Client
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context
 from crdtmem.engine import Engine
@@ -36,6 +38,7 @@ from crdtmem.memory import Memory
 from crdtmem.node.access.audit import Audit
 from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads
+from crdtmem.node.access.tokens import find_key
 from crdtmem.node.checks import check_start
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
@@ -64,7 +67,7 @@ from crdtmem.node.secret_files import ring_path
 from crdtmem.node.service_manager import READY, STOPPING, notify_service_manager
 from crdtmem.node.settings import Settings
 from crdtmem.node.shards.catch_up import ShardCatchUp
-from crdtmem.node.shards.copy_source import copy_source_if_due
+from crdtmem.node.shards.copy_source import connect_as_node, copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
@@ -305,13 +308,18 @@ class Node:
         if shard is not None and self._guard is not None:
             self._guard.refuse_waiting(shard)
         elif shard is not None:
-            self._guard = ShardGuard(self.memory)
+            self._guard = ShardGuard(self.memory, self._connect_to_all_shards)
             self.state_gate.change_verbs(*self._guard.guarded(*self._verbs))
             self.shards.start()
             self.shard_catch_up.start()
             # Clients learn of shards from the greeting.
             for end in (self.service.end_connections, *[one.end_connections for one in self.faces]):
                 asyncio.get_running_loop().call_soon(end)
+
+    def _connect_to_all_shards(self) -> Opening[Client]:
+        key_file = self.settings.http.admin_key_file
+        key = (find_key(key_file) if key_file else "") or None
+        return connect_as_node(self.settings, [self.readiness()["control"]], key)
 
     def stop_for(self, signal_name: str) -> None:
         """Log a signal, and begin to stop."""

@@ -2,30 +2,64 @@
 
 The plain handlers call nothing complete that other shards may lack. A router asks all shards and
 merges their parts, and that of version 0.4.0 would take such a remark for an unfinished part.
+
+A client from before shards has no router, and sends an erasure without an id. The node then routes
+that erasure itself, so that the client's success means all shards.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
 from crdtmem.runtime.subjects.receipts import erasures_of
 from crdtmem.runtime.subjects.requests import signed_receipt
 from crdtmem.runtime.subjects.waits import own_wait_reason
 
+if TYPE_CHECKING:
+    from crdtmem.api.opening import Opening
+    from crdtmem.client.client import Client
 
-def with_erasure_parts(memory: Memory, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+ConnectAsNode = Callable[[], "Opening[Client]"]
+"""Connects a client of the whole memory, with the node's own rights."""
+
+
+def with_erasure_parts(
+    memory: Memory, handlers: Mapping[str, Handler], connect: ConnectAsNode
+) -> dict[str, Handler]:
     """Return the handlers of a shard's node, which answer routers with parts."""
 
     def choose(part: Handler, plain: Handler, request: VerbRequest, body: Any) -> None:
         # Only the requests of the control protocol can be forgotten. Its greeting names the shard.
         (part if hasattr(request, "forget") else plain)(request, body)
 
-    parts = handlers_of(_Parts(memory))
+    def erase(request: VerbRequest, body: Any) -> None:
+        *values, identity, _, _ = VERBS["erase"].unpack(body)
+        if identity:
+            handlers["erase"](request, body)
+        else:
+            request.is_walk = True
+            request.run(_erase_at_all_shards(connect, *values))
+
+    parts = {**handlers_of(_Parts(memory)), "erase": erase}
     return {**handlers, **{name: partial(choose, parts[name], handlers[name]) for name in parts}}
+
+
+async def _erase_at_all_shards(
+    connect: ConnectAsNode, subject: str, reason: str, by: str, places: Any, *options: Any
+) -> str:
+    from crdtmem.api.wire.queries import decode_mention
+
+    derived, replace = options
+    named = [*map(decode_mention, places)]
+    async with connect() as client:
+        return await client.erase(
+            subject, reason=reason, requested_by=by, places=named, derived=derived, replace=replace
+        )
 
 
 class _Parts:

@@ -16,7 +16,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
-from crdtmem.node.handlers.erasure_parts import with_erasure_parts
+from crdtmem.node.handlers.erasure_parts import ConnectAsNode, with_erasure_parts
 from crdtmem.node.handlers.request import Handler, Quick, VerbRequest
 from crdtmem.replica.shard import Shard
 
@@ -47,8 +47,8 @@ def shown_spaces(memory: Memory, grant: Grant | None) -> Callable[[SpaceName], b
 class ShardGuard:
     """Wraps the handlers of a node that is of a shard."""
 
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
+    def __init__(self, memory: Memory, connect: ConnectAsNode) -> None:
+        self._memory, self._connect = memory, connect
         # The requests that may wait for long, each with its space.
         self._waiting: dict[VerbRequest, SpaceName] = {}
         self._sweep_at = _LEAST_SWEPT
@@ -62,7 +62,7 @@ class ShardGuard:
             for name, handler in handlers.items()
             if VERBS[name].names_space
         }
-        return {**with_erasure_parts(self._memory, handlers), **checked}, {
+        return {**with_erasure_parts(self._memory, handlers, self._connect), **checked}, {
             name: partial(self._answer, answer) for name, answer in quick.items()
         }
 
