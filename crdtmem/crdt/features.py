@@ -34,6 +34,7 @@ from crdtmem.crdt.resolvers import BY_TRUST, RESOLVERS
 from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.streams.fields import ATTRIBUTE
 from crdtmem.crdt.streams.rules import FORMATS, LENIENT, LENIENT_RULES, LIMITS, RULE, RULE_FORMATS
+from crdtmem.crdt.streams.topic import TOPIC, needs_feature
 from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
@@ -80,6 +81,12 @@ Such a claim is open for seconds and ends with a restart of its node, so no stor
 
 FOR_PERSON: Final = "for_person_hash"
 """The field in which a claim names that person."""
+
+KAFKA_TOPICS: Final = "kafka-topics"
+"""Announced by members that apply the settings of topics, and continue an evicted writer's line."""
+
+FOLLOWS: Final = "follows"
+"""The field in which the record of a Kafka writer names the writer that it follows."""
 
 
 class Feature(NamedTuple):
@@ -144,6 +151,16 @@ def _rules(in_terms: Callable[[dict[str, Any]], bool]) -> list[Trace]:
 def _names_key_author(key: str, value: Any) -> bool:
     return key.startswith("task/") and type(value) is dict and KEY_AUTHOR in value
 
+
+def _follows_writer(key: str, value: Any) -> bool:
+    return key.startswith("kafka-writer:") and type(value) is dict and FOLLOWS in value
+
+
+_TOPIC_SETTINGS: Final = Trace(
+    DATATYPES["stream"].code,
+    at_field=lambda field: field == ATTRIBUTE + TOPIC,
+    in_value=lambda _, settings: needs_feature(settings),
+)
 
 _NO_DATA: Final[Sequence[Trace]] = ()
 """The traces of a feature that only tells members what to expect of each other."""
@@ -223,6 +240,11 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     HISTORY_ON_REQUEST: Feature("0.5.0", "sends the history that another member lacks", _NO_DATA),
     CLAIMS_FOR_PERSONS: Feature(
         "0.5.0", "gives a claim for one person no task about another", _NO_DATA
+    ),
+    KAFKA_TOPICS: Feature(
+        "0.5.0",
+        "applies the settings of Kafka's topics, and continues the partitions of an evicted node",
+        [_TOPIC_SETTINGS, _record(SYSTEM_SPACE, _follows_writer)],
     ),
 }
 """The features that this program reads, by name."""

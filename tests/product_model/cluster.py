@@ -20,6 +20,7 @@ from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.version_vector import Context
+from crdtmem.node.kafka.lines import Line
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 from crdtmem.synchronous.shell import LoopThread
@@ -64,6 +65,7 @@ class Cluster:
         self.packed = 0
         """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
+        self.ends: dict[tuple[str, int], int] = {}
         self.records: dict[str, tuple[int, Any]] = {}
         """By dot, the partition and the record that Kafka's clients have first got."""
         # A socket that is bound, but does not listen, reserves a port for a Kafka listener.
@@ -181,8 +183,8 @@ class Cluster:
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)
 
-    def await_writers(self) -> list[int]:
-        """Wait until Kafka's listeners are open, and all number the writers alike; return these."""
+    def await_writers(self) -> list[Line]:
+        """Wait until Kafka's listeners are open, and all number the writers alike; return those."""
         services = [service_of(node) for node in self.nodes.values()]
         running = {node.memory.replica_id for node in self.nodes.values()}
 
@@ -194,8 +196,8 @@ class Cluster:
             )
 
         self.wait(are_numbered, "numbers of all writers")
-        (writers,) = {tuple(one.directory.writers) for one in services}
-        return list(writers)
+        (lines,) = {tuple(one.directory.lines) for one in services}
+        return list(lines)
 
     def pack(self, region: str) -> None:
         """Pack all tables of a node that can be packed now, as if they had long been idle."""

@@ -168,7 +168,8 @@ def test_bridges_bring_back_nothing_after_an_erasure_and_an_undo() -> None:
 @pytest.mark.slow
 def test_kafka_group_passes_a_cut_and_skips_nothing_through_an_erasure() -> None:
     names = ["produce_batch", "cut_stream", *["commit_offsets"] * 3, "consume", "set_stream_rule"]
-    names += ["produce_batch", "erase", "commit_offsets", "undo"]
+    names += ["produce_batch", "erase", "commit_offsets", "undo", "replace_node"]
+    names += ["produce_batch", "commit_offsets", "consume", "delete_records", "commit_offsets"]
     fixed = {"labels": SHOP, "key": None, "region": "eu", "turns": Counter()}
     play(Record(KNOWN_FAULTS, [Socket, Kafka]), names, **fixed)
 

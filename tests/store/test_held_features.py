@@ -85,7 +85,7 @@ def test_feature_is_listed_by_its_commit_and_found_in_a_store_without_the_list(
     of_rules = dict.fromkeys(
         ("rule-formats", "lenient-rules"), frozenset({name, "rule-formats", "streams"})
     )
-    needed = {PLAIN: set(), **of_rules}.get(name, {name})
+    needed = {PLAIN: set(), "kafka-topics": {name, "streams"}, **of_rules}.get(name, {name})
     since = FEATURE_TABLE[name].since if needed else "0.2.0"
     version = {"0.2.0": 2, "0.3.0": 3}.get(since, 4)
     assert (features_of(path), format_of(path)) == (needed, version)

@@ -17,20 +17,23 @@ from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, greatest_value
 from crdtmem.crdt.streams.rules import RULE
+from crdtmem.crdt.streams.topic import STRIPES, fields_of
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.rules import admit
 from crdtmem.node.handlers.shard_guard import require_owned, shown_spaces
 from crdtmem.node.http.handler_call import VerbCall
+from crdtmem.node.kafka.lines import Line
 from crdtmem.node.kafka.names import DEFAULT_SPACE, Place, place_of, topic_of
-from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.shards import OtherShards
+from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
 
 if TYPE_CHECKING:
     from crdtmem.node.kafka.coordinator import GroupId
     from crdtmem.node.kafka.service import Service
+    from crdtmem.node.kafka.writer_log import WriterLog
 
 Body: TypeAlias = dict[str, Any]
 """A request or a response, or one of the structures in it."""
@@ -134,6 +137,26 @@ class Caller:
         await self.take_turns()
         return found
 
+    async def for_each(
+        self,
+        request: Request,
+        arrays: tuple[str, str],
+        answer: Callable[[Any], Awaitable[Body | None]],
+        names: Callable[[Any], Body] = lambda item: {"name": item["name"]},
+    ) -> Body:
+        """Answer each item of a request at the shard of its topic.
+
+        ``arrays`` name the items in the request and in the response. ``names`` returns the fields
+        that identify an item in the response, with the topic first.
+        """
+        ask = self.shards.asking(request.api.name, request.body, *arrays)
+        own, answers = await self.shards.divide(
+            request.body[arrays[0]], lambda item: next(iter(names(item).values())), ask
+        )
+        for item in own:
+            answers.append(names(item) | await self.outcome(answer(item), message=True))
+        return {arrays[1]: answers}
+
     async def take_turns(self, items: int = 1) -> None:
         """Count items of a request, and let other clients run after every so many."""
         self._items += items
@@ -168,8 +191,7 @@ class Caller:
 
     def fields(self, place: Place) -> Mapping[Field, Slot]:
         """Return the state of a stream."""
-        table = self.memory.engine.state.find(place.space, StreamType.code)
-        return {} if table is None else table.slots.get(place.stream, {})
+        return fields_of(self.memory.engine.state, place)
 
     async def exists(self, place: Place) -> bool:
         """Return whether a stream is a topic. After an erasure only its rows may tell."""
@@ -203,13 +225,17 @@ class Caller:
     @property
     def partitions(self) -> range:
         """The partitions of every topic. Those of the first writer exist before it is known."""
-        return range(STRIPES * max(len(self.service.directory.writers), 1))
+        return range(STRIPES * max(len(self.service.directory.lines), 1))
 
-    def writer(self, partition: int) -> int:
-        """Return the writer of a partition; 0, which writes nothing, while it is not known."""
+    def line(self, partition: int) -> Line:
+        """Return the writers of a partition; while none is known, the idle writer 0."""
         if partition not in self.partitions:
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {partition}")
-        return (self.service.directory.writers or [0])[partition // STRIPES]
+        return (self.service.directory.lines or [Line.of(0)])[partition // STRIPES]
+
+    def log(self, place: Place, partition: int) -> WriterLog:
+        """Return the log behind a partition."""
+        return self.service.logs.of(place, self.line(partition))
 
     def require_leader(self, topic: str, partition: int) -> None:
         """Send the client to another node, unless this one leads a partition."""

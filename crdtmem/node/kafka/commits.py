@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import Final
 
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, OFFSETS, joined_position
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.streams.topic import STRIPES
+from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.kafka.caller import Body, Caller
+from crdtmem.node.kafka.lines import Line
 from crdtmem.node.kafka.names import Place, place_of
-from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.positions import NO_OFFSET, Positions
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.wire.codec import Request
@@ -53,11 +54,14 @@ def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
     return [name[1:] for name in fields if type(name) is str and name.startswith(GROUP)]
 
 
-def _positions(caller: Caller, place: Place, group: str) -> Positions:
+def _positions(
+    caller: Caller, place: Place, group: str, lines: Iterable[Line], lasts: Mapping[int, int]
+) -> Positions:
     fields = caller.fields(place)
-    native = fields.get(GROUP + group)
+    held = fields.get(GROUP + group)
+    native = None if held is None else joined_position(as_siblings(held))
     stored = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group))]
-    return Positions(stored, None if native is None else joined_position(as_siblings(native)))
+    return Positions(stored, native, lines, lasts)
 
 
 async def code_of(caller: Caller, work: Awaitable[None]) -> Code:
@@ -77,41 +81,55 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
     if not parts:
         return
     async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
-        lasts, ends = await service.logs.last_sequences(place), {}
+        lasts, lines, ends = await service.logs.last_sequences(place), service.directory.lines, {}
+        numbered = {link.writer: line for line in lines for link in line}
+        filled = {numbered.get(writer) or Line.of(writer) for writer in lasts}
+        logs = [service.logs.of(place, line) for line in filled]
         # Without the ends, the native position merely stays behind.
         with suppress(TimeoutError, CrdtmemError):
             async with asyncio.timeout(_ENDS_S):
-                for writer, last in lasts.items():
-                    ends[writer] = await service.logs.of(place, writer).ends(last)
-        positions = _positions(caller, place, group)
-        starts = {writer: service.logs.of(place, writer).start for writer in lasts}
+                for log in logs:
+                    ends[log] = await log.ends(log.line.offset(lasts))
+        positions = _positions(caller, place, group, lines, lasts)
         if not positions.exists:
             positions.begin(
-                (writer, stripe)
-                for writer, start in starts.items()
-                for stripe in range(STRIPES)
-                if writer not in ends or ends[writer][stripe] > start
+                (log.line.name, stripe)
+                for log in logs
+                for stripe, start in enumerate(log.starts())
+                if log not in ends or ends[log][stripe] > start
             )
         former = positions.floor
         for part in parts:
-            index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
-            writer, stripe = caller.writer(index), index % STRIPES
-            held = positions.of(writer, stripe, service.logs.of(place, writer).start).offset
-            is_known = service.known_offsets.get((place, group, index)) == held
-            if writer and (offset >= held or is_known or not body.get("member_id")):
-                metadata = part.get("committed_metadata") or ""
-                positions.commit(writer, stripe, max(offset, NO_OFFSET), metadata)
-                service.known_offsets.put((place, group, index), offset)
+            _commit_partition(caller, place, body, part, positions)
         if "member_id" not in body and not positions.has_offset:
             await caller.change(place, ("forget", group))
             return
-        for writer, its_ends in ends.items():
-            positions.pass_to(writer, starts[writer], lasts[writer], its_ends)
+        for log, its_ends in ends.items():
+            last = log.line.offset(lasts)
+            positions.pass_to(log.line.name, log.cut, last, log.starts(), its_ends)
         # A native cursor that covers a hidden copy would hide its unread original too.
         for parted in (await service.logs.first_parted(place, former, positions.floor)).items():
             positions.hold_before(*parted)
-        stored = "set", OFFSETS + group, positions.as_value()
-        await caller.change(place, ("commit", group, str(Context(positions.floor))), stored)
+        floor, released = positions.floor, positions.released
+        if released != floor:
+            # So would a cut.
+            for writer, first in (await service.logs.first_parted(place, floor, released)).items():
+                released = released.meet(VersionVector({**released, writer: first - 1}))
+        stored = "set", OFFSETS + group, positions.as_value(released)
+        await caller.change(place, ("commit", group, str(Context(floor))), stored)
+
+
+def _commit_partition(
+    caller: Caller, place: Place, body: Body, part: Body, positions: Positions
+) -> None:
+    index, offset = part["partition_index"], part.get("committed_offset", NO_OFFSET)
+    log, stripe, known = caller.log(place, index), index % STRIPES, caller.service.known_offsets
+    held = positions.of(log.line.name, stripe, log.starts()[stripe]).offset
+    is_known = known.get((place, body["group_id"], index)) == held
+    if log.line.name and (offset >= held or is_known or not body.get("member_id")):
+        metadata = part.get("committed_metadata") or ""
+        positions.commit(log.line.name, stripe, max(offset, NO_OFFSET), metadata)
+        known.put((place, body["group_id"], index), offset)
 
 
 async def _change(caller: Caller, request: Request, check: Callable[[str], Code]) -> list[Body]:
@@ -203,7 +221,7 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
     if wanted is None:
         indexes = {"partition_indexes": caller.partitions}
         found = [
-            _of_topic(caller, group, {"name": topic, **indexes}, every=False)
+            await _of_topic(caller, group, {"name": topic, **indexes}, every=False)
             async for topic, fields in caller.topics()
             if GROUP + group in fields
         ]
@@ -224,7 +242,7 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
             return {"error_code": code, "topics": []}
         is_unknown = code == Code.INVALID_TOPIC_EXCEPTION
         refused = _without_offsets(topic, Code.NONE if is_unknown else code)
-        found.append(refused if code else _of_topic(caller, group, topic, every=True))
+        found.append(refused if code else await _of_topic(caller, group, topic, every=True))
     return {"topics": found}
 
 
@@ -238,18 +256,20 @@ def _without_offsets(topic: Body, code: Code) -> Body:
     return {"name": topic["name"], "partitions": partitions}
 
 
-def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
+async def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
     """Return the offsets of some partitions; without ``every`` only those that there are."""
     place, partitions = place_of(topic["name"]), []
-    positions = _positions(caller, place, group)
+    lines = caller.service.directory.lines
+    has_successors = any(len(line) > 1 for line in lines) and GROUP + group in caller.fields(place)
+    lasts = await caller.service.logs.last_sequences(place) if has_successors else VersionVector()
+    positions = _positions(caller, place, group, lines, lasts)
     for index in topic["partition_indexes"]:
         try:
-            writer = caller.writer(index)
+            log, stripe = caller.log(place, index), index % STRIPES
         except Refusal:
             partitions.append({"partition_index": index, "committed_offset": NO_OFFSET})
             continue
-        start = caller.service.logs.of(place, writer).start
-        offset, _, metadata = positions.of(writer, index % STRIPES, start)
+        offset, _, metadata = positions.of(log.line.name, stripe, log.starts()[stripe])
         if every:
             caller.service.known_offsets.put((place, group, index), offset)
         if every or offset != NO_OFFSET:

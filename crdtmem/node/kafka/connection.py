@@ -17,7 +17,7 @@ from typing import Final
 from crdtmem.errors import CrdtmemError, Overloaded, Unauthenticated
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.http.tls import name_of_client
-from crdtmem.node.kafka import commits, fetch, groups, produce, topics
+from crdtmem.node.kafka import commits, configs, fetch, groups, produce, stored, topics
 from crdtmem.node.kafka.caller import Body, Caller
 from crdtmem.node.kafka.service import Service
 from crdtmem.node.kafka.shards import PASSED_ON
@@ -42,10 +42,12 @@ _HANDLERS: Final[Mapping[str, Callable[[Caller, Request], Awaitable[Body]]]] = {
     "CreateTopics": topics.create_topics,
     "DeleteTopics": topics.delete_topics,
     "CreatePartitions": topics.create_partitions,
-    "DeleteRecords": topics.delete_records,
+    "DeleteRecords": stored.delete_records,
+    "DescribeLogDirs": stored.describe_log_dirs,
     "ListPartitionReassignments": topics.list_reassignments,
-    "DescribeConfigs": topics.describe_configs,
-    "IncrementalAlterConfigs": topics.alter_configs,
+    "DescribeConfigs": configs.describe_configs,
+    "AlterConfigs": configs.alter_configs,
+    "IncrementalAlterConfigs": configs.alter_configs,
     "OffsetCommit": commits.offset_commit,
     "OffsetFetch": commits.offset_fetch,
     "OffsetDelete": commits.offset_delete,

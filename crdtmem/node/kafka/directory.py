@@ -2,23 +2,25 @@
 
 - ``kafka-node:REPLICA`` has a node's listeners and claims. It counts while the mesh sees that node
   alive in the generation that wrote it, so nothing needs to be withdrawn after a crash.
-- ``kafka-writer:WRITER:AUTHOR`` gives a writer its number: see ``placement.numbered``. Any node
-  with a listener registers every replica whose events it meets. These records never change.
+- ``kafka-writer:WRITER:AUTHOR`` gives a writer its place in a line: see ``lines``. Any node with a
+  listener registers every replica whose events it meets. These records never change.
 
-Members of earlier versions store both without reading them.
+Members before 0.4.0 store both without reading them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.features import FOLLOWS, KAFKA_TOPICS
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.membership.members import replica_text
 from crdtmem.node.access.key_records import commit_as_node
-from crdtmem.node.kafka.placement import Announcement, Registration, numbered
+from crdtmem.node.kafka.lines import Line, Registration, lines_of, numbered
+from crdtmem.node.kafka.placement import Announcement
 from crdtmem.replica.transaction import Operation
 from gossip.messages import State
 
@@ -50,7 +52,9 @@ class Directory:
         self._unregistered: set[int] = set()
         self.registered: set[int] = set()
         self.writers: list[int] = []
-        """The writers whose numbers are final, each at its number."""
+        """The writers whose numbers are final, in the order of their records."""
+        self.lines: list[Line] = []
+        """The lines of these writers, each at the number of its first partition by ``STRIPES``."""
         self.others: list[Announcement] = []
         """The other nodes with listeners that are alive."""
 
@@ -66,7 +70,8 @@ class Directory:
             self._read_records()
         if is_changed or len(self.writers) < len(self.registered):
             stable = engine.epoch.stable_vector(engine.state.vector)
-            self.writers = numbered(self._registrations, stable.covers)
+            firsts = numbered(self._registrations, stable.covers)
+            self.writers, self.lines = [one.writer for one in firsts], lines_of(firsts)
         self.others = [
             announced
             for replica, (generation, _, announced) in self._announced.items()
@@ -83,7 +88,8 @@ class Directory:
             dot, value, stamp = max(as_siblings(slot))
             replica = int(key.split(":")[1], 16)
             if key.startswith(_WRITER):
-                self._registrations.append(Registration(stamp.order, dot, replica))
+                follows = value.get(FOLLOWS, ())
+                self._registrations.append(Registration(stamp.order, dot, replica, follows))
             elif replica in members:
                 told = value["listeners"], frozenset(value["claims"])
                 announced = Announcement(replica, engine.epoch.region_of(replica), *told)
@@ -147,6 +153,34 @@ class Directory:
         """Return whether the numbers of some writers are final."""
         return set(writers).issubset(self.writers)
 
+    def _new_records(self) -> Iterator[tuple[int, dict[str, object]]]:
+        """Yield the writers that can be registered now, each with the value of its record.
+
+        A writer waits until every member knows of it, as its number would anyway. A node that it
+        replaces is evicted by then, so the record can name that.
+        """
+        if not self._unregistered:
+            return
+        engine = self._node.memory.engine
+        epoch, joined = engine.epoch, engine.state.vector
+        stable = epoch.stable_vector(joined)
+        followed = {one.follows[0] for one in self._registrations if one.follows}
+        free = [
+            last
+            for last in [line[-1].writer for line in self.lines]
+            if last in epoch.settled.keys() - followed
+            and joined.get(last, 0) >= epoch.settled[last]
+        ]
+        for writer in sorted(self._unregistered):
+            if self.registered and not stable.get(writer):
+                continue
+            if free and not epoch.lacking([KAFKA_TOPICS]):
+                near = [one for one in free if epoch.region_of(one) == epoch.region_of(writer)]
+                free.remove(former := (near or free)[0])
+                yield writer, {FOLLOWS: (former, epoch.settled[former])}
+            else:
+                yield writer, {}
+
     async def announce(
         self, listeners: Mapping[str, tuple[str, int]], claims: frozenset[bytes]
     ) -> None:
@@ -158,8 +192,8 @@ class Directory:
         own, records = memory.replica_id, dict[str, object]()
         self.refresh()
         self._unregistered = (self._unregistered | {own}) - self.registered
-        for writer in sorted(self._unregistered):
-            records[f"{_WRITER}{replica_text(writer)}:{replica_text(own)}"] = {}
+        for writer, record in self._new_records():
+            records[f"{_WRITER}{replica_text(writer)}:{replica_text(own)}"] = record
         written, _, former = self._announced.get(own, (None, 0, None))
         if former is None or (written, *former[2:]) != (generation, listeners, claims):
             told = {"generation": generation, "listeners": listeners, "claims": sorted(claims)}

@@ -30,11 +30,11 @@ from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Dot, parse_dot
 from crdtmem.crdt.streams.event import bucket_of_row
 from crdtmem.crdt.streams.publication import HEXADECIMAL, KAFKA, SPELLING
+from crdtmem.crdt.streams.topic import STRIPES
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.node.containers import check_json
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.wire.records import Record
 from crdtmem.replica.transaction import Operation, with_added_subjects
 
@@ -164,15 +164,15 @@ class StoredEvent:
     else, so the garbage collector has little to walk while a page waits for its consumer.
     """
 
-    __slots__ = ("_own", "_replica", "_whole", "offset", "plain", "stripe", "time_ms", "written_us")
+    __slots__ = ("_dot", "_own", "_whole", "offset", "plain", "stripe", "time_ms", "written_us")
 
     plain: Record | None
     stripe: int
     time_ms: int
 
-    def __init__(self, replica: int, sequence: int, data: bytes) -> None:
+    def __init__(self, replica: int, sequence: int, data: bytes, base: int = 0) -> None:
         whole = unpack(data)
-        self.offset, self.written_us, parts = sequence, whole[1], whole[5]
+        self.offset, self.written_us, parts = base + sequence, whole[1], whole[5]
         own: Any = len(parts) > 3 and parts[3] and parts[3].get(KAFKA)
         stripe: Any
         time_ms: Any
@@ -184,9 +184,9 @@ class StoredEvent:
             value, kind, key, headers = parts
             raw = value.encode() if type(value) is str else value
             if type(raw) is bytes and len(headers) == 1 and not kind:
-                self.plain = sequence, time_ms, key.encode() if key else None, raw, ()
+                self.plain = self.offset, time_ms, key.encode() if key else None, raw, ()
                 return
-        self.plain, self._replica, self._whole, self._own = None, replica, whole, own
+        self.plain, self._dot, self._whole, self._own = None, (replica, sequence), whole, own
 
     def record(self) -> Record:
         """Return the event as a record."""
@@ -203,7 +203,7 @@ class StoredEvent:
         parts = [(_KIND, kind), (_ANSWERS, answers)]
         parts += [(_ABOUT, name) for persons in self._whole[6:] for name in persons]
         if not own:
-            parts += [(_AUTHOR, self._whole[3]), (_DOT, str(Dot(self._replica, self.offset)))]
+            parts += [(_AUTHOR, self._whole[3]), (_DOT, str(Dot(*self._dot)))]
         given = _given_headers(headers or {}, own.get("headers"))
         shown = [one for one in given if one[0] not in _RESERVED]
         shown += [(name, text.encode()) for name, text in parts if text]

@@ -1,6 +1,6 @@
 """Answers Fetch and ListOffsets.
 
-A fetch reads each writer's events once, for all its stripes that stand near each other. A client
+A fetch reads each line's events once, for all its stripes that stand near each other. A client
 that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
 the end. For a client that is behind, as many pages as its fetch took are read ahead.
 """
@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from crdtmem.crdt.streams.topic import STRIPES
 from crdtmem.errors import HistoryGap
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.events import StoredEvent
+from crdtmem.node.kafka.lines import LAST_OFFSET, Line
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.node.kafka.wire.records import Record, write_batches
@@ -37,7 +38,7 @@ _LATEST, _EARLIEST, _NEWEST = -1, -2, -3
 
 
 class _Partition:
-    """One partition of a fetch. All its events up to the sequence ``passed`` are in ``records``."""
+    """One partition of a fetch. All its events up to the offset ``passed`` are in ``records``."""
 
     def __init__(self, topic: str, asked: Body, passed: tuple[int, int] | None) -> None:
         self.topic, self.index = topic, asked["partition"]
@@ -57,12 +58,12 @@ class _Fetch:
     def __init__(self, caller: Caller, room_bytes: int) -> None:
         self._caller, self._room_bytes = caller, room_bytes
         self.size_bytes = 0
-        self.logs: dict[tuple[Place, int], dict[int, _Partition]] = {}
-        self.pages: Counter[tuple[Place, int]] = Counter()
+        self.logs: dict[tuple[Place, Line], dict[int, _Partition]] = {}
+        self.pages: Counter[tuple[Place, Line]] = Counter()
         self.has_failed = False
 
     async def add(self, topic: str, parts: Sequence[_Partition]) -> None:
-        """Check the partitions of a topic, and assign them to their writers."""
+        """Check the partitions of a topic, and assign them to their lines."""
         caller = self._caller
         try:
             place = await caller.existing(topic, consumes=True)
@@ -71,16 +72,15 @@ class _Fetch:
             return
         for part in parts:
             try:
-                writer = caller.writer(part.index)
+                log = caller.log(place, part.index)
                 caller.require_leader(topic, part.index)
-                log = caller.service.logs.of(place, writer)
-                is_own = writer == caller.memory.replica_id
+                is_own = log.line[-1].writer == caller.memory.replica_id
                 if part.offset < 0 or (is_own and part.offset > log.joined + 1):
                     raise Refusal(Code.OFFSET_OUT_OF_RANGE)
             except Refusal as refusal:
                 self._fail([part], refusal)
             else:
-                self.logs.setdefault((place, writer), {})[part.index % STRIPES] = part
+                self.logs.setdefault((place, log.line), {})[part.index % STRIPES] = part
 
     def _fail(self, parts: Sequence[_Partition], error: Exception) -> None:
         code, self.has_failed = self._caller.refusal(error).code, True
@@ -88,13 +88,14 @@ class _Fetch:
             part.code = code
 
     async def read(self) -> bool:
-        """Read some pages of each writer; return whether all have ended."""
+        """Read some pages of each line; return whether all have ended."""
         has_ended = True
-        for (place, writer), parts in self.logs.items():
-            log = self._caller.service.logs.of(place, writer)
+        for (place, line), parts in self.logs.items():
+            log = self._caller.service.logs.of(place, line)
             for part in parts.values():
                 part.has_ended = False
-            unread = list(parts.values())
+            self._pass_gone(log, parts.values())
+            unread = [part for part in parts.values() if not part.code]
             # Stripes that stand far apart get pages of their own, the lowest first.
             while unread and self.size_bytes < self._room_bytes:
                 lowest = min([part.passed for part in unread])
@@ -103,20 +104,32 @@ class _Fetch:
             has_ended &= all(part.has_ended for part in parts.values())
         return has_ended
 
+    def _pass_gone(self, log: WriterLog, parts: Collection[_Partition]) -> None:
+        """Let the partitions pass a cut that took none of their unread records."""
+        starts, cut = log.starts(), log.cut
+        deleted = log.deleted() if any(starts) else starts
+        for part in parts:
+            stripe = part.index % STRIPES
+            if part.passed + 1 >= starts[stripe]:
+                part.passed = max(part.passed, cut)
+            elif part.passed < deleted[stripe] and not part.records:
+                self._fail([part], Refusal(Code.OFFSET_OUT_OF_RANGE))
+
     async def _read_pages(self, log: WriterLog, after: int, parts: list[_Partition]) -> int:
-        """Give the next events to their partitions; return the sequence that was reached."""
+        """Give the next events to their partitions; return the offset that was reached."""
         by_stripe = {part.index % STRIPES: part for part in parts}
         for _ in range(_PAGES_PER_TURN):
             try:
                 page = await log.next_page(after)
             except FAILURES as error:
-                is_cut = isinstance(error, HistoryGap) and after < log.start - 1
+                is_cut = isinstance(error, HistoryGap) and after < log.cut
+                self._pass_gone(log, parts)
                 reason = Refusal(Code.OFFSET_OUT_OF_RANGE) if is_cut else error
                 self._fail(
                     [one for one in parts if one.passed <= after and not one.records], reason
                 )
                 return after
-            self.pages[log.place, log.writer] += 1
+            self.pages[log.place, log.line] += 1
             self._distribute(page.events, by_stripe)
             after = page.through
             for part in parts:
@@ -150,20 +163,26 @@ class _Fetch:
             total_bytes += size_bytes
         self.size_bytes = total_bytes
 
-    def answer(self, part: _Partition, log: WriterLog, last: int) -> Body:
-        """Return the answer for a partition; ``last`` is its writer's last event, if needed."""
-        start, position = log.start, part.records[-1][0] + 1 if part.records else part.offset
-        # An empty batch moves an idle client behind a cut: its offset would be refused later.
-        is_moved = position < start <= part.passed + 1
-        position = start if is_moved else position
-        self._caller.passed[part.topic, part.index] = position, part.passed
-        if part.has_ended:
+    def answers(
+        self, parts: list[_Partition], log: WriterLog, last: int
+    ) -> Iterator[tuple[_Partition, Body]]:
+        """Yield the answers for a line's partitions; ``last`` is its last event, if needed."""
+        sent = {part.index % STRIPES: part.records[-1][0] + 1 for part in parts if part.records}
+        starts, ends = log.starts(), log.highest_ends(sent)
+        for part in parts:
             stripe = part.index % STRIPES
-            self._caller.service.logs.note_end(log.place, log.writer, stripe, position, part.passed)
-        end = position if part.has_ended else max(position, last + 1)
-        records = write_batches(part.records, through=start - 1 if is_moved else None)
-        told = {"high_watermark": end, "last_stable_offset": end, "log_start_offset": start}
-        return {**told, "records": records}
+            start, read = starts[stripe], sent.get(stripe, part.offset)
+            # An empty batch moves a client past records that are gone. Its offset would be refused
+            # later, or it would wait for ever to reach the end.
+            goals = start, ends[stripe]
+            position = max([read, *[one for one in goals if one <= part.passed + 1]])
+            self._caller.passed[part.topic, part.index] = position, part.passed
+            if part.has_ended:
+                self._caller.service.logs.note_end(log.place, log.line, stripe, read, part.passed)
+            end = position if part.has_ended else max(position, last + 1, ends[stripe])
+            records = write_batches(part.records, through=position - 1 if position > read else None)
+            told = {"high_watermark": end, "last_stable_offset": end, "log_start_offset": start}
+            yield part, {**told, "records": records}
 
 
 async def fetch(caller: Caller, request: Request) -> Body:
@@ -184,15 +203,13 @@ async def fetch(caller: Caller, request: Request) -> Body:
         await caller.take_turns(len(parts))
     await _gather(caller, fetching, body)
     answers: dict[_Partition, Body] = {}
-    for (place, writer), parts in fetching.logs.items():
-        sound = [part for part in parts.values() if not part.code]
+    for (place, line), parts in fetching.logs.items():
+        log, sound = service.logs.of(place, line), [one for one in parts.values() if not one.code]
         is_behind = any(not part.has_ended for part in sound)
-        last = (await service.logs.last_sequences(place)).get(writer, 0) if is_behind else 0
-        for part in sound:
-            answers[part] = fetching.answer(part, service.logs.of(place, writer), last)
-        if is_behind and (count := min(fetching.pages[place, writer], _PAGES_PER_TURN)):
-            lowest = min([part.passed for part in sound if not part.has_ended])
-            service.logs.of(place, writer).read_ahead(lowest, count)
+        last = line.offset(await service.logs.last_sequences(place)) if is_behind else 0
+        answers.update(fetching.answers(sound, log, last))
+        if is_behind and (count := min(fetching.pages[place, line], _PAGES_PER_TURN)):
+            log.read_ahead(min([part.passed for part in sound if not part.has_ended]), count)
     failed = {"high_watermark": -1, "records": b""}
     responses = [
         {
@@ -233,26 +250,26 @@ async def _gather(caller: Caller, fetching: _Fetch, body: Body) -> None:
 
 
 async def list_offsets(caller: Caller, request: Request) -> Body:
-    """Answer ListOffsets. The stripes of a writer share one search."""
+    """Answer ListOffsets. The stripes of a line share one search."""
     until_s = asyncio.get_running_loop().time() + _SEARCH_S
     lasts: dict[Place, dict[int, int]] = {}
     searched: dict[tuple[Place, int, int], dict[int, StoredEvent]] = {}
 
     async def find(topic: str, index: int, time_ms: int) -> Body:
-        place, writer = await caller.existing(topic, consumes=True), caller.writer(index)
+        place = await caller.existing(topic, consumes=True)
+        log, stripe = caller.log(place, index), index % STRIPES
         caller.require_leader(topic, index)
-        log, stripe = caller.service.logs.of(place, writer), index % STRIPES
         if time_ms == _EARLIEST:
-            return {"offset": log.start}
+            return {"offset": log.starts()[stripe]}
         if time_ms < _NEWEST:
             raise Refusal(Code.UNSUPPORTED_VERSION)
         if place not in lasts:
             lasts[place] = await caller.service.logs.last_sequences(place)
-        last, search = lasts[place].get(writer, 0), (place, writer, time_ms)
+        last, search = log.line.offset(lasts[place]), (place, log.line.name, time_ms)
         try:
             async with asyncio.timeout_at(until_s):
                 if time_ms == _LATEST:
-                    return {"offset": (await log.ends(last))[stripe]}
+                    return {"offset": await log.end(stripe, last)}
                 if search not in searched:
                     is_newest = time_ms == _NEWEST
                     found = log.newest(last) if is_newest else log.at_time(time_ms, last)

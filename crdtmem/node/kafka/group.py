@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 from sortedcontainers import SortedList
 
 from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.node.kafka.assignments import by_stripes
 from crdtmem.node.kafka.wire.codes import Code
 
 GroupId: TypeAlias = tuple[str, str]
@@ -410,6 +411,8 @@ class Group:
         size = sum(len(assignments[member_id]) for member_id in taken)
         if self._shared.bytes.allows(self.key[0], size):
             self._charge(size)
+            if (self.protocol_type, self.protocol) == ("consumer", "range"):
+                assignments = by_stripes(assignments)
             for member_id in taken:
                 self.members[member_id].assignment = bytes(assignments[member_id])
             self.state = State.STABLE

@@ -1,44 +1,19 @@
-"""Decides the numbers of writers, the brokers of a client region, and where a group works.
+"""Decides the brokers of a client region, and where a group works.
 
-All of it follows from replicated records and from which nodes are alive, without a vote. Nodes may
-differ for a while about leaders and claims, which costs a retry or a repeated event, and never
-about the number of a writer.
+Both follow from replicated records and from which nodes are alive, without a vote. Nodes may differ
+for a while about leaders and claims, which costs a retry or a repeated event.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
-STRIPES: Final = 4
-"""The partitions of each writer. Events and commits are stored by stripe, so it never changes."""
-
-LAST_OFFSET: Final = 1 << 62
-"""Beyond every sequence, and within the signed numbers of stores."""
+from crdtmem.crdt.streams.topic import STRIPES
 
 CLAIM_PATIENCE_MS: Final = 10_000
 """How long a claim waits for a node that is alive and acknowledges nothing."""
-
-
-class Registration(NamedTuple):
-    """A record that names a writer; records sort in canonical order."""
-
-    order: int
-    dot: int
-    writer: int
-
-
-def numbered(records: Iterable[Registration], is_stable: Callable[[int], bool]) -> list[int]:
-    """Return the writers whose numbers are final, each at its number.
-
-    Once a record is stable, all records before it in canonical order are here, and whatever is
-    written later comes after it. So the writers up to it are the same at every node.
-    """
-    ranked = sorted(records)
-    while ranked and not is_stable(ranked[-1].dot):
-        ranked.pop()
-    return list(dict.fromkeys([one.writer for one in ranked]))
 
 
 class Broker(NamedTuple):

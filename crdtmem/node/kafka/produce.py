@@ -23,15 +23,15 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.features import HISTORY_ON_REQUEST
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.streams.topic import MESSAGE_BYTES, STRIPES, is_compacted, limit_of, settings_of
 from crdtmem.errors import LimitExceeded, NotCaughtUp, WrongShard
 from crdtmem.node.access.rules import admit
 from crdtmem.node.containers import MOST_CONTAINERS
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
+from crdtmem.node.kafka.configs import least_regions, why_unordered
 from crdtmem.node.kafka.events import OPENING, publication
 from crdtmem.node.kafka.names import Place, place_of
-from crdtmem.node.kafka.placement import STRIPES
 from crdtmem.node.kafka.service import now_ms
-from crdtmem.node.kafka.topics import least_regions
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.node.kafka.wire.records import Record, read_batches
@@ -81,6 +81,7 @@ class _Batch(NamedTuple):
     operations_from: Callable[[int], list[Operation]]
     """Returns those of the transaction that begins with a record. Can run on any thread."""
     size_bytes: int
+    sent_bytes: int
     producer: tuple[int, int]
     sequence: int
     checksum: bytes
@@ -192,9 +193,8 @@ def _decode(
     if any(_size_of(one) > limits.value_bytes for one in records[len(first) :]):
         raise LimitExceeded(f"a record has over {limits.value_bytes} bytes", hint="split it")
     producer, checksum = (batch.producer_id, batch.producer_epoch), data[_CHECKSUM]
-    return _Batch(
-        records, first, operations_from, batch.size_bytes, producer, batch.base_sequence, checksum
-    )
+    sizes = batch.size_bytes, len(data)
+    return _Batch(records, first, operations_from, *sizes, producer, batch.base_sequence, checksum)
 
 
 def _size_of(record: Record) -> int:
@@ -229,8 +229,9 @@ async def _write(
         caller.refused.pop(source, None)
         try:
             place = await caller.existing(topic)
-            writer = caller.writer(partition)
+            log = caller.log(place, partition)
             caller.require_leader(topic, partition)
+            _require_settings_kept(caller, place, batch)
             durability = _durability(caller, place) if body["acks"] == -1 else "local"
             terms = {"durability": durability, "timeout_ms": body["timeout_ms"]}
             committed = await _commit(caller, source, batch, terms, large)
@@ -242,8 +243,25 @@ async def _write(
                 caller.refused.put(source, (batch.sequence, now_ms() + _HELD_BACK_MS, copy))
             return
     first = unpack_dot(committed.first)
-    answer["base_offset"] = first.sequence if first.replica == writer else -1
-    answer["log_start_offset"] = caller.service.logs.of(place, writer).start
+    answer["base_offset"] = log.line.offset({first.replica: first.sequence}) or -1
+    answer["log_start_offset"] = log.starts()[partition % STRIPES]
+
+
+def _require_settings_kept(caller: Caller, place: Place, batch: _Batch) -> None:
+    """Raise ``Refusal`` for a batch that the settings of its topic rule out."""
+    settings = settings_of(caller.fields(place))
+    most_bytes = limit_of(settings, MESSAGE_BYTES)
+    if most_bytes is not None and batch.sent_bytes > most_bytes:
+        raise Refusal(Code.MESSAGE_TOO_LARGE, f"the topic has {MESSAGE_BYTES}={most_bytes}")
+    if not is_compacted(settings):
+        return
+    if any(key is None for _, _, key, _, _ in batch.records):
+        raise Refusal(Code.INVALID_RECORD, "each record of a compacted topic needs a key")
+    # The records of the first line's node keep their order, whatever other nodes there are.
+    if caller.line(0)[-1].writer != (own := caller.memory.replica_id):
+        if not caller.service.directory.has_numbers([own]):
+            raise Refusal(Code.NOT_LEADER_OR_FOLLOWER, "this node has no partitions yet")
+        raise Refusal(Code.POLICY_VIOLATION, why_unordered(caller))
 
 
 async def _commit(

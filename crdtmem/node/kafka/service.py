@@ -137,8 +137,8 @@ class Service:
             self.node.runtime.subscriptions.append(self)
 
     def _follow_writers(self, at_ms: int) -> None:
-        """Rebalance the groups a moment after topics have got the partitions of a new writer."""
-        writers = max(len(self.directory.writers), 1)
+        """Rebalance the groups a moment after topics have got the partitions of a new line."""
+        writers = max(len(self.directory.lines), 1)
         if writers != self._writers:
             is_known = self._writers and self.coordinator.groups()
             self._writers, self._reassign_ms = writers, at_ms + _SETTLING_MS if is_known else None

@@ -1,44 +1,33 @@
-"""Answers the requests about the cluster and its topics: metadata, creation, deletion, settings.
+"""Answers the requests about the cluster and its topics: metadata, creation and deletion.
 
 The attribute ``topic`` of a stream holds the topic's settings, and makes an empty stream exist.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.streams.fields import attributes_of
+from crdtmem.crdt.streams.topic import TOPIC, is_compacted, settings_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden
 from crdtmem.node.kafka.caller import Body, Caller
-from crdtmem.node.kafka.names import Place
+from crdtmem.node.kafka.configs import changed, described, why_not_compacted
+from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import Brokers
 from crdtmem.node.kafka.shards import PASSED_ON
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 
-_ATTRIBUTE: Final = "topic"
-_IN_SYNC: Final = "min.insync.replicas"
-_TOPIC_RESOURCE: Final = 2
-_BROKER_RESOURCE: Final = 4
-_SET, _DELETE = 0, 1
-_OWN_SOURCE, _DEFAULT_SOURCE = 1, 5
-_STRING, _INT, _LONG, _LIST = 2, 3, 5, 7
 _NUMBERING_S: Final = 1.0
 """How long Metadata waits for the numbers of new writers, which a client asks for only seldom."""
 
 _NAME: Final = itemgetter("name")
-_BRIDGE: Final = "use a broker and `crdtmem bridge`"
-
-
-def least_regions(caller: Caller, place: Place) -> int:
-    """Return in how many regions a topic's records must be durable for ``acks=all``."""
-    held = attributes_of(caller.memory.engine.state, *place, [_ATTRIBUTE]).get(_ATTRIBUTE)
-    least = held.get(_IN_SYNC) if type(held) is dict else None
-    return least if type(least) is int and least > 1 else 1
+_OF_STATE: Final = re.compile(r".*-(changelog|repartition)|(changelog|repartition)__.*")
+"""The names under which Kafka Streams and Quix Streams keep the state of each partition."""
 
 
 def brokers_for(caller: Caller) -> Brokers:
@@ -65,12 +54,16 @@ async def metadata(caller: Caller, request: Request) -> Body:
         return answer["topics"] if answer else None
 
     # Every answer names the brokers of all shards: clients forget those that it leaves out.
-    names = list(dict.fromkeys(map(_NAME, asked or ())))
+    names = list(dict.fromkeys([one["name"] or "" for one in asked or ()]))
     for number in shards.numbers:
         theirs = [{"name": name} for name in names if shards.owner(name) == number]
         answers += await ask(number, None if is_all else theirs) or []
     if is_all:
-        found: dict[str, Body] = {topic: {} async for topic, _ in caller.topics()}
+        found: dict[str, Body] = {
+            topic: {}
+            async for topic, _ in caller.topics()
+            if not _why_state_is_withheld(caller, topic, place_of(topic))
+        }
     else:
         answered, create = set(map(_NAME, answers)), body["allow_auto_topic_creation"]
         own = [name for name in names if name not in answered]
@@ -95,12 +88,24 @@ async def metadata(caller: Caller, request: Request) -> Body:
 async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> None:
     """Create a topic if it is missing and the client asks for that, and add its writers."""
     place = caller.place(topic)
+    if not create and _why_state_is_withheld(caller, topic, place):
+        raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION)
     if create and not await caller.exists(place):
         try:
-            await caller.create(topic, place, ("set", _ATTRIBUTE, {}))
+            await caller.create(topic, place, ("set", TOPIC, {}))
         except Forbidden as error:
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION) from error
     writers.update(await caller.service.logs.last_sequences(await caller.existing(topic)))
+
+
+def _why_state_is_withheld(caller: Caller, topic: str, place: Place) -> str:
+    """Return why a framework must not restore its state from a topic; empty if it may.
+
+    Metadata has no text for an error. So it leaves such a topic out: the framework then creates the
+    topic before it computes anything, and ends with this reason.
+    """
+    is_state = _OF_STATE.fullmatch(topic) and is_compacted(settings_of(caller.fields(place)))
+    return why_not_compacted(caller, place) if is_state else ""
 
 
 async def _await_numbers(caller: Caller, writers: Iterable[int]) -> None:
@@ -139,27 +144,6 @@ async def describe_cluster(caller: Caller, request: Request) -> Body:
 # ------------------------------------------------------------------ creation and deletion
 
 
-async def _for_each(
-    caller: Caller,
-    request: Request,
-    arrays: tuple[str, str],
-    answer: Callable[[Any], Awaitable[Body | None]],
-    names: Callable[[Any], Body] = lambda item: {"name": item["name"]},
-) -> Body:
-    """Answer each item of a request at the shard of its topic.
-
-    ``arrays`` name the items in the request and in the response. ``names`` returns the fields that
-    identify an item in the response, with the topic first.
-    """
-    ask = caller.shards.asking(request.api.name, request.body, *arrays)
-    own, answers = await caller.shards.divide(
-        request.body[arrays[0]], lambda item: next(iter(names(item).values())), ask
-    )
-    for item in own:
-        answers.append(names(item) | await caller.outcome(answer(item), message=True))
-    return {arrays[1]: answers}
-
-
 async def create_topics(caller: Caller, request: Request) -> Body:
     """Answer CreateTopics. The numbers of partitions and replicas follow from the cluster."""
     times = Counter(map(_NAME, request.body["topics"]))
@@ -169,6 +153,8 @@ async def create_topics(caller: Caller, request: Request) -> Body:
         if times[topic["name"]] > 1:
             raise Refusal(Code.INVALID_REQUEST, "the request names this topic twice")
         place = caller.place(topic["name"])
+        if why := _why_state_is_withheld(caller, topic["name"], place):
+            raise Refusal(Code.INVALID_CONFIG, why)
         if await caller.exists(place):
             raise Refusal(Code.TOPIC_ALREADY_EXISTS, f"the topic {topic['name']} exists")
         if topic["assignments"]:
@@ -177,17 +163,20 @@ async def create_topics(caller: Caller, request: Request) -> Body:
             raise Refusal(Code.INVALID_PARTITIONS, "the number of partitions is below 1")
         if topic["replication_factor"] < 1 and topic["replication_factor"] != -1:
             raise Refusal(Code.INVALID_REPLICATION_FACTOR, "the replication factor is below 1")
-        settings = _changed({}, topic["configs"])
+        await _await_numbers(caller, [caller.memory.replica_id])
+        settings, count = changed(caller, place, {}, topic["configs"]), len(caller.partitions)
+        if _OF_STATE.fullmatch(topic["name"]) and topic["num_partitions"] not in (-1, count):
+            words = f"every topic has {count} partitions, and this one would need fewer or more"
+            raise Refusal(Code.INVALID_PARTITIONS, words)
         if not request.body["validate_only"]:
-            await caller.create(topic["name"], place, ("set", _ATTRIBUTE, settings))
-            await _await_numbers(caller, [caller.memory.replica_id])
-        counts = {"num_partitions": len(caller.partitions), "replication_factor": 1}
-        configs = _configs(caller, place, settings.get(_IN_SYNC, 1))
+            await caller.create(topic["name"], place, ("set", TOPIC, settings))
+        counts = {"num_partitions": count, "replication_factor": 1}
+        configs = described(caller, place, settings)
         for config in configs:
             del config["config_type"]
         return {**counts, "configs": configs}
 
-    return await _for_each(caller, request, ("topics", "topics"), create)
+    return await caller.for_each(request, ("topics", "topics"), create)
 
 
 async def delete_topics(caller: Caller, request: Request) -> Body:
@@ -201,7 +190,7 @@ async def delete_topics(caller: Caller, request: Request) -> Body:
         await caller.change(place, ("cut", str(end)), ("delete",))
 
     arrays = "topic_names", "responses"
-    return await _for_each(caller, request, arrays, delete, lambda topic: {"name": topic})
+    return await caller.for_each(request, arrays, delete, lambda topic: {"name": topic})
 
 
 async def create_partitions(caller: Caller, request: Request) -> Body:
@@ -211,110 +200,9 @@ async def create_partitions(caller: Caller, request: Request) -> Body:
         await caller.existing(topic["name"])
         raise Refusal(Code.INVALID_PARTITIONS, "the partitions follow from the nodes that write")
 
-    return await _for_each(caller, request, ("topics", "results"), refuse)
-
-
-async def delete_records(_: Caller, request: Request) -> Body:
-    """Refuse DeleteRecords: a cut concerns all stripes of a writer at once."""
-    refused = {"low_watermark": -1, "error_code": Code.POLICY_VIOLATION}
-    return {
-        "topics": [
-            {
-                "name": topic["name"],
-                "partitions": [
-                    {"partition_index": one["partition_index"], **refused}
-                    for one in topic["partitions"]
-                ],
-            }
-            for topic in request.body["topics"]
-        ]
-    }
+    return await caller.for_each(request, ("topics", "results"), refuse)
 
 
 async def list_reassignments(_: Caller, __: Request) -> Body:
     """Answer ListPartitionReassignments: partitions never move."""
     return {}
-
-
-# ------------------------------------------------------------------ settings
-
-
-def _changed(settings: dict[str, int], configs: Iterable[Body]) -> dict[str, int]:
-    """Return a topic's settings after some changes. No setting is accepted and then ignored."""
-    for config in configs:
-        name, value = config["name"], config["value"] or ""
-        operation = config.get("config_operation", _SET)
-        if name == "cleanup.policy":
-            if operation != _DELETE and value != "delete":
-                raise Refusal(Code.INVALID_CONFIG, f"topics cannot be compacted; {_BRIDGE}")
-        elif name != _IN_SYNC:
-            raise Refusal(
-                Code.INVALID_CONFIG,
-                f"{name:.100} cannot be set: a topic has only {_IN_SYNC}, and its retention is "
-                "that of its space; see `crdtmem policy`",
-            )
-        elif operation == _DELETE:
-            settings = {}
-        elif operation == _SET and value.isdecimal() and len(value) < 4 and int(value):
-            settings = {_IN_SYNC: int(value)}
-        else:
-            raise Refusal(Code.INVALID_CONFIG, f"{_IN_SYNC} is a number of regions")
-    return settings
-
-
-def _configs(caller: Caller, place: Place, regions: int) -> list[Body]:
-    policy = caller.memory.engine.replica.policy(place.space)
-    days, mebibytes = policy.events_days, policy.events_mib
-    rows = (
-        ("cleanup.policy", _LIST, "delete", False),
-        ("max.message.bytes", _INT, caller.memory.limits.value_bytes, False),
-        ("message.timestamp.type", _STRING, "CreateTime", False),
-        (_IN_SYNC, _INT, regions, regions > 1),
-        ("retention.bytes", _LONG, mebibytes << 20 if mebibytes else -1, bool(mebibytes)),
-        ("retention.ms", _LONG, days * 86_400_000 if days else -1, bool(days)),
-    )
-    return [
-        {
-            "name": name,
-            "value": str(value),
-            "read_only": name != _IN_SYNC,
-            "config_source": _OWN_SOURCE if is_set else _DEFAULT_SOURCE,
-            "config_type": kind,
-        }
-        for name, kind, value, is_set in rows
-    ]
-
-
-def _resource(item: Body) -> Body:
-    return {"resource_name": item["resource_name"], "resource_type": item["resource_type"]}
-
-
-async def _configured(caller: Caller, item: Body) -> Place:
-    if item["resource_type"] != _TOPIC_RESOURCE:
-        raise Refusal(Code.INVALID_REQUEST, "only topics have settings here; see `crdtmem config`")
-    return await caller.existing(item["resource_name"])
-
-
-async def describe_configs(caller: Caller, request: Request) -> Body:
-    """Answer DescribeConfigs. A broker has no settings, but tools ask for them."""
-
-    async def describe(item: Body) -> Body:
-        if item["resource_type"] == _BROKER_RESOURCE:
-            return {}
-        place, wanted = await _configured(caller, item), item["configuration_keys"]
-        configs = _configs(caller, place, least_regions(caller, place))
-        return {"configs": [one for one in configs if not wanted or one["name"] in wanted]}
-
-    return await _for_each(caller, request, ("resources", "results"), describe, _resource)
-
-
-async def alter_configs(caller: Caller, request: Request) -> Body:
-    """Answer IncrementalAlterConfigs."""
-
-    async def alter(item: Body) -> None:
-        place = await _configured(caller, item)
-        settings = _changed({_IN_SYNC: least_regions(caller, place)}, item["configs"])
-        if not request.body["validate_only"]:
-            await caller.change(place, ("set", _ATTRIBUTE, settings))
-
-    return await _for_each(caller, request, ("resources", "responses"), alter, _resource)

@@ -1,4 +1,4 @@
-"""Reads the events of one writer in one stream: the log behind ``STRIPES`` partitions.
+"""Reads the events of one line of writers in one stream: the log behind ``STRIPES`` partitions.
 
 Reads go through the memory's reader, with a cursor that covers all other writers. So the archive,
 cuts and erasures apply as for any reader. Of the copies that a retry leaves, the first in canonical
@@ -7,24 +7,32 @@ could miss both.
 
 No index has the stripe of an event. The end of a partition is therefore found by reading backwards,
 and is remembered: a stripe without events costs one pass over its writer's events after each start.
+
+Clients get a higher end once a partition's last events are gone: ``Gone`` has those for all nodes,
+and ``Logs`` remembers what it has shown until they are noted there.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
+from crdtmem.crdt.streams.fields import STREAM
+from crdtmem.crdt.streams.topic import DELETED, ENDED, STRIPES, Gone, fields_of
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import CrdtmemError, HistoryGap, NotCaughtUp, Unreachable
+from crdtmem.errors import CrdtmemError, HistoryGap, LocalError, NotCaughtUp, Unreachable
+from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.kafka.events import StoredEvent
+from crdtmem.node.kafka.lines import LAST_OFFSET, Line, Link
 from crdtmem.node.kafka.names import Place
-from crdtmem.node.kafka.placement import LAST_OFFSET, STRIPES
+from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.streams.read_ahead import PagesAhead
 from crdtmem.runtime.streams.reader import stream_version
 
@@ -42,7 +50,7 @@ _MOST_ENDS: Final = 10_000
 
 
 class Page(NamedTuple):
-    """The events up to the sequence ``through``; ``ended`` if the next cannot be read yet."""
+    """The events up to the offset ``through``; ``ended`` if the next cannot be read yet."""
 
     events: list[StoredEvent]
     through: int
@@ -51,7 +59,7 @@ class Page(NamedTuple):
 
 
 class _Ends:
-    """The last event of each stripe, among the sequences up to ``top`` that are not ``unread``."""
+    """The last event of each stripe, among the offsets up to ``top`` that are not ``unread``."""
 
     def __init__(self, version: object) -> None:
         self.version = version
@@ -68,10 +76,13 @@ class Logs:
         self.memory = memory
         self.ahead = PagesAhead[Page]()
         self._ends: BoundedDict[tuple[Place, int], _Ends] = BoundedDict(_MOST_ENDS)
+        self._shown: BoundedDict[tuple[Place, int], tuple[object, list[int]]] = BoundedDict(
+            _MOST_ENDS
+        )
 
-    def of(self, place: Place, writer: int) -> WriterLog:
-        """Return the log of a writer."""
-        return WriterLog(self, place, writer)
+    def of(self, place: Place, line: Line) -> WriterLog:
+        """Return the log of a line."""
+        return WriterLog(self, place, line)
 
     async def last_sequences(self, place: Place) -> VersionVector:
         """Return the last event of each writer of a stream, or the end of what was cut."""
@@ -89,43 +100,88 @@ class Logs:
         found: dict[int, int] = await runtime.in_store(partial(runtime.store.read_events, find))
         return found
 
-    def note_end(self, place: Place, writer: int, stripe: int, end: int, passed: int) -> None:
+    def note_end(self, place: Place, line: Line, stripe: int, end: int, passed: int) -> None:
         """Learn from a fetch that a stripe has no event from ``end`` to ``passed``.
 
         The event that was its last may have become a hidden copy since.
         """
-        ends = self._ends.get((place, writer))
+        ends = self._ends.get((place, line.name))
         if ends is not None and 0 < ends.last[stripe] <= passed and end <= ends.last[stripe]:
-            del self._ends[place, writer]
+            del self._ends[place, line.name]
 
-    def ends(self, place: Place, writer: int) -> _Ends:
+    def _final_sequences(self, line: Line) -> object:
+        """Return a value that changes when an eviction takes writes of a line back."""
+        settled = self.memory.engine.epoch.settled
+        return [(one.writer, settled[one.writer]) for one in line if one.writer in settled]
+
+    def ends(self, place: Place, line: Line) -> _Ends:
         """Return what is known of a log's ends; an erasure or an eviction may have moved them."""
-        engine = self.memory.engine
-        version = engine.replica.erased.digest, engine.epoch.settled.get(writer)
-        ends = self._ends.get((place, writer))
+        version = self.memory.engine.replica.erased.digest, self._final_sequences(line)
+        ends = self._ends.get((place, line.name))
         if ends is None or ends.version != version:
             ends = _Ends(version)
-        self._ends.put((place, writer), ends)
+        self._ends.put((place, line.name), ends)
         return ends
+
+    def shown_ends(self, place: Place, line: Line) -> list[int]:
+        """Return the highest end that this node has seen in each stripe, to be raised."""
+        version, held = self._final_sequences(line), self._shown.get((place, line.name))
+        if held is None or held[0] != version:
+            self._shown.put((place, line.name), held := (version, [0] * STRIPES))
+        return held[1]
 
 
 class WriterLog:
-    """One writer's events in one stream. Methods raise ``HistoryGap`` for events that were cut."""
+    """One line's events in one stream. Methods raise ``HistoryGap`` for events that were cut.
 
-    def __init__(self, logs: Logs, place: Place, writer: int) -> None:
+    The cuts and what is gone are read anew by each call that needs them.
+    """
+
+    def __init__(self, logs: Logs, place: Place, line: Line) -> None:
         self._logs, self._memory = logs, logs.memory
-        self.place, self.writer = place, writer
+        self.place, self.line = place, line
 
     @property
-    def start(self) -> int:
-        """The first offset that was not cut."""
-        cut = begin_of(self._memory.engine.state, *self.place).get(self.writer, 0)
-        return cut and cut + 1
+    def cut(self) -> int:
+        """The last offset that was cut, in all stripes."""
+        return self.line.offset(begin_of(self._memory.engine.state, *self.place))
 
     @property
     def joined(self) -> int:
-        """The writer's last sequence that this node has, of an event or any other write."""
-        return self._memory.engine.state.vector.get(self.writer, 0)
+        """The last offset that this node has, of an event or any other write."""
+        return self.line.offset(self._memory.engine.state.vector)
+
+    def _gone(self) -> Gone:
+        return Gone(fields_of(self._memory.engine.state, self.place))
+
+    def _lasts_gone(self, gone: Gone, way: str) -> list[int]:
+        line = self.line
+        return [
+            line.offset({one.writer: gone.last(way, one.writer, stripe) for one in line})
+            for stripe in range(STRIPES)
+        ]
+
+    def deleted(self) -> list[int]:
+        """Return the last offset of each stripe that ``DeleteRecords`` has covered."""
+        return self._lasts_gone(self._gone(), DELETED)
+
+    def starts(self) -> list[int]:
+        """Return the offset after the last event of each stripe that was cut or deleted."""
+        gone, begin = self._gone(), begin_of(self._memory.engine.state, *self.place)
+        starts = []
+        for stripe, deleted in enumerate(self._lasts_gone(gone, DELETED)):
+            cuts = {writer: gone.last_cut(writer, stripe, cut) for writer, cut in begin.items()}
+            last = max(deleted, self.line.offset(cuts))
+            starts.append(last and last + 1)
+        return starts
+
+    def highest_ends(self, seen: Mapping[int, int]) -> list[int]:
+        """Return the ends below which the stripes may not fall, after ends that were ``seen``."""
+        shown, joined = self._logs.shown_ends(self.place, self.line), self.joined
+        for stripe, end in seen.items():
+            shown[stripe] = max(shown[stripe], end)
+        lasts = [min(one, joined) for one in self._lasts_gone(self._gone(), ENDED)]
+        return [max(end, last and last + 1) for end, last in zip(shown, lasts, strict=True)]
 
     def read_ahead(self, after: int, count: int) -> None:
         """Read and decode some pages in the background, one after the other, for ``next_page``.
@@ -142,37 +198,52 @@ class WriterLog:
                 self.read_ahead(page.through, count - 1)
 
         with suppress(CrdtmemError):  # The memory has ended, which the next fetch reports.
-            name = self.place, self.writer, after
+            name = self.place, self.line.name, after
             if reading := self._logs.ahead.begin(name, self._version, full_page):
                 reading.add_done_callback(go_on)
 
     async def next_page(self, after: int) -> Page:
         """Return a page that was read ahead, or else read it."""
-        held = await self._logs.ahead.take((self.place, self.writer, after), self._version)
+        held = await self._logs.ahead.take((self.place, self.line.name, after), self._version)
         return held or await self.page(after)
 
     def _version(self) -> object:
         return stream_version(self._memory.runtime, *self.place)
 
     async def page(self, after: int, limit: int = _PAGE_EVENTS) -> Page:
-        """Return the events that follow a sequence."""
-        writer, joined = self.writer, self.joined
-        if after >= joined:
+        """Return the events that follow an offset."""
+        for link, following in pairwise(self.line):
+            if after < following.base:
+                page = await self._page_of(link, after, limit)
+                if page.lacking or not page.ended:
+                    return page
+                if page.events:
+                    return Page(page.events, following.base, ended=False, lacking=False)
+                after = following.base
+        return await self._page_of(self.line[-1], after, limit)
+
+    async def _page_of(self, link: Link, after: int, limit: int) -> Page:
+        """Return the events of one writer that follow an offset."""
+        vector, (writer, base, _) = self._memory.engine.state.vector, link
+        sequence, joined = after - base, vector.get(writer, 0)
+        if sequence >= joined:
             return Page([], after, ended=True, lacking=False)
-        cursor = VersionVector(dict.fromkeys(self._memory.engine.state.vector, LAST_OFFSET))
-        cursor[writer] = after
-        if not after:
+        cursor = VersionVector(dict.fromkeys(vector, LAST_OFFSET))
+        cursor[writer] = sequence
+        if not sequence:
             del cursor[writer]
         read: Any = await self._memory.read_events(
             *self.place, after=Context(cursor), order=ORIGINALS, limit=limit
         )
-        events = [StoredEvent(*packed) for packed in read.packed if packed[0] == writer]
-        through = max(after, read.cursor.vector.get(writer, 0), joined if read.ended else 0)
-        return Page(events, through, read.ended or read.lacking, read.lacking)
+        events = [
+            StoredEvent(one, at, data, base) for one, at, data in read.packed if one == writer
+        ]
+        through = max(sequence, read.cursor.vector.get(writer, 0), joined if read.ended else 0)
+        return Page(events, base + through, read.ended or read.lacking, read.lacking)
 
     async def _between(self, after: int, last: int) -> AsyncIterator[list[StoredEvent]]:
-        """Yield the events after a sequence up to another, in pages."""
-        while (after := max(after, self.start - 1)) < last:
+        """Yield the events after an offset up to another, in pages."""
+        while (after := max(after, self.cut)) < last:
             page = await self.page(after, min(last - after, _PAGE_EVENTS))
             if page.lacking and page.through < last:
                 raise NotCaughtUp("this node still fetches older events", hint="retry")
@@ -180,27 +251,48 @@ class WriterLog:
             after = last if page.ended else page.through
 
     async def ends(self, last: int) -> list[int]:
-        """Return the offset after each stripe's last event; ``last`` is the writer's last one.
+        """Return the offset after each stripe's last event; ``last`` is the line's last one.
 
         A call that is cancelled keeps its progress. While the archive fails, a stripe whose last
-        event may lie there ends with the writer's last event.
+        event may lie there ends with the line's last event.
         """
-        ends = self._logs.ends(self.place, self.writer)
+        ends = self._logs.ends(self.place, self.line)
         async with ends.lock:
             try:
                 await self._read_back(ends, last)
             except (HistoryGap, Unreachable):
                 unread = ends.unread[-1][-1]
                 return [(one if one > unread else last) + 1 for one in ends.last]
-        return [max(one and one + 1, self.start) for one in ends.last]
+        found = [one and one + 1 for one in ends.last]
+        self.highest_ends(dict(enumerate(found)))
+        return [*map(max, found, self.starts())]
+
+    async def end(self, stripe: int, last: int) -> int:
+        """Return the end of a partition for its clients, which never falls.
+
+        If only this node knows of a higher end, as after an event became a hidden copy, it notes
+        that for all nodes.
+        """
+        visible, highest = (await self.ends(last))[stripe], self.highest_ends({})[stripe]
+        if highest > visible and self._memory.engine.replica.writable:
+            gone, lasts = self._gone(), [*self.line.vector(highest - 1).items()][-1:]
+            gone.note(ENDED, {(writer, stripe): sequence for writer, sequence in lasts})
+            if gone.has_changed:
+                name, *given = gone.as_step()
+                note = Operation(self.place.space, STREAM, self.place.stream, name, tuple(given))
+                with suppress(LocalError):  # With a full quota, only this node keeps that end.
+                    await commit_as_node(self._memory, [note])
+        return max(visible, highest)
 
     async def _read_back(self, ends: _Ends, last: int) -> None:
         """Read windows from the newest on, until each stripe's last event is known."""
         width = _FIRST_WINDOW
         if last > ends.top:
-            ends.unread.append(range(ends.top + 1, last + 1))
+            for _, base, final in self.line:
+                if unread := range(max(ends.top, base) + 1, min(last, base + final) + 1):
+                    ends.unread.append(unread)
             ends.top = last
-        while ends.unread and ends.unread[-1][-1] > max(min(ends.last), self.start - 1):
+        while ends.unread and ends.unread[-1][-1] > max(min(ends.last), self.cut):
             window, seen = ends.unread[-1][-width:], 0
             async for events in self._between(window[0] - 1, window[-1]):
                 seen += len(events)
@@ -217,16 +309,17 @@ class WriterLog:
         Timestamps are the producers', and in no order. But the times of writing rise, and few
         records are dated later than they were written.
         """
-        ends, low, high = await self.ends(last), max(self.start - 1, 0), last
+        ends, low, high = await self.ends(last), self.cut, last
         while high - low > _PAGE_EVENTS:
             middle = (low + high) // 2
             events = (await self.page(middle, 1)).events
             is_early = bool(events) and events[0].written_us < time_ms * 1_000
             low, high = (middle, high) if is_early else (low, middle)
         found: dict[int, StoredEvent] = {}
+        deleted = self.deleted()
         async for events in self._between(max(low - LOOKED_BACK, 0), last):
             for event in events:
-                if event.time_ms >= time_ms:
+                if event.time_ms >= time_ms and event.offset > deleted[event.stripe]:
                     found.setdefault(event.stripe, event)
             reached = events[-1].offset + 1 if events else 0
             if all(stripe in found or end <= reached for stripe, end in enumerate(ends)):
@@ -236,9 +329,10 @@ class WriterLog:
     async def newest(self, last: int) -> dict[int, StoredEvent]:
         """Return each stripe's event with the highest timestamp, among its last ones."""
         found: dict[int, StoredEvent] = {}
+        deleted = self.deleted()
         for end in set(await self.ends(last)):
             async for events in self._between(max(end - LOOKED_BACK, 0), end - 1):
-                for event in events:
+                for event in [one for one in events if one.offset > deleted[one.stripe]]:
                     if event.time_ms > found.setdefault(event.stripe, event).time_ms:
                         found[event.stripe] = event
         return found

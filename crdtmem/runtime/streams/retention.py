@@ -16,6 +16,8 @@ member erases persons from the archive: see ``subjects.archive``. With
 ``events_keep``, each node deletes what a later event of the same key replaces within the cut. The
 canonical order decides, so all regions keep the same.
 
+The settings of a Kafka topic are further limits, beside those of the policy: see ``streams.topic``.
+
 That member also deletes durable streams that have expired. Another region may have prolonged one
 since, so the member writes a cut that hides nothing, and deletes the stream once that is stable: by
 then it has joined what any region wrote before.
@@ -27,13 +29,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch, SpaceKey
 from crdtmem.crdt.datatypes.stream import BEGIN, CUTS, FORMS, StreamType, begin_of, positions_of
 from crdtmem.crdt.entries import Entry, as_siblings, pack_dot
 from crdtmem.crdt.policy import ERASURES_SPACE, Policy
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.streams import topic
 from crdtmem.crdt.streams.event import EventPage, EventRow, event_of
 from crdtmem.crdt.streams.lifetime import ended_at_us
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -54,6 +57,9 @@ ANSWER_DAYS: Final = 7
 _DAY_US: Final = 24 * 3_600 * 1_000_000
 _LOOK_EVERY_US: Final = 3_600 * 1_000_000
 _LOOK_EVERY_BYTES: Final = 64 << 20
+_COMPACT_EVERY_US: Final = 600 * 1_000_000
+"""Compaction reads a whole topic, so a run that follows sooner leaves it out."""
+
 _SOON_US: Final = 1_000_000
 _LATER_US: Final = 60_000_000
 """How long to wait for a cut to become stable, or for the archive."""
@@ -67,6 +73,41 @@ _PAGE: Final[Any] = {"limit": _SLICE, "limit_bytes": 1 << 20}
 _Vectors = Mapping[str, VersionVector]
 
 
+class EventLimits(NamedTuple):
+    """The age, number and bytes beyond which events are cut, and the ``form`` of the cut."""
+
+    age_us: int | None = None
+    most: float = inf
+    size_bytes: float = inf
+    form: str = ""
+
+    @property
+    def is_set(self) -> bool:
+        """Whether there is any limit."""
+        return self.age_us is not None or min(self.most, self.size_bytes) < inf
+
+    @classmethod
+    def of(cls, policy: Policy) -> EventLimits:
+        """Return the limits of a policy."""
+        age_us = policy.events_days and policy.events_days * _DAY_US
+        size_bytes = (policy.events_mib or inf) * (1 << 20)
+        return cls(age_us, policy.events_count or inf, size_bytes, policy.events_keep or "")
+
+
+def _limits_of(policy: Policy, fields: topic.Fields, *, has_archive: bool) -> list[EventLimits]:
+    """Return the limits of a stream: those of its space, and then those of its topic."""
+    found, settings = [EventLimits.of(policy)], topic.settings_of(fields)
+    if topic.deletes(settings):
+        age_ms = topic.limit_of(settings, topic.RETENTION_MS)
+        each_bytes = topic.limit_of(settings, topic.RETENTION_BYTES)
+        size_bytes = inf if each_bytes is None else each_bytes * topic.STRIPES
+        found.append(EventLimits(age_ms and age_ms * 1_000, inf, size_bytes))
+    if topic.is_compacted(settings) and not has_archive:
+        lag_ms = topic.limit_of(settings, topic.COMPACTION_LAG_MS) or 0
+        found.append(EventLimits(lag_ms * 1_000, form="latest"))
+    return [one._replace(form="archive") for one in found] if has_archive else found
+
+
 class Retention:
     """The retention of one executor's streams."""
 
@@ -74,8 +115,9 @@ class Retention:
         self._executor = executor
         self._timer: Timer | None = None
         self._due_us = self._new_bytes = 0
-        self._is_running = False
-        self._searches: dict[SpaceKey, CutSearch] = {}
+        self._is_running = self._is_compacting = False
+        self._compaction_due_us = 0
+        self._searches: dict[tuple[SpaceKey, int], CutSearch] = {}
         self._compacted: dict[SpaceKey, VersionVector] = {}
         self._archive_erasure = ArchiveErasure(executor)
 
@@ -142,6 +184,9 @@ class Retention:
         single stream is raised at the end, so that the others do not grow meanwhile.
         """
         failure: CrdtmemError | None = None
+        self._is_compacting = self._executor.elapsed_us() >= self._compaction_due_us
+        if self._is_compacting:
+            self._compaction_due_us = self._executor.elapsed_us() + _COMPACT_EVERY_US
         try:
             if (yield from self._archive_erasure.run(self._streams)):
                 self._schedule_run(_LATER_US)
@@ -171,6 +216,8 @@ class Retention:
             continue
         after = begin.copy()
         find = partial(EventTable.replaced_rows, vectors=(begin, after, within))
+        if within and topic.is_compacted(topic.settings_of(topic.fields_of(engine.state, place))):
+            find = partial(find, identity=topic.record_key)
         while within != self._compacted.get(place, {}):
             yield InStore(partial(_delete_some, store, place, find))
             if after.dominates(within):
@@ -190,19 +237,32 @@ class Retention:
         if extent.end and extent.begin:
             begin = begin_of(state, *place, stable=stable)
             yield InStore(partial(archive.ask, Archive.trim, extent, begin), apart=True)
-        if policy.events_days is policy.events_count is policy.events_mib is None:
-            return
-        if extent.end and archive.storage is None:
-            words = f"the stream {place[1]!r} has an archive, and this node has none"
-            raise ConfigError(words, hint=ARCHIVE_NEEDED_HINT)
-        form = policy.events_keep or "" if archive.storage is None else "archive"
-        begin, groups = begin_of(state, *place, "", form), positions_of(state, *place)
+        fields, has_archive = topic.fields_of(state, place), archive.storage is not None
+        for number, limits in enumerate(_limits_of(policy, fields, has_archive=has_archive)):
+            if limits.is_set and extent.end and not has_archive:
+                words = f"the stream {place[1]!r} has an archive, and this node has none"
+                raise ConfigError(words, hint=ARCHIVE_NEEDED_HINT)
+            is_due = self._is_compacting or not (number and limits.form == "latest")
+            if limits.is_set and is_due and engine is executor.engine:
+                if (yield from self._cut_to(place, limits, number)) and has_archive:
+                    return  # The cut schedules the next run, whose slices begin behind it.
+
+    def _cut_to(self, place: SpaceKey, limits: EventLimits, number: int) -> Procedure[bool]:
+        """Cut a stream by the limits with a ``number`` among its own; return whether it was cut."""
+        executor, engine, archive = self._executor, self._executor.engine, self._executor.archive
+        state, epoch, form = engine.state, engine.epoch, limits.form
+        extent, stable = extent_of(state, *place), epoch.stable_vector(state.vector)
+        begin, fields = begin_of(state, *place, "", form), topic.fields_of(state, place)
+        groups = {
+            group: topic.released_by(fields, group, native)
+            for group, native in positions_of(state, *place).items()
+        }
         search = CutSearch(place, begin, {**groups, "": stable})
-        search.limit(policy, executor.now_us(), self._searches.get(place))
+        search.limit(limits, executor.now_us(), self._searches.get((place, number)))
         while not (yield InStore(partial(executor.store.read_events, search.step))):
             continue
         if search.counted is not begin:
-            self._searches[place] = search  # The next one goes on counting there.
+            self._searches[place, number] = search  # The next one goes on counting there.
         if search.blocking_group:
             words = (
                 f"the group {search.blocking_group!r} holds back events of the stream {place[1]!r}"
@@ -214,7 +274,7 @@ class Retention:
             read = partial(search.next_slice, after)
             part = yield InStore(partial(executor.store.read_events, read))
             if not part.rows:
-                return  # Some were quarantined since.
+                return False  # Some were quarantined since.
             held = copy(erased)
             put = partial(archive.ask, Archive.put, extent, epoch.own, part, held.shown_event)
             name = yield InStore(put, apart=True)
@@ -223,8 +283,26 @@ class Retention:
                 rewrite = partial(archive.ask, Archive.rewrite, name, copy(erased).shown_event)
                 yield InStore(rewrite, apart=True)
             after = part.through
-        if search.found != begin:
-            self._write(engine, place, [("cut", str(Context(search.found)), form)])
+        if search.found == begin:
+            return False
+        self._note_gone(engine, place, search, form)
+        self._write(engine, place, [("cut", str(Context(search.found)), form)])
+        return True
+
+    def _note_gone(self, engine: Engine, place: SpaceKey, search: CutSearch, form: str) -> None:
+        """Note the last events of a topic's stripes within a cut.
+
+        The note has its own transaction, since a full quota refuses it, and must not refuse the
+        cut.
+        """
+        fields = topic.fields_of(engine.state, place)
+        if topic.is_used_by_kafka(fields, has_records=search.has_records):
+            gone = topic.Gone(fields)
+            if form:
+                gone.note(topic.ENDED, search.lasts)
+            else:
+                gone.note_cut(begin_of(engine.state, *place), search.found, search.lasts)
+            self._write(engine, place, [gone.as_step()], as_siblings(fields.get(topic.GONE_FIELD)))
 
     def _delete_expired(
         self, place: SpaceKey, over_us: float, stable: VersionVector
@@ -253,7 +331,7 @@ class Retention:
         self,
         engine: Engine,
         place: SpaceKey,
-        steps: Iterable[tuple[str, ...]],
+        steps: Iterable[tuple[Any, ...]],
         seen: Collection[Entry] = (),
     ) -> None:
         """Write operations on a stream, unless the replica changed; a deletion removes ``seen``."""
@@ -284,21 +362,26 @@ class CutSearch:
         self._passed = begin.copy()
         # Answers that the search has not reached yet, to events that it has passed.
         self._pending_answers: set[int] = set()
+        self._lasts: topic.Lasts = {}
         self.found = begin
+        self.lasts: topic.Lasts = {}
+        """The last event of each stripe within ``found``."""
+        self.has_records = False
+        """Whether a Kafka client has produced one of these events."""
         self.blocking_group = ""
         """The consumer group that has not read an event which is over a day past the policy."""
         # The events that were counted; the number and bytes of those beyond ``found``.
         self.counted, self.left = begin, (0, 0)
 
-    def limit(self, policy: Policy, now_us: int, former: CutSearch | None = None) -> None:
-        """Take the limits on age, count and size of events from a policy.
+    def limit(self, limits: EventLimits, now_us: int, former: CutSearch | None = None) -> None:
+        """Set the limits on age, count and size of events.
 
         ``former`` is the previous search of this stream. If it ended where this one starts, its
         count of events is reused.
         """
-        self._until_us = now_us - policy.events_days * _DAY_US if policy.events_days else 0
+        self._until_us = 0 if limits.age_us is None else now_us - limits.age_us
         self._late_us = self._until_us or now_us
-        self._limits = policy.events_count or inf, (policy.events_mib or inf) * (1 << 20)
+        self._limits = limits.most, limits.size_bytes
         if former is not None and former.found == self.found:
             self.counted, self.left = former.counted, former.left
         self._left, self._is_counting = self.left, self._limits != (inf, inf)
@@ -336,11 +419,14 @@ class CutSearch:
             self._pending_answers.update(
                 answer for answer in answers if not self._passed.covers(answer)
             )
-        self._passed[row.replica] = row.sequence
+        self._passed[row.replica] = self._lasts[row.replica, topic.stripe_of(event)] = row.sequence
+        self.has_records = self.has_records or topic.is_record(event)
         self._left = count - 1, size - len(row.data)
         self._pending_answers.discard(dot)
         if not self._pending_answers:
             self.found, self.left = self._passed.copy(), self._left
+            self.lasts |= self._lasts
+            self._lasts.clear()
         return True
 
 

@@ -35,6 +35,7 @@ from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import AuthorOf, SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.streams.event import EventRow
+from crdtmem.crdt.streams.topic import notes_of_erased
 from crdtmem.crdt.subjects import (
     DONE,
     ERASES,
@@ -51,6 +52,7 @@ from crdtmem.errors import MalformedFrame
 from crdtmem.replica.install_snapshot import redacted_marker
 from crdtmem.replica.subjects.erased import ErasedSubjects, drop_operation_ids
 from crdtmem.replica.subjects.eraser import LATE
+from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
 from crdtmem.runtime.history_expiry import (
     ExpiryPoint,
@@ -443,8 +445,19 @@ class SubjectScrub:
             shown = [(row, erased.shown_event(row)) for row in rows]
             gone = [row for row, left in shown if left is None]
             changed = [left for row, left in shown if left is not None and left is not row]
+            self._keep_ends(gone)
             if gone or changed:
                 yield InStore(partial(_change_rows, store, gone, changed))
+
+    def _keep_ends(self, rows: Iterable[EventRow]) -> None:
+        """Note the places of events that go, so that the ends of Kafka's partitions stay."""
+        executor, engine = self._executor, self._executor.engine
+        for (space, stream), gone in list(notes_of_erased(engine.state, rows)):
+            name, *given = gone.as_step()
+            note = Transaction()
+            note.add(Operation(space, StreamType.code, stream, name, tuple(given)))
+            note.finalize(engine.limits)
+            executor.attempt(partial(engine.submit, None, note, executor.now_us()))
 
     def _report(self, engine: Engine, identities: Sequence[str]) -> Procedure[None]:
         """Write a signed report for each erasure, that this replica has erased the bytes."""

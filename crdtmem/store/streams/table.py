@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import zlib
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from heapq import merge
@@ -587,13 +587,18 @@ class EventTable:
         return rows
 
     def replaced_rows(
-        self, space: SpaceName, stream: str, vectors: Sequence[VersionVector]
+        self,
+        space: SpaceName,
+        stream: str,
+        vectors: Sequence[VersionVector],
+        identity: Callable[[EventRow], Hashable] = lambda row: key_of(row.data),
     ) -> list[tuple[int, bool, str]]:
         """Return the next events that compaction deletes because a later event has the same key.
 
         ``vectors`` is ``(begin, after, within)``: the stream starts at ``begin``, and is compacted
         up to ``within``. A page of events beyond ``after`` is examined, and ``after`` is advanced
-        in place. The result is the argument for ``delete``.
+        in place. An ``identity`` may tell events of one key apart. The result is the argument for
+        ``delete``.
         """
         begin, after, within = vectors
         stored, rows = self._find(space, stream) or 0, list[_Row]()
@@ -606,12 +611,19 @@ class EventTable:
         def is_original(row: _Row) -> bool:
             return not self._copies.earlier(stored, [(unsigned(row[1]), row[2])], CANONICAL)
 
+        def identity_of(row: _Row) -> Hashable:
+            return identity(EventRow(space, stream, unsigned(row[1]), row[2], row[4]))
+
+        latest: dict[Hashable, int] = {}
         # A later copy replaces nothing, and is deleted with its original.
-        for position, replica, sequence, _, data in filter(is_original, rows):
-            same = stored, begin, within, key_of(data), _canonical_rank
-            with self._rows(*same, newest_first=True) as held:
-                if next(filter(is_original, held))[0] != position:
-                    gone.append((position, False, str(Dot(unsigned(replica), sequence))))
+        for row in filter(is_original, rows):
+            if (name := identity_of(row)) not in latest:
+                same = stored, begin, within, key_of(row[4]), _canonical_rank
+                with self._rows(*same, newest_first=True) as held:
+                    equal = (one for one in held if identity_of(one) == name)
+                    latest[name] = next(filter(is_original, equal))[0]
+            if latest[name] != row[0]:
+                gone.append((row[0], False, str(Dot(unsigned(row[1]), row[2]))))
         return gone
 
     def has_gap(self, space: SpaceName, stream: str) -> bool:

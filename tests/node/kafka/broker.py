@@ -10,6 +10,7 @@ from typing import Any
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.kafka.wire.records import read_batches, write_batches
 from crdtmem.node.node import Node
+from crdtmem.runtime.streams.retention import Retention
 from tests.node.kafka.raw_client import RawClient
 from tests.support.shard_fleet import Fleet, fleet_of
 from tests.support.waiting import Scenario, eventually, eventually_answered
@@ -17,6 +18,18 @@ from tests.support.waiting import Scenario, eventually, eventually_answered
 TOPIC = "team.calls"
 SUBSCRIPTION = b"\0\0" + b"\0\0\0\1\0\x0ateam.calls" + b"\xff" * 4
 NOTHING_ASSIGNED = bytes(6) + b"\xff" * 4
+_RESOURCE = {"resource_type": 2, "resource_name": TOPIC}
+
+
+def _configs(given: dict[str, Any]) -> list[dict[str, str]]:
+    """Return settings as a request has them; an underscore in a name stands for a dot."""
+    return [{"name": name.replace("_", "."), "value": str(one)} for name, one in given.items()]
+
+
+async def apply_retention(node: Node) -> None:
+    """Cut the streams of a node now, as its next hourly run would."""
+    await node.runtime.perform(Retention(node.runtime).run())
+    await node.memory.space("team").put("after", "the cuts")
 
 
 def service_of(node: Node) -> Any:
@@ -123,6 +136,26 @@ class KafkaClient(RawClient):
         assert answer["error_code"] == Code.NONE, answer
         found = answer["topics"][0]["partitions"]
         return {one["partition_index"]: one["committed_offset"] for one in found}
+
+    async def create(self, topic: str = TOPIC, count: int = -1, **configs: Any) -> dict[str, Any]:
+        asked = {"name": topic, "num_partitions": count, "replication_factor": -1}
+        answer = await self.ask("CreateTopics", topics=[{**asked, "configs": _configs(configs)}])
+        return answer["topics"][0]
+
+    async def alter(self, api: str = "AlterConfigs", operation: int = 0, **configs: Any) -> int:
+        more = {} if api == "AlterConfigs" else {"config_operation": operation}
+        changes = [one | more for one in _configs(configs)]
+        answer = await self.ask(api, resources=[{**_RESOURCE, "configs": changes}])
+        return answer["responses"][0]["error_code"]
+
+    async def configs(self) -> dict[str, str]:
+        asked = [{**_RESOURCE, "configuration_keys": None}]
+        (answer,) = (await self.ask("DescribeConfigs", resources=asked))["results"]
+        return {one["name"]: one["value"] for one in answer["configs"]}
+
+    async def delete_records(self, partition: int, before: int, topic: str = TOPIC) -> Any:
+        asked = [{"name": topic, "partitions": [{"partition_index": partition, "offset": before}]}]
+        return (await self.ask("DeleteRecords", topics=asked))["topics"][0]["partitions"][0]
 
     async def join(self, group: str = "g", member_id: str = "") -> dict[str, Any]:
         """Join a group alone and take all; return the member, with what it was ``assigned``."""

@@ -141,6 +141,8 @@ def _drawn(chance: Random, kind: str | tuple[Field, ...], names: tuple[str, ...]
         }
     if kind == "str":
         return chance.choice([*names, *names, None])
+    if kind == "uuid":
+        return chance.randbytes(16)
     if kind == "bytes":
         return chance.choice([None, b"\0a\0b", write_batches([(0, 1, b"k", b"v", [("h", b"")])])])
     bits = 1 if kind == "bool" else int(kind[1:]) - 1

@@ -124,20 +124,6 @@ def test_second_name_of_a_stream_is_refused_until_its_topic_is_deleted(names: An
     play(scene)
 
 
-def test_new_consumer_reaches_the_end_of_a_partition_after_an_erasure() -> None:
-    async def scene(brokers: Brokers) -> None:
-        client = await brokers.client()
-        marked = record(b"order", headers=[("crdtmem-about", b"alice")])
-        first = await client.put(b"order", marked)
-        end = await client.offset()
-        assert await client.commit({0: end}) == {Code.NONE}
-        await brokers.node().memory.erase("alice", reason="asked")
-        assert await client.values() == [b"order"]
-        assert await client.offset() == first + 1
-
-    play(scene)
-
-
 def test_group_is_rebalanced_when_a_writer_adds_partitions(monkeypatch: Any) -> None:
     monkeypatch.setattr(service, "_SETTLING_MS", 0)
 
@@ -147,6 +133,7 @@ def test_group_is_rebalanced_when_a_writer_adds_partitions(monkeypatch: Any) -> 
         member = await client.join()
         await brokers.start("us")
         await client.until_told(member, Code.REBALANCE_IN_PROGRESS)
+        assert len((await client.topic())["partitions"]) == 8
 
     play(scene)
 

@@ -136,11 +136,13 @@ def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() 
         brokers.node("us").peers.pause()
         for client in (eu, us):
             await client.put(b"retried", producer=(7, 0, 0))
-        assert await us.offset(4) > 0
+        assert (end := await us.offset(4)) > 0
         brokers.node("us").peers.resume()
         await brokers.converge()
         assert await us.values(offsets={4: 0}) == []
-        assert await us.offset(4) == await eu.offset(4) == 0
+        assert await us.offset(4) == end
+        await brokers.converge()
+        assert await eu.offset(4) == end
         await us.commit({4: await us.put(b"end", partition=4) + 1})
         async with await brokers.stream("us").subscribe("g") as native:
             assert "retried" in [event.value for event in await native.take(10)]
@@ -344,7 +346,7 @@ def test_group_goes_on_at_the_same_offsets_after_a_split() -> None:
             await eventually(lambda: directory.has_numbers([heir.memory.replica_id]), "number")
             new = await brokers.connect(address_of(heir))
             await new.put(b"c")
-            offsets = {at: max(one, 0) for at, one in (await old.committed(8)).items()}
+            offsets = {at: max(one, 0) for at, one in (await old.committed()).items()}
             assert await new.values(offsets=offsets) == [b"b", b"c"]
 
     asyncio.run(scene())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import struct
 from typing import Any
 
 import pytest
@@ -11,16 +12,16 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.streams.publication import event_parts
+from crdtmem.crdt.streams.topic import STRIPES
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.node.kafka.assignments import by_stripes
 from crdtmem.node.kafka.events import StoredEvent, publication
+from crdtmem.node.kafka.lines import Line, Registration, lines_of, numbered
 from crdtmem.node.kafka.names import Place, place_of, topic_of
 from crdtmem.node.kafka.placement import (
     CLAIM_PATIENCE_MS,
-    STRIPES,
     Announcement,
     Claims,
-    Registration,
-    numbered,
 )
 from crdtmem.node.kafka.positions import Positions
 from crdtmem.node.kafka.wire.codes import Refusal
@@ -97,16 +98,68 @@ def test_forged_header_kafka_still_gives_a_record(own: Any) -> None:
     assert write_batches([event.record()])
 
 
-@given(st.lists(st.integers(1, 4), max_size=8), st.data())
-def test_nodes_with_other_knowledge_give_a_writer_the_same_number(writers: Any, data: Any) -> None:
-    records = [Registration(order, order, writer) for order, writer in enumerate(writers)]
+@given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 4)), max_size=8), st.data())
+def test_nodes_with_other_knowledge_give_a_writer_the_same_partitions_and_offsets(
+    writers: Any, data: Any
+) -> None:
+    records = [
+        Registration(order, order, writer, (former, 100) if former else ())
+        for order, (writer, former) in enumerate(writers)
+    ]
     stable = data.draw(st.sets(st.sampled_from(range(8))))
     # A node has all records before a stable one, and any of the later ones.
     last = max(stable, default=-1)
     held = [one for one in records if one.order <= last or data.draw(st.booleans())]
     known = numbered(data.draw(st.permutations(held)), stable.__contains__)
-    assert known == numbered(records, lambda _: True)[: len(known)]
-    assert set(known) >= {one.writer for one in records if one.dot in stable}
+    assert {one.writer for one in known} >= {one.writer for one in records if one.dot in stable}
+
+    def places(firsts: Any) -> list[tuple[int, int, int]]:
+        lines = enumerate(lines_of(firsts))
+        return [(link.writer, number, link.base) for number, line in lines for link in line]
+
+    every = places(numbered(records, lambda _: True))
+    assert set(places(known)) <= set(every)
+    assert sorted(one[0] for one in every) == sorted({one.writer for one in records})
+    assert len({one[1:] for one in every}) == len(every)
+
+
+@given(st.lists(st.integers(0, 1 << 34), min_size=1, max_size=4), st.data())
+def test_cursor_of_an_offset_covers_the_events_up_to_it(lasts: Any, data: Any) -> None:
+    line = Line.of(0)
+    for writer, last in enumerate(lasts[:-1], 1):
+        line = line.then(writer, last)
+    events = [
+        (writer, at) for writer, last in enumerate(lasts) for at in {min(1, last), last} if at
+    ]
+    offsets = {one: line.offset(dict([one])) for one in events}
+    assert sorted(offsets, key=offsets.get) == sorted(events)
+    for event, offset in offsets.items():
+        cursor = line.vector(offset)
+        assert {one for one in events if cursor.get(one[0], 0) >= one[1]} == {
+            one for one in events if one <= event
+        }
+        assert line.reached(cursor, dict(enumerate(lasts))) == offset
+
+
+def _assignment(partitions: Any, topics: Any = (b"a", b"bb")) -> bytes:
+    listed = struct.pack(f">i{len(partitions)}i", len(partitions), *partitions)
+    named = [struct.pack(">h", len(topic)) + topic + listed for topic in topics]
+    return struct.pack(">hi", 1, len(topics)) + b"".join(named) + b"\0\0\0\4data"
+
+
+@pytest.mark.parametrize(
+    ("given", "spread"),
+    [
+        ([[0, 1], [2, 3]], [[0, 1], [2, 3]]),
+        ([[0, 1, 2, 3], [4, 5, 6, 7]], [[0, 1, 4, 5], [2, 3, 6, 7]]),
+        ([[0, 1, 2], [3, 4, 5], [6, 7], []], [[0, 1, 4], [2, 5, 6], [3, 7], []]),
+        ([[0, 1, 2, 3], [4, 5, 6, 9]], [[0, 1, 2, 3], [4, 5, 6, 9]]),
+    ],
+)
+def test_range_gives_each_member_partitions_of_every_region(given: Any, spread: Any) -> None:
+    assignments = {f"m{at}": _assignment(one) for at, one in enumerate(given)}
+    assert list(by_stripes(assignments).values()) == [*map(_assignment, spread)]
+    assert by_stripes({**assignments, "odd": b"all"}) == {**assignments, "odd": b"all"}
 
 
 def test_claim_works_once_acknowledged_and_yields_to_a_lower_replica() -> None:
@@ -142,9 +195,11 @@ def test_native_position_covers_only_committed_events(steps: Any) -> None:
         if not positions.exists:
             positions.begin([(7, stripe) for stripe, end in enumerate(ends) if end])
         positions.commit(7, step[0], offsets[step[0]], "")
-        positions.pass_to(7, 0, len(events), ends)
+        positions.pass_to(7, 0, len(events), [0] * STRIPES, ends)
         positions = Positions([tuple(positions.as_value())], VersionVector(positions.floor))
         assert positions.of(7, step[0], 0).offset == offsets[step[0]]
         unread = [at for at, one in enumerate(events, 1) if at >= offsets[one]]
         assert positions.floor.get(7, 0) < min(unread, default=len(events) + 1)
+        waiting = [at for at in unread if positions.of(7, events[at - 1], 0).offset >= 0]
+        assert positions.released.get(7, 0) < min(waiting, default=len(events) + 1)
         assert unread or positions.floor.get(7, 0) == len(events)

@@ -76,7 +76,7 @@ def test_erased_record_leaves_fetches_ends_and_files() -> None:
         assert await client.offset() == kept + 2
         await memory.erase("bob", reason="asked")
         assert await client.values() == [b"kept"]
-        assert await client.offset() == kept + 1
+        assert await client.offset() == kept + 2
         await eventually(lambda: not brokers.fleet.files_with("bob's secret"), "clean files")
 
     play(scene)

@@ -13,7 +13,8 @@ from typing import Any
 from zlib import crc32
 
 from crdtmem.crdt.entries import Dot
-from crdtmem.node.kafka.placement import STRIPES
+from crdtmem.crdt.streams.topic import STRIPES
+from crdtmem.node.kafka.lines import Line
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.kafka.wire.codes import Refusal as Refused
 from tests.node.kafka.broker import KafkaClient, address_of, record, service_of
@@ -57,7 +58,7 @@ def _checked(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 class Kafka(Door):
-    """A client; ``writers`` has the replica behind each four partitions."""
+    """A client; ``writers`` has the replicas behind each four partitions."""
 
     name = "Kafka"
 
@@ -65,7 +66,7 @@ class Kafka(Door):
         super().__init__(cluster, region, key)
         self._clients: dict[str, KafkaClient] = {}
         self._client_region, self._turns = region, cycle((True, False))
-        self.writers: list[int] = []
+        self.writers: list[Line] = []
 
     def answer(self, call: Call) -> Answer:
         try:
@@ -122,7 +123,8 @@ class Kafka(Door):
         return await self._client(f"{found['host']}:{found['port']}")
 
     def dot(self, partition: int, offset: int) -> str:
-        return str(Dot(self.writers[partition // STRIPES], offset))
+        link = [one for one in self.writers[partition // STRIPES] if one.base < offset][-1]
+        return str(Dot(link.writer, offset - link.base))
 
     def produce(
         self, topic: str, records: list[Any], author: str, partition: int = -1, **batch: Any
@@ -139,7 +141,8 @@ class Kafka(Door):
                     for node in self.cluster.nodes.values()
                     if service_of(node).listeners[self._client_region][1] == port
                 ]
-                index = STRIPES * self.writers.index(writer) + crc32(records[0][2] or b"") % STRIPES
+                number = [line[-1].writer for line in self.writers].index(writer)
+                index = STRIPES * number + crc32(records[0][2] or b"") % STRIPES
             offset = _checked(await leader.produce(records, index, topic, **batch))["base_offset"]
             return "" if offset < 0 else self.dot(index, offset)
 
@@ -156,11 +159,16 @@ class Kafka(Door):
             for index in range(STRIPES * len(self.writers)):
                 first = (offsets or {}).get(index, -1)
                 first = await leader.offset(index, -2, topic) if first < 0 else first
-                found[index] = records = await leader.read(topic, {index: first})
+                found[index] = records = await leader.read(topic, position := {index: first})
                 numbers = [first - 1, *(one[0] for one in records)]
                 assert numbers == sorted(set(numbers)), f"offsets of {index} fall: {numbers}"
                 end = await leader.offset(index, -1, topic)
-                assert not records or end == numbers[-1] + 1, f"{index} ends at {end}: {numbers}"
+                assert not records or end == position[index], f"{index} ends at {end}: {numbers}"
+                former, self.cluster.ends[topic, index] = (
+                    self.cluster.ends.get((topic, index), 0),
+                    end,
+                )
+                assert end >= former, f"the end of {index} has fallen from {former} to {end}"
             return found
 
         try:
@@ -174,6 +182,16 @@ class Kafka(Door):
                 former = self.cluster.records.setdefault(self.dot(index, one[0]), (index, one))
                 assert former == (index, one), f"{topic} has {index, one}, and had {former}"
         return found
+
+    def delete_records(self, topic: str) -> None:
+        """Delete all records, one partition after the other."""
+
+        async def send() -> None:
+            leader = await self._leader(topic)
+            for index in range(STRIPES * len(self.writers)):
+                _checked(await leader.delete_records(index, -1, topic))
+
+        self._run(send)
 
     def committed(self, topic: str, group: str) -> dict[int, int]:
         async def ask() -> dict[int, int]:

@@ -1,17 +1,17 @@
-"""Rules for what only Kafka's clients do: batches that are sent again, and committed offsets."""
+"""Rules for what only Kafka's clients do: repeated batches, commits and deleted records."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
-from crdtmem.node.kafka.placement import STRIPES
+from crdtmem.crdt.streams.topic import STRIPES
 from tests.product_model.calls import MEMORY
 from tests.product_model.doors.kafka import Kafka, record_of, topic_of
 from tests.product_model.doors.mcp import STREAM
 from tests.product_model.model import Event, Space
 from tests.product_model.rules.groups import check_groups
-from tests.product_model.rules.streams import GROUPS, RUNS, check_stream, note
+from tests.product_model.rules.streams import GROUPS, RUNS, check_stream, forget_groups, note
 from tests.product_model.step import Step, rule
 
 
@@ -94,3 +94,20 @@ def commit_offsets(step: Step) -> None:
     passed.update(unread - left)
     check_groups(step, step.labels)
     _fetch_unread(step, step.labels, group)
+
+
+@rule
+def delete_records(step: Step) -> None:
+    """Delete the records of all partitions: no door shows them any more, and no end falls."""
+    held = step.model.streams[step.labels]
+    note(step, RUNS[0])
+    check_topic(step, step.labels)
+    forget_groups(step)
+    door = _door(step)
+    step.product.trace.append(f"  Kafka at {door.region}: delete all records")
+    door.delete_records(topic_of(step.labels, STREAM))
+    step.cluster.settle()
+    held.cut += held.events
+    held.events.clear()
+    check_stream(step, step.labels)
+    check_topic(step, step.labels)

@@ -138,14 +138,20 @@ def consume(step: Step) -> None:
     step.expect(step.read(each(stream.subscribe(group), *at_end)), [None, []])
 
 
+def forget_groups(step: Step) -> None:
+    """Forget all groups of the stream, which a cut would leave with a gap."""
+    held = step.model.streams[step.labels]
+    for group in sorted(held.groups):
+        step.write(step.space.stream(STREAM).forget(group))
+        del held.groups[group]
+        held.ahead.pop(group, None)
+
+
 @rule
 def cut_stream(step: Step) -> None:
     """Forget the groups, and delete all events."""
     held, stream = step.model.streams[step.labels], step.space.stream(STREAM)
-    for group in sorted(held.groups):
-        step.write(stream.forget(group))
-        del held.groups[group]
-        held.ahead.pop(group, None)
+    forget_groups(step)
     if held.events:
         step.write(stream.cut(step.read(stream.end())))
         held.cut += held.events

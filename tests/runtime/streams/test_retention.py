@@ -16,7 +16,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.runtime.asyncio_runtime import BatchQueue
 from crdtmem.runtime.maintenance import _read_for_peer
 from crdtmem.runtime.streams import retention
-from crdtmem.runtime.streams.retention import ANSWER_DAYS, CutSearch, Retention
+from crdtmem.runtime.streams.retention import ANSWER_DAYS, CutSearch, EventLimits, Retention
 from crdtmem.store.streams.table import EventTable
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url, with_memory
@@ -194,7 +194,7 @@ def test_search_finds_the_last_cut_that_no_barrier_forbids(seed: int) -> None:
     days, count = draw.choice([(3, None), (None, 2), (12, 5)])
     policy = Policy(events_days=days, events_count=count)
     search = CutSearch(place, VersionVector(), {**groups, "": stable})
-    search.limit(policy, now_us)
+    search.limit(EventLimits.of(policy), now_us)
     while not search.step(table):
         continue
     answered = {answers for _, _, answers, _ in events}
@@ -241,7 +241,7 @@ def test_cuts_that_regions_search_at_once_leave_the_limit_together() -> None:
             while left := [rows for rows in waiting if rows]:
                 table.insert([draw.choice(left).pop(0)])
             search = CutSearch(place, VersionVector(), {"": joined})
-            search.limit(Policy(events_count=most), _DAY_US)
+            search.limit(EventLimits.of(Policy(events_count=most)), _DAY_US)
             while not search.step(table):
                 continue
             cut.join(search.found)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.membership.members import replica_text
+from crdtmem.node.kafka.lines import Line
 from crdtmem.node.kafka.service import Service
 from crdtmem.node.kafka.wire.codes import Code
 from simulations.errors import SafetyViolation
@@ -157,6 +158,7 @@ class KafkaListeners(Watcher):
         self._world, self._without = world, without
         self._listeners: dict[str, _Listener] = {}
         self._numbered: list[int] = []
+        self._places: dict[int, tuple[int, int]] = {}
         world.watchers.append(self)
         for machine in world.up():
             self.started(machine)
@@ -174,6 +176,10 @@ class KafkaListeners(Watcher):
     def writers(self, machine: str) -> list[int]:
         """Return the replicas that have partitions at a machine, each at its number."""
         return self._listeners[machine].service.directory.writers
+
+    def lines(self, machine: str) -> list[Line]:
+        """Return the writers behind each four partitions at a machine."""
+        return self._listeners[machine].service.directory.lines
 
     def started(self, machine: Machine) -> None:
         """Give a new process its listeners. They outlast a change of its replica id."""
@@ -212,6 +218,11 @@ class KafkaListeners(Watcher):
                     f"{replica_text(here)}, and has been {replica_text(first)}",
                 )
         self._numbered += writers[len(self._numbered) :]
+        for number, line in enumerate(self.lines(machine)):
+            for writer, base, _ in line:
+                if (first := self._places.setdefault(writer, (number, base))) != (number, base):
+                    words = f"{replica_text(writer)} has {number, base}, and has had {first}"
+                    raise SafetyViolation("kafka", f"line and base on {machine}: {words}")
 
     def finished(self) -> None:
         """Check that numbers and groups settle in the healed world."""

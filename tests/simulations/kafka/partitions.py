@@ -2,7 +2,8 @@
 
 One clock is behind, and one node has no listener. What must hold: no node ever gives a writer
 another number than any other did; a new writer gets none while a member is away, and gets one
-once all have met or the absent one is evicted; and a node keeps its numbers across a crash.
+once all have met or the absent one is evicted; a node keeps its numbers across a crash; and a node
+that replaces an evicted one adds no partitions.
 """
 
 from simulations.operators import evict
@@ -51,6 +52,7 @@ def play(stage: SimulatedStage) -> None:
     expect_numbers(5)
     evict(stage.world.machines["eu-west"], former)
     expect_numbers(6)
+    stage.expect(len(kafka.lines("eu-west")) == 5, "us-east continues its former partitions")
 
     stage.say("us-new is cut off, a node joins, and us-new is evicted")
     stage.cut("us-new")
@@ -63,3 +65,4 @@ def play(stage: SimulatedStage) -> None:
     stage.wait_until(lambda: len(kafka.writers("us-west")) == 7, "number for the new node")
     stage.heal()
     expect_numbers(8)
+    stage.expect(len(kafka.lines("eu-west")) == 6, "six nodes have the partitions of six writers")

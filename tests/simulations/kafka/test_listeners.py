@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem.node.kafka.placement import numbered
+from crdtmem.node.kafka.lines import numbered
 from simulations.random_plans import draw_plan
 from simulations.runner import run
 from simulations.simulated_stage import run_scenario

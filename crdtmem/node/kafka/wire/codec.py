@@ -20,7 +20,7 @@ MOST_ITEMS: Final = 20_000
 """Items of arrays and tagged fields in one request. It bounds the time that decoding takes."""
 
 _MOST_STRING_BYTES: Final = 32_767
-_NUMBERS: Final = {"bool": "?", "i8": "b", "i16": "h", "i32": "i", "i64": "q"}
+_NUMBERS: Final = {"bool": "?", "i8": "b", "i16": "h", "i32": "i", "i64": "q", "uuid": "16s"}
 _BY_KEY: Final = {api.key: api for api in APIS.values()}
 _I16: Final = struct.Struct(">h")
 _I32: Final = struct.Struct(">i")

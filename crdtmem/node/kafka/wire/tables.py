@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 _NEVER: Final = 1 << 15
 _FIELD: Final = re.compile(r"(\w+)(?::(\w+))?(\[])?(\?\d*)?(?:@(\d+)(?:-(\d+))?)?(?:=(\S+))?")
-_EMPTY: Final = {"str": "", "bytes": b"", "bool": False}
+_EMPTY: Final = {"str": "", "bytes": b"", "bool": False, "uuid": bytes(16)}
 
 
 class Field(NamedTuple):
@@ -114,19 +114,19 @@ _ALL: Final = (
             partition_index:i32 error_code:i16 timestamp:i64=-1 offset:i64=-1
             leader_epoch:i32@4=-1 } }
     """),
-    Api("Metadata", 3, 0, 9, 9, """
-        topics[]?1 { name:str } allow_auto_topic_creation:bool@4=true
-        include_cluster_authorized_operations:bool@8 include_topic_authorized_operations:bool@8
+    Api("Metadata", 3, 0, 11, 9, """
+        topics[]?1 { topic_id:uuid@10 name:str?10 } allow_auto_topic_creation:bool@4=true
+        include_cluster_authorized_operations:bool@8-10 include_topic_authorized_operations:bool@8
     """, """
         throttle_time_ms:i32@3 brokers[] { node_id:i32 host:str port:i32 rack:str?@1=null }
         cluster_id:str?@2=null controller_id:i32@1=-1
         topics[] {
-            error_code:i16 name:str is_internal:bool@1
+            error_code:i16 name:str topic_id:uuid@10 is_internal:bool@1
             partitions[] {
                 error_code:i16 partition_index:i32 leader_id:i32 leader_epoch:i32@7=-1
                 replica_nodes:i32[] isr_nodes:i32[] offline_replicas:i32[]@5 }
             topic_authorized_operations:i32@8=-2147483648 }
-        cluster_authorized_operations:i32@8=-2147483648
+        cluster_authorized_operations:i32@8-10=-2147483648
     """),
     Api("OffsetCommit", 8, 2, 8, 8, """
         group_id:str generation_id_or_member_epoch:i32=-1 member_id:str
@@ -261,6 +261,23 @@ _ALL: Final = (
                 name:str value:str? read_only:bool config_source:i8=-1 is_sensitive:bool
                 synonyms[] { name:str value:str? source:i8 }
                 config_type:i8@3 documentation:str?@3 } }
+    """),
+    Api("AlterConfigs", 33, 0, 2, 2, """
+        resources[] { resource_type:i8 resource_name:str configs[] { name:str value:str? } }
+        validate_only:bool
+    """, """
+        throttle_time_ms:i32
+        responses[] { error_code:i16 error_message:str?=null resource_type:i8 resource_name:str }
+    """),
+    Api("DescribeLogDirs", 35, 1, 4, 2, """
+        topics[]? { topic:str partitions:i32[] }
+    """, """
+        throttle_time_ms:i32 error_code:i16@3
+        results[] {
+            error_code:i16 log_dir:str
+            topics[] { name:str partitions[] {
+                partition_index:i32 partition_size:i64 offset_lag:i64 is_future_key:bool } }
+            total_bytes:i64@4=-1 usable_bytes:i64@4=-1 }
     """),
     Api("SaslAuthenticate", 36, 0, 2, 2, """
         auth_bytes:bytes

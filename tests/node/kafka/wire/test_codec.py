@@ -13,6 +13,7 @@ from io import BytesIO
 from random import Random
 from types import NoneType
 from typing import Any, get_args, get_origin
+from uuid import UUID
 
 import pytest
 from kio.index import load_request_schema, load_response_schema
@@ -67,6 +68,7 @@ def drawn(chance: Random, hint: Any, kind: str = "") -> Any:
     return {
         "bool": chance.random() < 0.5,
         "string": "aé€"[: chance.randint(0, 3)] * chance.choice([1, 50]),
+        "uuid": UUID(bytes=chance.randbytes(16)),
         "bytes": chance.randbytes(chance.choice([0, 3, 200])),
         "records": chance.randbytes(chance.choice([0, 3, 200])),
         "error_code": ErrorCode(chance.choice(list(Code))),
@@ -80,6 +82,8 @@ def plain(value: Any) -> Any:
     """Return a value of kio as the codec has it."""
     if dataclasses.is_dataclass(value):
         found = {name: plain(getattr(value, field.name)) for name, field in untagged(value)}
+        if "topic_id" in found:
+            found["topic_id"] = (found["topic_id"] or UUID(int=0)).bytes
         return {k: -1 if v is None and k.endswith("_ms") else v for k, v in found.items()}
     if isinstance(value, tuple):
         return [plain(item) for item in value]
@@ -147,7 +151,9 @@ def assert_defaults(cls: Any, read: Any) -> None:
     """Compare with kio's defaults what ``read`` makes of an empty structure, and of those in it."""
     empty = read({})
     for name, field in untagged(cls):
-        if field.default not in (dataclasses.MISSING, ()):
+        if name == "topic_id":
+            assert empty[name] == UUID(int=0).bytes
+        elif field.default not in (dataclasses.MISSING, ()):
             default = -1 if field.default is None and name.endswith("_ms") else field.default
             assert empty[name] == plain(default), (cls, name)
         else:
@@ -217,7 +223,7 @@ def test_tagged_fields_and_trailing_bytes_are_skipped() -> None:
     tags = b"\2" + b"\0\3abc" + b"\x81\1\0"
     frame = struct.pack(">hhih", 3, 9, 7, 0) + tags + b"\2\2t" + tags + b"\0\1\0" + tags + b"more"
     body = read_request(frame).body
-    assert body["topics"] == [{"name": "t"}]
+    assert body["topics"] == [{"topic_id": bytes(16), "name": "t"}]
     assert body["include_cluster_authorized_operations"] is True
 
 

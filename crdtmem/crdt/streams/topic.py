@@ -1,0 +1,198 @@
+"""Reads what Kafka's clients have stored in a stream, as far as retention and erasure concern it.
+
+The attribute ``topic`` has the settings of the topic. The attribute ``kafka-gone`` has the last
+events of each partition that are gone, so that its start passes only these, and its end never
+falls. Any program may set either attribute, so readers here skip what has the wrong shape. No
+setting keeps an event that the policy of its space deletes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+
+from crdtmem.crdt.batch import SpaceKey
+from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.streams.event import Event, EventRow, bucket_of, event_of
+from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, OFFSETS, STREAM, greatest_value
+from crdtmem.crdt.streams.publication import KAFKA
+from crdtmem.crdt.table import State
+from crdtmem.crdt.version_vector import VersionVector
+
+STRIPES: Final = 4
+"""The partitions of each writer. Events and commits are stored by stripe, so it never changes."""
+
+TOPIC: Final = "topic"
+GONE: Final = "kafka-gone"
+"""The names of the two attributes."""
+
+GONE_FIELD: Final = ATTRIBUTE + GONE
+
+CLEANUP: Final = "cleanup.policy"
+RETENTION_MS: Final = "retention.ms"
+RETENTION_BYTES: Final = "retention.bytes"
+COMPACTION_LAG_MS: Final = "min.compaction.lag.ms"
+MESSAGE_BYTES: Final = "max.message.bytes"
+
+CUT, DELETED, ENDED = "cut", "deleted", "ended"
+"""How events of a stripe go: by a cut, by ``DeleteRecords``, or without moving its start."""
+
+HOLDS: Final = "holds"
+"""Begins the row of a group's offsets with its native position, and the position for retention."""
+
+Fields: TypeAlias = Mapping[Field, Slot]
+Lasts: TypeAlias = dict[tuple[int, int], int]
+"""A sequence for each writer and stripe."""
+
+_THROUGH: Final = STRIPES
+"""In place of a stripe: the row has the sequence up to which the other rows describe the cut."""
+
+
+def fields_of(state: State, place: SpaceKey) -> Fields:
+    """Return the state of a stream."""
+    table = state.find(place[0], STREAM)
+    return {} if table is None else table.slots.get(place[1], {})
+
+
+def settings_of(fields: Fields) -> dict[str, Any]:
+    """Return the settings that a client has given a topic."""
+    held = as_siblings(fields.get(ATTRIBUTE + TOPIC))
+    settings = greatest_value(held) if held else None
+    return settings if type(settings) is dict else {}
+
+
+def limit_of(settings: Mapping[str, Any], name: str) -> int | None:
+    """Return a setting that is a number; ``None`` if it is absent, or -1 for no limit."""
+    value = settings.get(name)
+    return value if type(value) is int and value >= 0 else None
+
+
+def is_compacted(settings: Mapping[str, Any]) -> bool:
+    """Return whether a topic keeps only the latest record of each key."""
+    return "compact" in str(settings.get(CLEANUP))
+
+
+def deletes(settings: Mapping[str, Any]) -> bool:
+    """Return whether the limits of a topic count, which compaction alone sets aside."""
+    return "delete" in str(settings.get(CLEANUP, "delete"))
+
+
+def needs_feature(settings: Any) -> bool:
+    """Return whether some settings have an effect that a member of 0.4.0 would not give them."""
+    limits = RETENTION_MS, RETENTION_BYTES, MESSAGE_BYTES
+    return type(settings) is dict and (
+        is_compacted(settings) or any(limit_of(settings, name) is not None for name in limits)
+    )
+
+
+def is_used_by_kafka(fields: Fields, *, has_records: bool) -> bool:
+    """Return whether a stream still exists, and a client has created it, committed or produced."""
+    marks = ATTRIBUTE + TOPIC, GONE_FIELD
+    if any(name in marks or str(name).startswith(ATTRIBUTE + OFFSETS) for name in fields):
+        return True
+    return has_records and EVENT in fields
+
+
+def is_record(event: Event) -> bool:
+    """Return whether a Kafka client has produced an event."""
+    return bool(_note_of(event))
+
+
+def _note_of(event: Event) -> Mapping[str, Any]:
+    """Return the header that a listener gives an event; ``StoredEvent`` applies the same test."""
+    own = event.headers.get(KAFKA)
+    if type(own) is dict and type(own.get("bucket")) is type(time_ms := own.get("time_ms")) is int:
+        return own if time_ms.bit_length() < 64 else {}
+    return {}
+
+
+def stripe_of(event: Event) -> int:
+    """Return the stripe of an event that was read."""
+    bucket: int = own["bucket"] if (own := _note_of(event)) else bucket_of(event)
+    return bucket % STRIPES
+
+
+def record_key(row: EventRow) -> tuple[str, bool, int]:
+    """Return what the records have in common that replace each other in a compacted topic."""
+    event = event_of(row)
+    return event.key, "hex" in _note_of(event), stripe_of(event)
+
+
+class Gone:
+    """The last events of a stream's stripes that are gone. Concurrent values join by maximum."""
+
+    def __init__(self, fields: Fields) -> None:
+        self._held: dict[tuple[str, int, int], int] = {}
+        self.has_changed = False
+        for _, rows, _ in as_siblings(fields.get(GONE_FIELD)):
+            for row in rows if type(rows) is tuple else ():
+                if type(row) is tuple and [*map(type, row)] == [str, int, int, int]:
+                    self._held[row[:3]] = max(row[3], self._held.get(row[:3], 0))
+
+    def last(self, way: str, writer: int, stripe: int) -> int:
+        """Return the last sequence of a stripe that has gone in one way; 0 if none has."""
+        return self._held.get((way, writer, stripe), 0)
+
+    def last_cut(self, writer: int, stripe: int, cut: int) -> int:
+        """Return a stripe's last sequence within its writer's ``cut``.
+
+        That is the cut itself if its events were not noted, as those of ``stream.cut``.
+        """
+        is_noted = self.last(CUT, writer, _THROUGH) >= cut
+        return min(self.last(CUT, writer, stripe), cut) if is_noted else cut
+
+    def note(self, way: str, lasts: Lasts) -> None:
+        """Note some events that go."""
+        for (writer, stripe), last in lasts.items():
+            if last > self.last(way, writer, stripe):
+                self._held[way, writer, stripe], self.has_changed = last, True
+
+    def note_cut(self, begin: Mapping[int, int], cut: Mapping[int, int], lasts: Lasts) -> None:
+        """Note the ``lasts`` of the events between the stream's ``begin`` and a new ``cut``."""
+        for writer, through in cut.items():
+            if through > (former := begin.get(writer, 0)):
+                before = {(writer, at): self.last_cut(writer, at, former) for at in range(STRIPES)}
+                self.note(CUT, {**before, (writer, _THROUGH): through})
+        self.note(CUT, lasts)
+
+    def as_step(self) -> tuple[Any, ...]:
+        """Return the operation of the stream that stores these notes."""
+        return "set", GONE, [(*name, last) for name, last in sorted(self._held.items())]
+
+
+def notes_of_erased(state: State, rows: Iterable[EventRow]) -> Iterator[tuple[SpaceKey, Gone]]:
+    """Yield the notes that keep the ends of partitions, for each topic that loses some events."""
+    by_place: dict[SpaceKey, list[tuple[EventRow, Event]]] = {}
+    for row in rows:
+        by_place.setdefault((row.space, row.stream), []).append((row, event_of(row)))
+    for place, erased in by_place.items():
+        fields = fields_of(state, place)
+        if is_used_by_kafka(fields, has_records=any(is_record(one) for _, one in erased)):
+            gone = Gone(fields)
+            for row, event in erased:
+                gone.note(ENDED, {(row.replica, stripe_of(event)): row.sequence})
+            if gone.has_changed:
+                yield place, gone
+
+
+def stored_holds(rows: Any) -> tuple[VersionVector, VersionVector] | None:
+    """Return both vectors of the row ``HOLDS`` in a group's offsets, if there is one."""
+    for row in rows if type(rows) is tuple else ():
+        if type(row) is tuple and [*map(type, row)] == [str, tuple, tuple] and row[0] == HOLDS:
+            with suppress(ValueError):  # Another program has set the attribute.
+                return VersionVector.from_flat(row[1]), VersionVector.from_flat(row[2])
+    return None
+
+
+def released_by(fields: Fields, group: str, native: VersionVector) -> VersionVector:
+    """Return the events that a group does not hold back from retention.
+
+    These are the events of its ``native`` position. A group of Kafka also releases those that are
+    older than the group, in the partitions for which it has never committed.
+    """
+    for _, rows, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group)):
+        if (held := stored_holds(rows)) is not None and held[0] == native:
+            held[1].join(native)
+            return held[1]
+    return native

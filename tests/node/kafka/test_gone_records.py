@@ -1,0 +1,138 @@
+"""Tests the starts and ends of partitions whose records are erased, cut or deleted."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import Policy
+from crdtmem.node.kafka.wire.codes import Code
+from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
+from tests.support.waiting import eventually, eventually_answered
+
+BUSY = [b"busy"] * 30
+
+
+async def _keep(brokers: Brokers, **limits: object) -> None:
+    await brokers.node().memory.space("team").set_policy(Policy(**limits))
+    await apply_retention(brokers.node())
+
+
+def test_end_stays_after_an_erasure_also_at_a_node_that_never_had_the_record() -> None:
+    async def scene(brokers: Brokers) -> None:
+        marked = record(b"alice's order", headers=[("crdtmem-about", b"alice")])
+        end = await (await brokers.client()).put(b"order", marked) + 2
+        await brokers.node().memory.erase("alice", reason="asked")
+        await eventually(lambda: not brokers.fleet.files_with("alice's order"), "clean files")
+        await brokers.start("us")
+        await brokers.converge()
+        for region in ("eu", "us"):
+            client, offsets = await brokers.client(region), {0: 0}
+
+            async def has_order(client=client) -> bool:
+                return await client.values(offsets={0: 0}) == [b"order"]
+
+            await eventually_answered(has_order, "older events")
+            await client.read(offsets=offsets)
+            assert offsets[0] == await client.offset() == end
+
+    play(scene)
+
+
+def test_erased_last_record_keeps_no_group_from_releasing_the_topic() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, marked = await brokers.client(), record(b"x", headers=[("crdtmem-about", b"alice")])
+        quiet = await client.put(b"order", marked, partition=1) + 1
+        await client.offset(1)
+        await brokers.node().memory.erase("alice", reason="asked")
+        await client.commit({1: quiet, 0: await client.put(*BUSY) + len(BUSY)})
+        await _keep(brokers, events_count=5)
+        assert await client.values() == BUSY[:5]
+
+    play(scene)
+
+
+def test_end_stays_when_a_later_record_of_the_key_replaces_the_last_one() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        end = await client.put(record(b"old", b"key"), partition=1) + 1
+        await client.put(record(b"new", b"key"), record(b"other", b"else"))
+        await _keep(brokers, events_count=1, events_keep="latest")
+        await apply_retention(brokers.node())
+        assert await client.values() == [b"new", b"other"]
+        assert await client.offset(1) == end
+
+    play(scene)
+
+
+def test_own_offset_in_a_quiet_partition_outlasts_retention_of_the_others() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        stored = await client.put(b"read", partition=1) + 1
+        unread = await client.put(b"unread", partition=2)
+        for _ in range(2):
+            first = await client.put(*BUSY)
+            await _keep(brokers, events_count=5)
+        await client.put(b"new", partition=1)
+        client = await brokers.client()
+        starts = [await client.offset(partition, -2) for partition in range(4)]
+        assert starts == [first + len(BUSY) - 5, stored, unread + 1, 0]
+        assert await client.values(offsets={1: stored, 3: 0}) == [b"new"]
+        answers = await (await brokers.client()).fetch({1: stored, 2: unread})
+        assert answers[2]["error_code"] == Code.OFFSET_OUT_OF_RANGE
+        assert answers[1]["error_code"] == Code.NONE
+
+    play(scene)
+
+
+@pytest.mark.parametrize("has_unread", [False, True])
+def test_partition_without_a_commit_holds_only_records_younger_than_the_group(
+    has_unread: bool,
+) -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(b"old", partition=3)
+        await client.commit({0: await client.put(*BUSY) + len(BUSY)})
+        if has_unread:
+            await client.put(b"unread", partition=3)
+        await client.commit({0: await client.put(*BUSY) + len(BUSY)})
+        async with await brokers.stream().subscribe("g") as native:
+            assert [one.value for one in await native.take(1)] == ["old"]
+        await _keep(brokers, events_count=5)
+        assert await client.values() == ([*BUSY, b"unread"] if has_unread else BUSY[:5])
+
+    play(scene)
+
+
+def test_deleted_records_leave_one_partition_and_are_cut_once_no_partition_needs_them() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        other = await client.put(b"other", partition=1)
+        first = await client.put(b"a", b"b", b"c")
+        assert (await client.delete_records(0, first + 2))["low_watermark"] == first + 2
+        assert (await client.delete_records(0, first))["low_watermark"] == first + 2
+        assert (await client.delete_records(0, first + 4))["error_code"] == Code.OFFSET_OUT_OF_RANGE
+        assert await client.values() == [b"c", b"other"]
+        assert await client.offset(0, 0) == first + 2
+        assert (await client.fetch({0: first}))[0]["error_code"] == Code.OFFSET_OUT_OF_RANGE
+        assert (await client.delete_records(1, -1))["low_watermark"] == other + 1
+        assert [one.value for one in (await brokers.stream().read()).events] == ["c"]
+        await client.put(b"later", partition=2)
+        client = await brokers.client()
+        assert await client.values(offsets={1: other + 1, 2: 0}) == [b"later"]
+
+    play(scene)
+
+
+def test_log_dirs_have_the_bytes_of_each_partition() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(record(b"value", b"key"), b"more", partition=1)
+        await client.put(*[b"x" * 10] * 1_000, topic="team.large")
+        (folder,) = (await client.ask("DescribeLogDirs", topics=None))["results"]
+        sizes = {
+            topic["name"]: [one["partition_size"] for one in topic["partitions"]]
+            for topic in folder["topics"]
+        }
+        assert sizes == {TOPIC: [0, 12, 0, 0], "team.large": [10_000, 0, 0, 0]}
+
+    play(scene)
