@@ -387,6 +387,20 @@ class Share:
             if more_bytes > 0 and admission._waiting:
                 admission.wake()
 
+    def may_grow(self, more_bytes: int) -> bool:
+        """Return whether a held request may be unpacked to more bytes, by rules 3 and 4."""
+        admission = self._admission
+        if self.size_bytes <= SMALL_BYTES and more_bytes <= SMALL_BYTES:
+            return True
+        held = admission.size_bytes - admission.slow_bytes
+        return held - (self.size_bytes - self._slow_bytes) <= admission.bytes_budget
+
+    def grow(self, more_bytes: int, done_bytes: int = 0) -> None:
+        """Report that the held requests take more bytes, or fewer."""
+        size_bytes = self.size_bytes + more_bytes
+        self.note_slow(min(self._slow_bytes, size_bytes))
+        self.hold(self.operations, size_bytes, 0, done_bytes)
+
     def room_for(self, size_bytes: int) -> bool:
         """Return whether one more operation of ``size_bytes`` is admitted."""
         admission = self._admission

@@ -2,6 +2,9 @@
 
 Writes go through the verb ``commit``, and reads are checked as the verb ``events``. So
 API keys, rates, quotas, rules and shards apply as at every other door.
+
+One request may name thousands of topics. So against the rate of its key it counts once more for
+each change of a topic after the first, and for every ``_ITEMS_PER_SLICE`` items.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from crdtmem.node.kafka.shards import OtherShards
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
+from crdtmem.runtime.admission import Share
 
 if TYPE_CHECKING:
     from crdtmem.node.kafka.coordinator import GroupId
@@ -69,18 +73,36 @@ _LONGEST_WAIT_MS: Final = 60_000
 _MOST_AUTHOR_CHARACTERS: Final = 200
 
 
+def _bounded_ms(timeout_ms: int) -> int:
+    return min(max(timeout_ms, 1_000), _LONGEST_WAIT_MS)
+
+
+def patience_ms(timeout_ms: int) -> int:
+    """Return how long a write waits for its key's rate, so that a refusal still comes in time."""
+    return _bounded_ms(timeout_ms) // 2
+
+
 class Caller:
     """The client of one connection to the listener for ``client_region``."""
 
     def __init__(
-        self, service: Service, client_region: str, host: str, on_wait: Callable[[], None]
+        self,
+        service: Service,
+        client_region: str,
+        host: str,
+        share: Share,
+        on_wait: Callable[[], None],
     ) -> None:
         """``on_wait`` is called when the present request begins to wait for others."""
         self.service, self.memory = service, service.node.memory
         self.client_region, self.host = client_region, host
         self.client_id = ""
-        self._items = 0
+        self.share = share
+        # Of the present request: items since the last slice, changes, and requests not yet counted.
+        self._items = self._changes = self._owed = 0
+        self.key: Credential | None = None
         self.credential: Credential | None = None
+        """The key with verbs that count as no further requests."""
         self.begin_waiting = on_wait
         self.shards = OtherShards(service.node)
         self.passed: dict[tuple[str, int], tuple[int, int]] = {}
@@ -94,6 +116,11 @@ class Caller:
     def grant(self) -> Grant | None:
         """The client's rights; ``None`` for the node's owner."""
         return None if self.credential is None else self.credential.grant
+
+    @property
+    def key_id(self) -> str:
+        """The id of the client's API key; empty without one."""
+        return "" if self.key is None else self.key.grant.key_id
 
     def group(self, name: str) -> GroupId:
         """Return a group of this client. Keys with other rights have other groups of that name."""
@@ -157,12 +184,31 @@ class Caller:
             answers.append(names(item) | await self.outcome(answer(item), message=True))
         return {arrays[1]: answers}
 
+    async def begin_request(self) -> None:
+        """Delay a request until the rate of the client's API key admits it."""
+        self._items, self._changes, self._owed = 0, 0, 1
+        await self._keep_to_rate()
+
     async def take_turns(self, items: int = 1) -> None:
-        """Count items of a request, and let other clients run after every so many."""
-        self._items += items
-        if self._items >= _ITEMS_PER_SLICE:
-            self._items = 0
+        """Count items of a request: let other clients run after every so many, and keep to rate."""
+        slices, self._items = divmod(self._items + items, _ITEMS_PER_SLICE)
+        if slices:
+            self._owed += slices
             await asyncio.sleep(0)
+        if self._owed:
+            await self._keep_to_rate()
+
+    async def _keep_to_rate(self) -> None:
+        while self._owed and self.key is not None:
+            try:
+                self.credential = self.key.for_request()
+            except errors.Overloaded as error:
+                # A frame that waits is no work, and must not use up the budget of other keys.
+                self.share.note_slow(self.share.size_bytes)
+                await asyncio.sleep(error.details["retry_after_ms"] / 1_000)
+            else:
+                self._owed -= 1
+        self._owed = 0
 
     # ------------------------------------------------------------------ topics
 
@@ -209,8 +255,10 @@ class Caller:
     async def topics(self) -> AsyncIterator[tuple[str, Mapping[Field, Slot]]]:
         """Yield the first ``_MOST_TOPICS`` topics that the client may read, with their state."""
         shown, count = shown_spaces(self.memory, self.grant), 0
-        for space in await self.memory.spaces():
-            await self.take_turns()
+        for number, space in enumerate(await self.memory.spaces(), 1):
+            if not number % _ITEMS_PER_SLICE:
+                # Not ``take_turns``: the spaces of other tenants count against no rate.
+                await asyncio.sleep(0)
             table = self.memory.engine.state.find(space, StreamType.code)
             if table is None or not (shown is None or shown(space)):
                 continue
@@ -247,6 +295,9 @@ class Caller:
     async def change(self, place: Place, *steps: tuple[Any, ...]) -> None:
         """Commit operations on a stream, each as its name and its arguments."""
         stream = place.space, StreamType.code, place.stream
+        # The next ``take_turns`` waits: meanwhile, what the steps were made from could change.
+        self._owed += bool(self._changes)
+        self._changes += 1
         await self.commit([Operation(*stream, step[0], step[1:]) for step in steps])
 
     async def commit(
@@ -259,10 +310,10 @@ class Caller:
     ) -> Committed:
         """Commit a transaction. Beyond the rate of its API key a client is slowed, as by Kafka."""
         author = self.client_id[:_MOST_AUTHOR_CHARACTERS] if self.credential is None else ""
-        timeout_ms = min(max(timeout_ms, 1_000), _LONGEST_WAIT_MS)
+        timeout_ms = _bounded_ms(timeout_ms)
         options = encode_write_options(WriteOptions(durability=durability, timeout_ms=timeout_ms))
         steps, loop = list(operations), asyncio.get_running_loop()
-        until_s = loop.time() + timeout_ms / 2_000
+        until_s = loop.time() + patience_ms(timeout_ms) / 1_000
         while True:
             transaction = Transaction(author=author, operation_id=operation_id)
             transaction.steps += steps

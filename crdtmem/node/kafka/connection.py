@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
-from crdtmem.errors import CrdtmemError, Overloaded, Unauthenticated
+from crdtmem.errors import CrdtmemError, Unauthenticated
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.http.tls import name_of_client
 from crdtmem.node.kafka import commits, configs, fetch, groups, produce, stored, topics
@@ -94,27 +94,39 @@ class Connection:
         client_region: str,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
+        find_room: Callable[[Connection], bool],
     ) -> None:
+        """``find_room`` is asked whether the client may stay, once it is no stranger."""
         self._service, self._node = service, service.node
         self._reader, self._writer = reader, writer
         self._share = service.node.admission.share(self)
         self._resumed = asyncio.Event()
         host = (writer.get_extra_info("peername") or [""])[0]
-        self._caller = Caller(service, client_region, host, self._begin_waiting)
+        self._caller = Caller(service, client_region, host, self._share, self._begin_waiting)
         self._caller.shards.client_region = client_region
-        self._credential: Credential | None = None
+        self._frame_bytes = 0
         self._is_waiting = self._has_left = False
         # The version of the SaslHandshake whose token is due.
         self._handshake: int | None = None
-        self.task = asyncio.create_task(self._serve())
+        self.task = asyncio.create_task(self._serve(find_room))
         self.task.add_done_callback(self._close)
 
     @property
     def is_stranger(self) -> bool:
         """Whether the client needs an API key, and has not shown one."""
-        return self._credential is None and self._node.settings.kafka.asks_for_keys
+        return self._caller.key is None and self._node.settings.kafka.asks_for_keys
 
-    async def _serve(self) -> None:
+    @property
+    def key_id(self) -> str:
+        """The id of the client's API key; empty without one."""
+        return self._caller.key_id
+
+    @property
+    def activity(self) -> int:
+        """What the client loses with its connection: 0 nothing, 1 a wait, 2 a request."""
+        return 1 if self._is_waiting else 2 * bool(self._frame_bytes)
+
+    async def _serve(self, find_room: Callable[[Connection], bool]) -> None:
         """Answer requests until the connection ends."""
         transport, host = self._writer.transport, self._caller.host
         try:
@@ -124,6 +136,9 @@ class Connection:
             async with asyncio.timeout(_STRANGER_S):
                 while self.is_stranger:
                     await self._serve_request()
+            if not find_room(self):
+                # Not an error of SASL, at which clients give up.
+                raise _Ended("its API key has its part of kafka.connections")
             while True:
                 await self._serve_request()
         except _Ended as ended:
@@ -156,6 +171,7 @@ class Connection:
             size_bytes = int.from_bytes(await self._reader.readexactly(4))
         if size_bytes > (_STRANGER_BYTES if self.is_stranger else settings.limits.frame_bytes):
             raise Malformed(f"a frame of {size_bytes} bytes")
+        self._frame_bytes = size_bytes
         while not self._share.room_for(size_bytes):
             self._resumed.clear()
             self._share.wait(size_bytes)
@@ -172,6 +188,7 @@ class Connection:
             self._share.note_unread()
             async with paced(*pace, partial(delivered_bytes, self._writer.transport)):
                 await self._writer.drain()
+        self._frame_bytes = 0
         # Requests that are buffered already would otherwise never let other clients run.
         await asyncio.sleep(0)
 
@@ -198,7 +215,7 @@ class Connection:
         caller.shards.is_passed_on = caller.client_id.startswith(PASSED_ON)
         if len(caller.passed) > _MOST_PASSED:
             caller.passed.clear()
-        await self._keep_to_rate()
+        await caller.begin_request()
         body = await _HANDLERS[name](caller, request)
         if name != "Produce" or request.body["acks"]:
             if any(type(one) is list and len(one) > _QUICK_ITEMS for one in body.values()):
@@ -208,16 +225,6 @@ class Connection:
         if any(one.get("error_code") for one in answers):
             raise _Ended("a batch without acknowledgement was refused")
         return b""
-
-    async def _keep_to_rate(self) -> None:
-        """Delay a request until the rate of the client's API key admits it."""
-        while self._credential is not None:
-            try:
-                self._caller.credential = self._credential.for_request()
-            except Overloaded as error:
-                await asyncio.sleep(error.details["retry_after_ms"] / 1_000)
-            else:
-                return
 
     # ------------------------------------------------------------------ versions and SASL
 
@@ -250,16 +257,17 @@ class Connection:
         self._caller.shards.is_certified = False
 
     def _accept(self, credential: Credential) -> None:
-        self._credential, self._caller.shards.spaces = credential, credential.grant.spaces
+        self._caller.key, self._caller.shards.spaces = credential, credential.grant.spaces
         self._share.belong_to(credential.grant.key_id)
         self._node.gate.watch_key(self, credential, lambda: self.cut_off("its API key has ended"))
 
     # ------------------------------------------------------------------ admission
 
     def _release(self) -> None:
-        """Stop counting the present request. Idempotent."""
+        """Stop counting the present frame. Idempotent."""
+        self._share.note_slow(0)
         if self._share.operations:
-            self._share.release(self._share.size_bytes)
+            self._share.release(self._frame_bytes)
 
     def _begin_waiting(self) -> None:
         """Note that the present request waits for others; a large one still counts meanwhile."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from asyncio import StreamReader, StreamWriter
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -28,6 +29,9 @@ if TYPE_CHECKING:
 _TICK_S: Final = 0.1
 _CLAIMS_PER_S: Final = 2_000
 """Each record has all claims, so a node with many groups writes it less often."""
+
+_STRANGERS_PART: Final = 8
+"""Beyond ``kafka.connections``, this part of it may be open for clients that still show a key."""
 
 _HANDSHAKE_S: Final = 10.0
 _BUFFER_BYTES: Final = 128 << 10
@@ -134,19 +138,46 @@ class KafkaFace:
     def _connected(
         self, client_region: str, reader: StreamReader, writer: StreamWriter
     ) -> Connection | None:
-        """Serve a client. At the limit it replaces the oldest one without a key, or is refused."""
-        if len(self._connections) >= self._settings.connections or not self._loops:
+        """Serve a client. At the limit it may only show its key, or is refused.
+
+        If too many others are about to show theirs, it replaces the oldest of them.
+        """
+        settings = self._settings
+        is_full = len(self._connections) >= settings.connections
+        if not self._loops or (is_full and not settings.asks_for_keys):
             self._count_refusal()
-            strangers = (task for task, one in self._connections.items() if one.is_stranger)
-            if (oldest := next(strangers, None)) is None or not self._loops:
-                writer.transport.abort()
-                return None
-            del self._connections[oldest]
-            oldest.cancel()
-        connection = Connection(self.service, client_region, reader, writer)
+            writer.transport.abort()
+            return None
+        if is_full:
+            strangers = [task for task, one in self._connections.items() if one.is_stranger]
+            if len(strangers) > settings.connections // _STRANGERS_PART:
+                self._drop(strangers[0]).cancel()
+        connection = Connection(self.service, client_region, reader, writer, self._find_room)
         self._connections[connection.task] = connection
         connection.task.add_done_callback(lambda task: self._connections.pop(task, None))
         return connection
+
+    def _find_room(self, new: Connection) -> bool:
+        """Return whether a client may stay. At the limit, a key that has more gives one up."""
+        if len(self._connections) <= self._settings.connections:
+            return True
+        known = {task: one for task, one in self._connections.items() if not one.is_stranger}
+        if len(known) <= self._settings.connections:
+            return True
+        counts = Counter([one.key_id for one in known.values()])
+        ((key_id, most),) = counts.most_common(1)
+        if most == counts[new.key_id]:
+            self._drop(new.task)
+            return False
+        theirs = [task for task in reversed(known) if known[task].key_id == key_id]
+        self._drop(min(theirs, key=lambda task: known[task].activity)).cancel()
+        return True
+
+    def _drop(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
+        """Stop counting a connection that is about to end, and return its task."""
+        self._count_refusal()
+        self._connections.pop(task, None)
+        return task
 
     def _count_refusal(self) -> None:
         self._node.admission.connections_refused["kafka.connections"] += 1

@@ -233,7 +233,7 @@ async def _gather(caller: Caller, fetching: _Fetch, body: Body) -> None:
     try:
         while True:
             signal.clear()
-            async with service.reading:
+            async with service.reading.held_by(caller.key_id):
                 has_ended = await fetching.read()
             is_enough = fetching.size_bytes >= min(body["min_bytes"], _MOST_AWAITED_BYTES)
             if is_enough or fetching.has_failed or (fetching.size_bytes and not has_ended):

@@ -14,23 +14,24 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+import struct
 import zlib
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.features import HISTORY_ON_REQUEST
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.streams.topic import MESSAGE_BYTES, STRIPES, is_compacted, limit_of, settings_of
-from crdtmem.errors import LimitExceeded, NotCaughtUp, WrongShard
+from crdtmem.errors import LimitExceeded, Overloaded
 from crdtmem.node.access.rules import admit
 from crdtmem.node.containers import MOST_CONTAINERS
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
 from crdtmem.node.kafka.configs import least_regions, why_unordered
 from crdtmem.node.kafka.events import OPENING, publication
-from crdtmem.node.kafka.names import Place, place_of
+from crdtmem.node.kafka.load import Load
+from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
@@ -45,8 +46,8 @@ _QUICK_RECORDS: Final = 500
 
 _USUAL_BYTES: Final = 256 << 10
 _USUAL_RATIO: Final = 8
-"""Admission has counted a batch's compressed bytes. A batch that unpacks to more than both of
-these, or has too many records for a transaction, waits for a place among the few *large* ones."""
+"""A batch that unpacks to more than both of these, or has too many records for a transaction, waits
+for a place among the few *large* ones."""
 
 MOST_RECORDS: Final = 200_000
 """More than fit into the mebibyte that Kafka allows a batch by default."""
@@ -65,6 +66,10 @@ _HELD_BACK_MS: Final = 5_000
 _FIRST_SERVED_VERSION: Final = 3
 _SINCE_0_5: Final = frozenset({HISTORY_ON_REQUEST})
 _CHECKSUM: Final = slice(17, 21)
+_HEAD: Final = struct.Struct(">21xh20xqhi")
+"""Of a batch's head: the attributes, the producer's id and epoch, and the first sequence."""
+
+_COMPRESSION: Final = 0x07
 _RETRIED: Final = frozenset({
     Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_ENOUGH_REPLICAS, Code.KAFKA_STORAGE_ERROR,
     Code.UNKNOWN_TOPIC_OR_PARTITION,
@@ -72,8 +77,26 @@ _RETRIED: Final = frozenset({
 """The errors of a batch that was not written, and that its producer sends again."""
 
 
+class _Sent(NamedTuple):
+    """A batch as it has arrived, with what its head claims."""
+
+    source: tuple[str, int, int, int]
+    """Topic, partition, and the producer's id and epoch; the id is -1 without idempotence."""
+    sequence: int
+    is_compressed: bool
+    data: bytes
+
+    @classmethod
+    def of(cls, topic: str, part: Body) -> _Sent:
+        data = part["records"] or b""
+        head = _HEAD.unpack_from(data) if len(data) >= _HEAD.size else (0, -1, -1, -1)
+        attributes, producer, epoch, sequence = head
+        source = topic, part["index"], producer, epoch
+        return cls(source, sequence, bool(attributes & _COMPRESSION), data)
+
+
 class _Batch(NamedTuple):
-    """A decoded batch. ``producer`` is its id and epoch; the id is -1 without idempotence."""
+    """A decoded batch."""
 
     records: Sequence[Record]
     first: list[Operation]
@@ -81,10 +104,7 @@ class _Batch(NamedTuple):
     operations_from: Callable[[int], list[Operation]]
     """Returns those of the transaction that begins with a record. Can run on any thread."""
     size_bytes: int
-    sent_bytes: int
-    producer: tuple[int, int]
-    sequence: int
-    checksum: bytes
+    sent: _Sent
 
 
 async def init_producer_id(_: Caller, request: Request) -> Body:
@@ -103,25 +123,18 @@ async def produce(caller: Caller, request: Request) -> Body:
             responses.append({"name": topic["name"], "partition_responses": answers})
             for part in topic["partition_data"]:
                 answers.append(answer := {"index": part["index"], "base_offset": -1})
-                # Holds the place of a large batch, until its records are on this node's disk.
-                async with AsyncExitStack() as large:
-                    try:
-                        _require_offered(request)
-                        place = place_of(topic["name"])
-                        if caller.grant is not None:
-                            admit(caller.grant, "commit", (None, Transaction()))
-                        # ``_write`` meets these again, and then holds back the next batches.
-                        with suppress(NotCaughtUp, WrongShard):
-                            caller.place(topic["name"])
-                        data = part["records"] or b""
-                        batch = await _decoded(caller, place, part["index"], data, large)
-                    except FAILURES as error:
-                        _refuse(answer, caller.refusal(error))
-                        await asyncio.sleep(0)  # Decompressing it may have taken long.
-                        continue
-                    held = large.pop_all()
-                write = _write(caller, request.body, topic["name"], batch, answer, held)
-                writes.append(writing.create_task(write))
+                await caller.take_turns()
+                sent = _Sent.of(topic["name"], part)
+                try:
+                    _require_offered(request)
+                    batch, load = await _accepted(caller, sent, request.body["timeout_ms"])
+                except FAILURES as error:
+                    _refuse(caller, sent, answer, error)
+                    await asyncio.sleep(0)  # Decompressing it may have taken long.
+                    continue
+                write = writing.create_task(_write(caller, request.body, batch, answer, load))
+                write.add_done_callback(load.close)
+                writes.append(write)
                 records += len(batch.records) + _RECORDS_PER_BATCH
                 size_bytes += batch.size_bytes
                 del batch
@@ -140,24 +153,58 @@ def _require_offered(request: Request) -> None:
         raise Refusal(Code.INVALID_REQUIRED_ACKS)
 
 
-def _refuse(answer: Body, refusal: Refusal) -> None:
+def _refuse(caller: Caller, sent: _Sent, answer: Body, error: Exception) -> None:
+    """Answer a batch with an error; if it will come again, hold back the batches behind it."""
+    refusal = caller.refusal(error)
     answer.update(error_code=refusal.code, error_message=refusal.message or None)
+    if sent.source[2] >= 0 and refusal.code in _RETRIED and _why_held_back(caller, sent) is None:
+        copy = Refusal(refusal.code, refusal.message)  # Its traceback would keep the batch.
+        caller.refused.put(sent.source, (sent.sequence, now_ms() + _HELD_BACK_MS, copy))
 
 
-async def _decoded(
-    caller: Caller, place: Place, partition: int, data: bytes, large: AsyncExitStack
-) -> _Batch:
-    """Decode a batch within growing bounds; for a large one, ``large`` first takes a place."""
-    limits, compute = caller.memory.limits, caller.memory.runtime.compute
-    decode = partial(_decode, place, partition % STRIPES, data, limits)
-    if len(data) <= _QUICK_BYTES:
+def _why_held_back(caller: Caller, sent: _Sent) -> Refusal | None:
+    """Return the refusal of an earlier batch of the same source that has yet to come again."""
+    sequence, until_ms, former = caller.refused.get(sent.source, (0, 0, None))
+    return former if sent.sequence > sequence and now_ms() < until_ms else None
+
+
+async def _accepted(caller: Caller, sent: _Sent, timeout_ms: int) -> tuple[_Batch, Load]:
+    """Check a batch, and decode it. Its load must be closed."""
+    if (former := _why_held_back(caller, sent)) is not None:
+        raise Refusal(former.code, former.message)
+    caller.refused.pop(sent.source, None)
+    if caller.grant is not None:
+        admit(caller.grant, "commit", (None, Transaction()))
+    place = caller.place(sent.source[0])
+    load = Load(caller, len(sent.data), sent.is_compressed, timeout_ms)
+    try:
+        batch = await _decoded(caller, place, sent, load)
+    except BaseException:
+        load.close()
+        raise
+    load.count(batch.size_bytes)
+    return batch, load
+
+
+async def _decoded(caller: Caller, place: Place, sent: _Sent, load: Load) -> _Batch:
+    """Decode a batch within growing bounds, each of which ``load`` reserves first."""
+    limits, compute, sent_bytes = (
+        caller.memory.limits,
+        caller.memory.runtime.compute,
+        len(sent.data),
+    )
+    most_bytes = limits.batch_bytes if sent.is_compressed else min(sent_bytes, limits.batch_bytes)
+    decode = partial(_decode, place, sent, load, limits)
+    if sent_bytes <= _QUICK_BYTES:
+        await load.reserve(quick_bytes := min(_QUICK_BYTES, most_bytes), is_large=False)
         with _UnlessTooLarge():
-            return decode(_QUICK_BYTES, _QUICK_RECORDS)
-    usual_bytes = min(max(_USUAL_BYTES, _USUAL_RATIO * len(data)), limits.batch_bytes)
+            return decode(quick_bytes, _QUICK_RECORDS)
+    usual_bytes = min(max(_USUAL_BYTES, _USUAL_RATIO * sent_bytes), most_bytes)
+    await load.reserve(usual_bytes, is_large=False)
     with _UnlessTooLarge():
         return await compute(partial(decode, usual_bytes, limits.batch_deltas))
-    await large.enter_async_context(caller.service.large_batches)
-    return await compute(partial(decode, limits.batch_bytes, MOST_RECORDS))
+    await load.reserve(most_bytes, is_large=True)
+    return await compute(partial(decode, most_bytes, MOST_RECORDS))
 
 
 class _UnlessTooLarge:
@@ -171,16 +218,17 @@ class _UnlessTooLarge:
 
 
 def _decode(
-    place: Place, stripe: int, data: bytes, limits: Limits, most_bytes: int, most_records: int
+    place: Place, sent: _Sent, load: Load, limits: Limits, most_bytes: int, most_records: int
 ) -> _Batch:
     """Decode the records of a partition. Can run on any thread."""
-    batches = read_batches(data, most_bytes=most_bytes, most_records=most_records)
+    batches = read_batches(sent.data, most_bytes=most_bytes, most_records=most_records)
+    load.unpaid_bytes = sum([one.size_bytes for one in batches])
     if len(batches) != 1 or not batches[0].records or batches[0].is_control:
         raise Refusal(Code.INVALID_RECORD, "a partition takes one batch with at least one record")
     (batch,) = batches
     if batch.is_transactional:
         raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
-    records = batch.records
+    records, stripe = batch.records, sent.source[1] % STRIPES
     is_small = batch.size_bytes <= min(MOST_CONTAINERS, limits.batch_bytes // _GROWTH)
 
     def operations_from(start: int) -> list[Operation]:
@@ -192,9 +240,7 @@ def _decode(
     # A client splits a batch that is too large, and would then repeat what was written of it.
     if any(_size_of(one) > limits.value_bytes for one in records[len(first) :]):
         raise LimitExceeded(f"a record has over {limits.value_bytes} bytes", hint="split it")
-    producer, checksum = (batch.producer_id, batch.producer_epoch), data[_CHECKSUM]
-    sizes = batch.size_bytes, len(data)
-    return _Batch(records, first, operations_from, *sizes, producer, batch.base_sequence, checksum)
+    return _Batch(records, first, operations_from, batch.size_bytes, sent)
 
 
 def _size_of(record: Record) -> int:
@@ -215,33 +261,22 @@ def _fitting(records: Sequence[Record], limits: Limits) -> int:
     return len(records)
 
 
-async def _write(
-    caller: Caller, body: Body, topic: str, batch: _Batch, answer: Body, large: AsyncExitStack
-) -> None:
+async def _write(caller: Caller, body: Body, batch: _Batch, answer: Body, load: Load) -> None:
     """Commit a batch, and complete the answer for its partition."""
-    partition = answer["index"]
-    source = topic, partition, *batch.producer
-    sequence, until_ms, former = caller.refused.get(source, (0, 0, None))
-    async with large:
-        if former is not None and batch.sequence > sequence and now_ms() < until_ms:
-            _refuse(answer, former)
-            return
-        caller.refused.pop(source, None)
-        try:
-            place = await caller.existing(topic)
-            log = caller.log(place, partition)
-            caller.require_leader(topic, partition)
-            _require_settings_kept(caller, place, batch)
-            durability = _durability(caller, place) if body["acks"] == -1 else "local"
-            terms = {"durability": durability, "timeout_ms": body["timeout_ms"]}
-            committed = await _commit(caller, source, batch, terms, large)
-        except FAILURES as error:
-            refusal = caller.refusal(error)
-            _refuse(answer, refusal)
-            if batch.producer[0] >= 0 and refusal.code in _RETRIED:
-                copy = Refusal(refusal.code, refusal.message)  # Its traceback would keep the batch.
-                caller.refused.put(source, (batch.sequence, now_ms() + _HELD_BACK_MS, copy))
-            return
+    topic, partition, _, _ = batch.sent.source
+    try:
+        place = await caller.existing(topic)
+        log = caller.log(place, partition)
+        caller.require_leader(topic, partition)
+        _require_settings_kept(caller, place, batch)
+        durability = _durability(caller, place) if body["acks"] == -1 else "local"
+        terms = {"durability": durability, "timeout_ms": body["timeout_ms"]}
+        committed = await _commit(caller, batch, terms, load)
+    except FAILURES as error:
+        if isinstance(error, Overloaded):
+            load.unpaid_bytes = 0  # Else retries would use up the rate that they wait for.
+        _refuse(caller, batch.sent, answer, error)
+        return
     first = unpack_dot(committed.first)
     answer["base_offset"] = log.line.offset({first.replica: first.sequence}) or -1
     answer["log_start_offset"] = log.starts()[partition % STRIPES]
@@ -251,7 +286,7 @@ def _require_settings_kept(caller: Caller, place: Place, batch: _Batch) -> None:
     """Raise ``Refusal`` for a batch that the settings of its topic rule out."""
     settings = settings_of(caller.fields(place))
     most_bytes = limit_of(settings, MESSAGE_BYTES)
-    if most_bytes is not None and batch.sent_bytes > most_bytes:
+    if most_bytes is not None and len(batch.sent.data) > most_bytes:
         raise Refusal(Code.MESSAGE_TOO_LARGE, f"the topic has {MESSAGE_BYTES}={most_bytes}")
     if not is_compacted(settings):
         return
@@ -264,18 +299,17 @@ def _require_settings_kept(caller: Caller, place: Place, batch: _Batch) -> None:
         raise Refusal(Code.POLICY_VIOLATION, why_unordered(caller))
 
 
-async def _commit(
-    caller: Caller, source: tuple[Any, ...], batch: _Batch, terms: Body, large: AsyncExitStack
-) -> Committed:
+async def _commit(caller: Caller, batch: _Batch, terms: Body, load: Load) -> Committed:
     """Commit the transactions of a batch; return the outcome of the first."""
     operations, outcomes, start = batch.first, list[Committed](), 0
     while True:
         end = start + len(operations)
-        identity = _operation_id(caller, source, batch, start, end)
+        identity = _operation_id(caller, batch, start, end)
         is_last = end == len(batch.records)
         if is_last and terms["durability"] != "local":
             # A wait for other regions must not keep the large batches of other clients waiting.
-            await large.aclose()
+            load.yield_place()
+        load.note_commit(operations)
         given = terms if is_last else terms | {"durability": "local"}
         try:
             outcomes.append(await caller.commit(operations, operation_id=identity, **given))
@@ -292,21 +326,20 @@ async def _commit(
         operations = await caller.memory.runtime.compute(partial(batch.operations_from, start))
 
 
-def _operation_id(
-    caller: Caller, source: tuple[Any, ...], batch: _Batch, start: int, end: int
-) -> bytes | None:
+def _operation_id(caller: Caller, batch: _Batch, start: int, end: int) -> bytes | None:
     """Return the id of the transaction with some records of a batch; none without idempotence.
 
     It covers their number and the last of them, since a producer that splits a batch uses its
     sequence again. It does not cover their times, which KafkaJS takes anew for each attempt.
     """
-    if batch.producer[0] < 0:
+    source, sequence, _, data = batch.sent
+    if source[2] < 0:
         return None
     _, _, key, value, _ = batch.records[end - 1]
     content: object = end - start, zlib.crc32(value or b"", zlib.crc32(key or b""))
     if end - start == len(batch.records) and caller.memory.engine.epoch.lacking(_SINCE_0_5):
-        content = batch.checksum  # A retry may reach a member of 0.4.0, whose ids have this.
-    named = repr((*source, batch.sequence + start, content)).encode()
+        content = data[_CHECKSUM]  # A retry may reach a member of 0.4.0, whose ids have this.
+    named = repr((*source, sequence + start, content)).encode()
     return hashlib.blake2b(named, digest_size=16).digest()
 
 

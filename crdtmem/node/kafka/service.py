@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.streams.fields import EVENT, STREAM
+from crdtmem.node.access.places import Places
 from crdtmem.node.kafka.coordinator import Coordinator, GroupId
 from crdtmem.node.kafka.directory import Directory
 from crdtmem.node.kafka.names import Place
@@ -64,9 +65,9 @@ class Service:
         """A group with members for each name, of whichever scope."""
         self.requests: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
-        self.reading = asyncio.Semaphore(_READS_AT_ONCE)
-        self.large_batches = asyncio.Semaphore(_LARGE_AT_ONCE)
-        """Held while a batch is in memory that is much larger than its request."""
+        self.reading = Places(_READS_AT_ONCE)
+        self.large_batches = Places(_LARGE_AT_ONCE)
+        """Held while a batch is in memory that is much larger than its request: see ``load``."""
         self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
         self.known_offsets: BoundedDict[tuple[Place, str, int], int] = BoundedDict(_MOST_KNOWN)
         """By topic, group and partition, the offset that a client has last fetched or committed."""

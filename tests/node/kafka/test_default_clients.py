@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem.errors import NotCaughtUp
 from crdtmem.node.kafka import produce, service
 from crdtmem.node.kafka.wire.codes import Code
 from tests.node.kafka.broker import Brokers, play, record, service_of
@@ -32,10 +33,10 @@ def test_retry_completes_a_batch_that_failed_between_its_transactions(monkeypatc
     async def scene(brokers: Brokers) -> None:
         client, identity = await brokers.client(), produce._operation_id
 
-        def failing(caller: Any, source: Any, batch: Any, start: int, end: int) -> Any:
+        def failing(caller: Any, batch: Any, start: int, end: int) -> Any:
             if start:
-                raise produce.NotCaughtUp("the node is away")
-            return identity(caller, source, batch, start, end)
+                raise NotCaughtUp("the node is away")
+            return identity(caller, batch, start, end)
 
         await client.topic()
         monkeypatch.setattr(produce, "_operation_id", failing)
@@ -45,7 +46,7 @@ def test_retry_completes_a_batch_that_failed_between_its_transactions(monkeypatc
         assert await client.values() == VALUES[:100]
         await client.put(*VALUES, producer=(7, 0, 0))
         assert await client.values() == VALUES
-        assert not service_of(brokers.node()).large_batches.locked()
+        assert service_of(brokers.node()).large_batches.free == service._LARGE_AT_ONCE
 
     play(scene, **SMALL)
 

@@ -1,0 +1,66 @@
+"""Places for costly work, shared among API keys."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from crdtmem.node.access.places import Places
+
+
+async def _waiters(places: Places, keys: str, served: list[str]) -> list[asyncio.Task[None]]:
+    async def work(key: str) -> None:
+        async with places.held_by(key):
+            served.append(key)
+            await asyncio.sleep(0)
+
+    tasks = [asyncio.create_task(work(key)) for key in keys]
+    await asyncio.sleep(0)
+    return tasks
+
+
+def test_keys_take_turns_whatever_the_order_of_their_requests() -> None:
+    async def scene() -> None:
+        places, served = Places(1), []
+        await places.take("")
+        tasks = await _waiters(places, "aaabbc", served)
+        places.give_back("")
+        await asyncio.gather(*tasks)
+        assert "".join(served) == "abcaba"
+
+    asyncio.run(scene())
+
+
+def test_free_place_goes_to_the_key_that_holds_the_fewest() -> None:
+    async def scene() -> None:
+        places, served = Places(2), []
+        for _ in range(2):
+            await places.take("")
+        owner = asyncio.create_task(places.take(""))
+        tasks = await _waiters(places, "b", served)
+        places.give_back("")
+        await asyncio.sleep(0)
+        assert (served, owner.done()) == (["b"], False)
+        await asyncio.gather(owner, *tasks)
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("moment", ["waiting", "just before its turn", "just after its turn"])
+def test_cancelled_request_keeps_no_place(moment: str) -> None:
+    async def scene() -> None:
+        places, served = Places(1), []
+        await places.take("")
+        first, second = await _waiters(places, "ab", served)
+        if moment != "just after its turn":
+            first.cancel()
+        if moment == "waiting":
+            await asyncio.wait([first])
+            assert places.waiting == 1
+        places.give_back("")
+        first.cancel()
+        await asyncio.wait([first, second])
+        assert (served, places.free, places.waiting) == (["b"], 1, 0)
+
+    asyncio.run(scene())
