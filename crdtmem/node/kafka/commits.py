@@ -1,4 +1,8 @@
-"""Answers the requests about committed offsets; ``positions`` has their rules and stored form."""
+"""Answers the requests about committed offsets; ``positions`` has their rules and stored form.
+
+Sarama takes an offset beyond the end of its partition as invalid, and begins anew. So a client gets
+the end in place of a native position beyond it, and of a commit for records that this node lacks.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +24,7 @@ from crdtmem.node.kafka.positions import NO_OFFSET, Positions
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.wire.codec import Request
 from crdtmem.node.kafka.wire.codes import Code, Refusal
+from crdtmem.node.kafka.writer_log import WriterLog
 
 _MOST_METADATA_BYTES: Final = 4_096
 _MOST_NAME_BYTES: Final = 255
@@ -98,6 +103,8 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
                 for stripe, start in enumerate(log.starts())
                 if log not in ends or ends[log][stripe] > start
             )
+        for log, its_ends in ends.items() if positions.are_native else ():
+            positions.lower_to(log.line.name, its_ends)
         former = positions.floor
         for part in parts:
             _commit_partition(caller, place, body, part, positions)
@@ -256,6 +263,15 @@ def _without_offsets(topic: Body, code: Code) -> Body:
     return {"name": topic["name"], "partitions": partitions}
 
 
+async def _ends_of(caller: Caller, log: WriterLog) -> list[int]:
+    """Return the ends of a line's stripes; none if they cannot be found at once."""
+    with suppress(TimeoutError, CrdtmemError):
+        last = log.line.offset(await caller.service.logs.last_sequences(log.place))
+        async with asyncio.timeout(_ENDS_S):
+            return await log.ends(last)
+    return []
+
+
 async def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> Body:
     """Return the offsets of some partitions; without ``every`` only those that there are."""
     place, partitions = place_of(topic["name"]), []
@@ -263,6 +279,7 @@ async def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> 
     has_successors = any(len(line) > 1 for line in lines) and GROUP + group in caller.fields(place)
     lasts = await caller.service.logs.last_sequences(place) if has_successors else VersionVector()
     positions = _positions(caller, place, group, lines, lasts)
+    ends: dict[Line, list[int]] = {}
     for index in topic["partition_indexes"]:
         try:
             log, stripe = caller.log(place, index), index % STRIPES
@@ -270,6 +287,10 @@ async def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> 
             partitions.append({"partition_index": index, "committed_offset": NO_OFFSET})
             continue
         offset, _, metadata = positions.of(log.line.name, stripe, log.starts()[stripe])
+        if offset > 0 and (positions.are_native or log.lacks(offset - 1)):
+            if log.line not in ends:
+                ends[log.line] = await _ends_of(caller, log)
+            offset = min([offset, *ends[log.line][stripe : stripe + 1]])
         if every:
             caller.service.known_offsets.put((place, group, index), offset)
         if every or offset != NO_OFFSET:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
@@ -38,6 +39,9 @@ _PROBE_US: Final = 2_000_000
 _PAUSE_US: Final = 1_000_000
 """After a longer pause of its own, a node reads its connections for so long before it judges."""
 
+_SPREADING_US: Final = 1_500_000
+"""So long after this node, the others that a client may ask know of a new line too."""
+
 
 class Directory:
     """The writers and the live Kafka nodes of the cluster, as of the last ``refresh``."""
@@ -50,6 +54,8 @@ class Directory:
         # By replica: the generation, the dot of the record, and its content.
         self._announced: dict[int, tuple[int, int, Announcement]] = {}
         self._unregistered: set[int] = set()
+        self._grown_us = self._spread_lines = 0
+        self._told_lines: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self.registered: set[int] = set()
         self.writers: list[int] = []
         """The writers whose numbers are final, in the order of their records."""
@@ -71,12 +77,22 @@ class Directory:
         if is_changed or len(self.writers) < len(self.registered):
             stable = engine.epoch.stable_vector(engine.state.vector)
             firsts = numbered(self._registrations, stable.covers)
-            self.writers, self.lines = [one.writer for one in firsts], lines_of(firsts)
+            lines = lines_of(firsts)
+            if len(lines) > len(self.lines) > 0:
+                self._grown_us = now_us
+            self.writers, self.lines = [one.writer for one in firsts], lines
+        if now_us - self._grown_us >= _SPREADING_US:
+            self._spread_lines = len(self.lines)
         self.others = [
             announced
             for replica, (generation, _, announced) in self._announced.items()
             if replica != engine.replica_id and self._is_alive(replica, generation)
         ]
+
+    def has_grown_for(self, client: object) -> bool:
+        """Return whether topics have got partitions since the last call for a client."""
+        told, self._told_lines[client] = self._told_lines.get(client), self._spread_lines
+        return bool(told and told < self._spread_lines)
 
     def _read_records(self) -> None:
         engine = self._node.memory.engine

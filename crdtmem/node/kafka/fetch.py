@@ -3,6 +3,9 @@
 A fetch reads each line's events once, for all its stripes that stand near each other. A client
 that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
 the end. For a client that is behind, as many pages as its fetch took are read ahead.
+
+When topics have got partitions, a consumer that waits for records is told once that its leader has
+changed. Nothing else makes franz-go ask for metadata: it assigns from its cache at a rebalance.
 """
 
 from __future__ import annotations
@@ -62,7 +65,7 @@ class _Fetch:
         self.pages: Counter[tuple[Place, Line]] = Counter()
         self.has_failed = False
 
-    async def add(self, topic: str, parts: Sequence[_Partition]) -> None:
+    async def add(self, topic: str, parts: Sequence[_Partition], *, is_outdated: bool) -> None:
         """Check the partitions of a topic, and assign them to their lines."""
         caller = self._caller
         try:
@@ -74,6 +77,8 @@ class _Fetch:
             try:
                 log = caller.log(place, part.index)
                 caller.require_leader(topic, part.index)
+                if is_outdated:
+                    raise Refusal(Code.NOT_LEADER_OR_FOLLOWER)
                 is_own = log.line[-1].writer == caller.memory.replica_id
                 if part.offset < 0 or (is_own and part.offset > log.joined + 1):
                     raise Refusal(Code.OFFSET_OUT_OF_RANGE)
@@ -198,8 +203,9 @@ async def fetch(caller: Caller, request: Request) -> Body:
         for asked in topic["partitions"]:
             passed = caller.passed.get((name, asked["partition"]))
             parts[asked["partition"]] = _Partition(name, asked, passed)
+    is_outdated = body["max_wait_ms"] > 0 and service.directory.has_grown_for(caller)
     for name, parts in topics.items():
-        await fetching.add(name, list(parts.values()))
+        await fetching.add(name, list(parts.values()), is_outdated=is_outdated)
         await caller.take_turns(len(parts))
     await _gather(caller, fetching, body)
     answers: dict[_Partition, Body] = {}

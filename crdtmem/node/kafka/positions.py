@@ -63,6 +63,8 @@ class Positions:
                 self._held[partition] = max(position, self._held.get(partition, position))
             for row in _rows(value, str, int, int, int):
                 self._released[row[1:3]] = max(row[3], self._released.get(row[1:3], 0))
+        self.are_native = self.exists and floors != native
+        """Whether a native consumer has committed last, at one offset for all stripes of a line."""
         if floors != native:
             self._held, self._released = {}, {}
             for line in {self.line_of(writer) for writer in native or ()}:
@@ -101,6 +103,12 @@ class Positions:
         is_same = former is not None and former.offset == offset
         passed = former.passed if former and is_same else min(max(offset - 1, 0), LAST_OFFSET)
         self._held[line, stripe] = Position(offset, passed, metadata)
+
+    def lower_to(self, line: int, ends: Sequence[int]) -> None:
+        """Move the offsets that are beyond the ends of their stripes there; they pass as much."""
+        for stripe, end in enumerate(ends):
+            if position := self._held.get((line, stripe)):
+                self._held[line, stripe] = position._replace(offset=min(position.offset, end))
 
     def pass_to(
         self, line: int, cut: int, last: int, starts: Sequence[int], ends: Sequence[int]

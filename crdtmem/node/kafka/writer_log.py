@@ -151,6 +151,12 @@ class WriterLog:
         """The last offset that this node has, of an event or any other write."""
         return self.line.offset(self._memory.engine.state.vector)
 
+    def lacks(self, offset: int) -> bool:
+        """Return whether an offset is another node's write that has not arrived, or was lost."""
+        vector, own = self._memory.engine.state.vector, self._memory.replica_id
+        lasts = [*self.line.vector(offset).items()][-1:]
+        return any(writer != own and last > vector.get(writer, 0) for writer, last in lasts)
+
     def _gone(self) -> Gone:
         return Gone(fields_of(self._memory.engine.state, self.place))
 

@@ -164,7 +164,7 @@ def test_partitions_that_a_failover_fills_are_read_from_their_start() -> None:
 def test_member_steps_back_only_from_an_offset_that_it_knows() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
-        await eu.topic()
+        await eu.put(*[b"read"] * 30)
         await us.topic()
         await eu.commit({0: 30})
         await brokers.converge()
