@@ -9,6 +9,7 @@ That includes a small language model, unless the model hub does not serve it. Wi
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import os
 import shutil
 import socket
@@ -21,7 +22,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final, Self
 
-from tests.support.capabilities import CHAT_MODEL, absence, hub_model, needs
+from tests.support.capabilities import CHAT_MODEL, ROOT, absence, hub_model, needs
 from tests.support.cluster import free_ports
 from tests.support.waiting import wait_for_start
 
@@ -32,6 +33,7 @@ CACHE: Final = _CACHES / "crdtmem-tests"
 _CONDA_PACKAGES: Final = {
     "docker-compose": ("docker-compose",),
     "etcd": ("etcd",),
+    "go": ("go-nocgo",),
     "helm": ("kubernetes-helm",),
     "kube-apiserver": ("kubernetes-server",),
     "llama-server": ("llama.cpp",),
@@ -43,6 +45,7 @@ _CONDA_PACKAGES: Final = {
 _KAFKA: Final = "4.1.0"
 _SCHEMA_REGISTRY: Final = "2.3.1.Final"
 _AXE: Final = "4.14.1"
+_KAFKAJS: Final = "2.2.4"
 _MCP_MEMORY: Final = "2026.8.31"
 _START_S: Final = 150
 JAVA: Final = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
@@ -134,6 +137,23 @@ def mcp_memory_script() -> Path:
     """Return the script of MCP's reference memory server, for Node.js."""
     package = _from_npm("mcp-memory", "@modelcontextprotocol/server-memory", _MCP_MEMORY)
     return package / "dist" / "index.js"
+
+
+def kafkajs() -> Path:
+    """Return the folder of the package KafkaJS."""
+    return _from_npm("kafkajs", "kafkajs", _KAFKAJS)
+
+
+def go_kafka_clients() -> Path:
+    """Return the program that runs franz-go and Sarama; a change of its source builds it anew."""
+    source = ROOT / "tests" / "integrations" / "bridge" / "kafka" / "go_clients"
+    digest = hashlib.sha256(b"".join([one.read_bytes() for one in sorted(source.iterdir())]))
+
+    def install(home: Path) -> None:
+        build = program("go"), "build", "-buildvcs=false", "-o", home / "clients"
+        _run("env", "CGO_ENABLED=0", *build, cwd=source)
+
+    return cached(f"go-kafka-clients-{digest.hexdigest()[:12]}", install) / "clients"
 
 
 def axe_script() -> str:
@@ -344,4 +364,5 @@ if __name__ == "__main__":
     if sys.argv[1:] != ["short"]:
         print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
         print(schema_registry_jar(), installed("docker-compose"), sep="\n")
+        print(go_kafka_clients(), kafkajs(), sep="\n")
         print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")
