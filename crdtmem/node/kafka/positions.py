@@ -21,7 +21,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.node.kafka.lines import LAST_OFFSET, Line
 
 NO_OFFSET: Final = -1
-_RELEASED: Final = "released"
+_RELEASED, _CHOSEN = "released", "chosen"
 
 
 class Position(NamedTuple):
@@ -54,6 +54,8 @@ class Positions:
         self._lines = {link.writer: line for line in lines for link in line}
         self._held: dict[tuple[int, int], Position] = {}
         self._released: dict[tuple[int, int], int] = {}
+        # A client has committed the offset 0 there; other partitions have it by default.
+        self._chosen: set[tuple[int, int]] = set()
         floors = VersionVector()
         for value in stored:
             held = {row[:2]: Position(*row[2:]) for row in _rows(value, int, int, int, int, str)}
@@ -63,10 +65,11 @@ class Positions:
                 self._held[partition] = max(position, self._held.get(partition, position))
             for row in _rows(value, str, int, int, int):
                 self._released[row[1:3]] = max(row[3], self._released.get(row[1:3], 0))
+            self._chosen.update(row[1:] for row in _rows(value, str, int, int))
         self.are_native = self.exists and floors != native
         """Whether a native consumer has committed last, at one offset for all stripes of a line."""
         if floors != native:
-            self._held, self._released = {}, {}
+            self._held, self._released, self._chosen = {}, {}, set()
             for line in {self.line_of(writer) for writer in native or ()}:
                 if last := line.reached(native or {}, lasts or {}):
                     self._held |= {
@@ -103,6 +106,7 @@ class Positions:
         is_same = former is not None and former.offset == offset
         passed = former.passed if former and is_same else min(max(offset - 1, 0), LAST_OFFSET)
         self._held[line, stripe] = Position(offset, passed, metadata)
+        (self._chosen.discard if offset else self._chosen.add)((line, stripe))
 
     def lower_to(self, line: int, ends: Sequence[int]) -> None:
         """Move the offsets that are beyond the ends of their stripes there; they pass as much."""
@@ -135,8 +139,8 @@ class Positions:
 
     @property
     def has_offset(self) -> bool:
-        """Whether the group has moved in any partition."""
-        return any(one.offset > 0 for one in self._held.values())
+        """Whether the group has moved or committed in any partition."""
+        return any(one.offset > 0 or at in self._chosen for at, one in self._held.items())
 
     @property
     def floor(self) -> VersionVector:
@@ -169,6 +173,7 @@ class Positions:
         return [
             *[(*partition, *position) for partition, position in sorted(self._held.items())],
             *[(_RELEASED, *partition, last) for partition, last in self._uncommitted()],
+            *[(_CHOSEN, *partition) for partition in sorted(self._chosen)],
             (HOLDS, tuple(floor.flat()), tuple((released or floor).flat())),
         ]
 

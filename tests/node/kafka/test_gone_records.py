@@ -136,3 +136,17 @@ def test_log_dirs_have_the_bytes_of_each_partition() -> None:
         assert sizes == {TOPIC: [0, 12, 0, 0], "team.large": [10_000, 0, 0, 0]}
 
     play(scene)
+
+
+def test_commit_of_offset_zero_outlasts_the_deletion_of_the_other_offsets() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.put(b"unread", partition=1)
+        await client.commit({0: await client.put(b"read") + 1, 1: 0})
+        for index, left in enumerate([0, -1]):
+            topics = [{"name": TOPIC, "partitions": [{"partition_index": index}]}]
+            await client.ask("OffsetDelete", group_id="g", topics=topics)
+            assert await client.committed(2) == {0: -1, 1: left}
+        assert not (await client.ask("ListGroups"))["groups"]
+
+    play(scene)
