@@ -7,7 +7,9 @@ space is refused, since every writer may change a topic, and only an admin a pol
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.features import KAFKA_TOPICS
@@ -43,14 +45,15 @@ _BATCH_HEAD_BYTES: Final = 12
 
 
 class _Setting(NamedTuple):
-    """The type of a setting, and the pattern of its values."""
+    """The type of a setting, the pattern of its values, and the least number that Kafka takes."""
 
     kind: int
     values: str = r"\d{1,19}"
+    least: int = -1
 
 
 _SETTINGS: Final[Mapping[str, _Setting]] = {
-    CLEANUP: _Setting(_LIST, "(compact|delete)(,(compact|delete))?"),
+    CLEANUP: _Setting(_LIST, "((compact|delete)(,(compact|delete))?)?"),
     COMPACTION_LAG_MS: _Setting(_LONG),
     MESSAGE_BYTES: _Setting(_INT),
     RETENTION_BYTES: _Setting(_LONG, r"-1|\d{1,19}"),
@@ -60,7 +63,7 @@ _SETTINGS: Final[Mapping[str, _Setting]] = {
     # The latest record of a key stays for ever, also if its value is null.
     "delete.retention.ms": _Setting(_LONG),
     # A node writes each batch to disk before it answers.
-    "flush.messages": _Setting(_LONG),
+    "flush.messages": _Setting(_LONG, least=1),
     "flush.ms": _Setting(_LONG),
     # These tune Kafka's files, and change no record.
     "compression.type": _Setting(_STRING, "producer|uncompressed|gzip|snappy|lz4|zstd"),
@@ -68,10 +71,10 @@ _SETTINGS: Final[Mapping[str, _Setting]] = {
     "index.interval.bytes": _Setting(_INT),
     "min.cleanable.dirty.ratio": _Setting(_DOUBLE, r"0?\.\d{1,20}|0|1(\.0{1,20})?"),
     "preallocate": _Setting(_BOOLEAN, "true|false"),
-    "segment.bytes": _Setting(_INT),
-    "segment.index.bytes": _Setting(_INT),
+    "segment.bytes": _Setting(_INT, least=1 << 20),
+    "segment.index.bytes": _Setting(_INT, least=4),
     "segment.jitter.ms": _Setting(_LONG),
-    "segment.ms": _Setting(_LONG),
+    "segment.ms": _Setting(_LONG, least=1),
 }
 
 
@@ -80,22 +83,27 @@ def least_regions(caller: Caller, place: Place) -> int:
     return limit_of(settings_of(caller.fields(place)), _IN_SYNC) or 1
 
 
-def why_unordered(caller: Caller) -> str:
+def why_unordered(caller: Caller, kind: str = "compacted") -> str:
     """Return why the records of a key may lie in several partitions; empty if they cannot."""
     if (count := len(caller.service.directory.lines)) < 2:
         return ""
     return (
-        f"a compacted topic needs a cluster with one writer, and this one has {count}: the "
+        f"a {kind} topic needs a cluster with one writer, and this one has {count}: the "
         "records of a key would lie in several partitions, so a table or a count would be wrong; "
         "use a cluster of one node, or a broker and `crdtmem bridge`"
     )
 
 
-def why_not_compacted(caller: Caller, place: Place) -> str:
-    """Return why a topic cannot keep the latest record of each key; empty if it can."""
+def _deletes_events(caller: Caller, place: Place) -> bool:
+    """Return whether the policy of a topic's space deletes events, rather than archiving them."""
     policy = caller.memory.engine.replica.policy(place.space)
     is_limited = policy.events_days or policy.events_count or policy.events_mib
-    if is_limited and caller.memory.runtime.archive.storage is None:
+    return bool(is_limited) and caller.memory.runtime.archive.storage is None
+
+
+def why_not_compacted(caller: Caller, place: Place) -> str:
+    """Return why a topic cannot keep the latest record of each key; empty if it can."""
+    if _deletes_events(caller, place):
         return (
             "the policy of the topic's space deletes old events, also the latest of a key: "
             "remove its limits by `crdtmem policy`, or use a topic of another space"
@@ -110,18 +118,19 @@ def changed(
     settings = dict(former)
     for config in configs:
         name, operation = config["name"], config.get("config_operation", _SET)
-        if name not in _SETTINGS:
-            raise Refusal(Code.INVALID_CONFIG, f"{name:.100} cannot be set on a topic of crdtmem")
         if operation == _DELETE:
             settings.pop(name, None)
+        elif name not in _SETTINGS:
+            raise Refusal(Code.INVALID_CONFIG, f"{name:.100} cannot be set on a topic of crdtmem")
+        elif config["value"] is None:
+            raise Refusal(Code.INVALID_CONFIG, f"{name} needs a value")
         elif operation == _SET:
-            settings[name] = _parsed(name, config["value"] or "")
-        elif operation in (_APPEND, _SUBTRACT) and name == CLEANUP:
-            held = str(settings.get(name, "delete")).split(",")
-            given = str(_parsed(name, config["value"] or "")).split(",")
+            settings[name] = _parsed(name, config["value"])
+        elif name == CLEANUP:
+            held, given = str(settings.get(name, "delete")).split(","), config["value"].split(",")
             left = [one for one in held if one not in given]
-            listed = dict.fromkeys(held + given if operation == _APPEND else left)
-            settings[name] = _parsed(name, ",".join(listed))
+            listed = [one.strip() for one in (held + given if operation == _APPEND else left)]
+            settings[name] = _parsed(name, ",".join(dict.fromkeys(filter(None, listed))))
         else:
             raise Refusal(Code.INVALID_CONFIG, f"{name} can only be set or deleted")
     # A policy that has changed since must not keep a client from changing another setting.
@@ -132,10 +141,10 @@ def changed(
 
 
 def _parsed(name: str, given: str) -> int | str:
-    kind, values = _SETTINGS[name]
+    kind, values, least = _SETTINGS[name]
     text = re.sub(r"\s*,\s*", ",", given[:100].strip())
     is_valid = re.fullmatch(values, text, re.ASCII) is not None
-    if not is_valid or (kind in _MOST and int(text) > _MOST[kind]):
+    if not is_valid or (kind in _MOST and not least <= int(text) <= _MOST[kind]):
         raise Refusal(Code.INVALID_CONFIG, f"{name} cannot be {given!r:.60} on a topic of crdtmem")
     return int(text) if kind in _MOST else text
 
@@ -149,8 +158,10 @@ def _why_not_kept(caller: Caller, place: Place, settings: Mapping[str, Any]) -> 
         return f"a record has at most {memory.limits.value_bytes} bytes: raise limits.value_bytes"
     if is_compacted(settings) and (why := why_not_compacted(caller, place)):
         return why
-    if memory.runtime.archive.storage is not None:
+    if not _deletes_events(caller, place):
         return ""
+    if settings.get(CLEANUP) == "":
+        return "the policy of the topic's space deletes old events: see `crdtmem policy`"
     for name, most in _limits_of_space(caller, place).items():
         asked = settings.get(name, 0) * (STRIPES if name == RETENTION_BYTES else 1)
         if most >= 0 and not 0 <= asked <= most:
@@ -170,7 +181,7 @@ def described(caller: Caller, place: Place, settings: Mapping[str, Any]) -> list
     """Return the settings that a client has given a topic, and the most important other ones."""
     values: dict[str, Any] = {
         CLEANUP: "delete",
-        MESSAGE_BYTES: caller.memory.limits.value_bytes,
+        MESSAGE_BYTES: caller.memory.limits.value_bytes + _BATCH_HEAD_BYTES,
         "message.timestamp.type": "CreateTime",
         _IN_SYNC: 1,
     }
@@ -213,11 +224,27 @@ async def describe_configs(caller: Caller, request: Request) -> Body:
     return await caller.for_each(request, ("resources", "results"), describe, _resource)
 
 
+def _require_well_formed(changes: Collection[Body]) -> None:
+    if len({one["name"] for one in changes}) < len(changes):
+        raise Refusal(Code.INVALID_REQUEST, "the request names a setting twice")
+    for one in changes:
+        operation = one.get("config_operation", _SET)
+        if operation not in (_SET, _DELETE, _APPEND, _SUBTRACT):
+            raise Refusal(Code.INVALID_REQUEST, f"there is no operation {operation} on a setting")
+        if one["value"] is None and operation != _DELETE:
+            raise Refusal(Code.INVALID_REQUEST, f"{one['name']:.100} needs a value")
+
+
 async def alter_configs(caller: Caller, request: Request) -> Body:
     """Answer IncrementalAlterConfigs, and AlterConfigs, which resets the settings that it omits."""
+    named = itemgetter("resource_type", "resource_name")
+    times = Counter(map(named, request.body["resources"]))
 
     async def alter(item: Body) -> None:
-        place, given = await _configured(caller, item), item["configs"]
+        if times[named(item)] > 1:
+            raise Refusal(Code.INVALID_REQUEST, "the request names this topic twice")
+        _require_well_formed(given := item["configs"])
+        place = await _configured(caller, item)
         former = settings_of(caller.fields(place))
         settings = changed(caller, place, former, given)
         if request.api.name == "AlterConfigs":

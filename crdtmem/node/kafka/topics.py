@@ -5,17 +5,19 @@ The attribute ``topic`` of a stream holds the topic's settings, and makes an emp
 
 from __future__ import annotations
 
+import logging
 import re
 from collections import Counter
 from collections.abc import Iterable
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.streams.topic import TOPIC, is_compacted, settings_of
+from crdtmem.crdt.streams.topic import CLEANUP, TOPIC, is_compacted, settings_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden
 from crdtmem.node.kafka.caller import Body, Caller
-from crdtmem.node.kafka.configs import changed, described, why_not_compacted
+from crdtmem.node.kafka.configs import changed, described, why_not_compacted, why_unordered
 from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import Brokers
 from crdtmem.node.kafka.shards import PASSED_ON
@@ -28,6 +30,8 @@ _NUMBERING_S: Final = 1.0
 _NAME: Final = itemgetter("name")
 _OF_STATE: Final = re.compile(r".*-(changelog|repartition)|(changelog|repartition)__.*")
 """The names under which Kafka Streams and Quix Streams keep the state of each partition."""
+
+_log = logging.getLogger("crdtmem.kafka")
 
 
 def brokers_for(caller: Caller) -> Brokers:
@@ -88,7 +92,9 @@ async def metadata(caller: Caller, request: Request) -> Body:
 async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> None:
     """Create a topic if it is missing and the client asks for that, and add its writers."""
     place = caller.place(topic)
-    if not create and _why_state_is_withheld(caller, topic, place):
+    if not create and (why := _why_state_is_withheld(caller, topic, place)):
+        if caller.fields(place):
+            _warn_once(caller.memory.replica_id, topic, why)
         raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION)
     if create and not await caller.exists(place):
         try:
@@ -102,10 +108,19 @@ def _why_state_is_withheld(caller: Caller, topic: str, place: Place) -> str:
     """Return why a framework must not restore its state from a topic; empty if it may.
 
     Metadata has no text for an error. So it leaves such a topic out: the framework then creates the
-    topic before it computes anything, and ends with this reason.
+    topic before it computes anything, and ends with this reason. Kafka Streams looks at its
+    repartition topics first, and would blame their new partitions on the application.
     """
+    if topic.endswith("-repartition") and (why := why_unordered(caller, "repartition")):
+        return why
     is_state = _OF_STATE.fullmatch(topic) and is_compacted(settings_of(caller.fields(place)))
     return why_not_compacted(caller, place) if is_state else ""
+
+
+@lru_cache(1_024)
+def _warn_once(_replica: int, topic: str, why: str) -> None:
+    """Log why a topic is left out, since a running application may end without asking for that."""
+    _log.warning("the topic %s is withheld from its application: %s", topic, why)
 
 
 async def _await_numbers(caller: Caller, writers: Iterable[int]) -> None:
@@ -172,7 +187,9 @@ async def create_topics(caller: Caller, request: Request) -> Body:
             await caller.create(topic["name"], place, ("set", TOPIC, settings))
         counts = {"num_partitions": count, "replication_factor": 1}
         configs = described(caller, place, settings)
+        spelled = {one["name"]: one["value"] for one in topic["configs"] if one["name"] == CLEANUP}
         for config in configs:
+            config["value"] = spelled.get(config["name"], config["value"])  # As Kafka does.
             del config["config_type"]
         return {**counts, "configs": configs}
 

@@ -10,7 +10,7 @@ from crdtmem import Policy
 from crdtmem.node.kafka.wire.codes import Code
 from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
 
-CHANGELOG = "counter-counts-changelog"
+CHANGELOG, REPARTITION = "counter-counts-changelog", "counter-words-repartition"
 
 
 def test_settings_are_described_changed_one_by_one_and_replaced() -> None:
@@ -30,13 +30,45 @@ def test_settings_are_described_changed_one_by_one_and_replaced() -> None:
     play(scene)
 
 
+def test_malformed_change_of_settings_is_refused_as_a_whole() -> None:
+    hour = {"name": "retention.ms", "value": "3600000"}
+    requests: list[list[list[dict[str, Any]]]] = [
+        [[hour, hour]], [[hour], [hour]], [[hour, {"name": "segment.ms", "value": None}]],
+        [[hour | {"config_operation": 9}]],
+    ]  # fmt: skip
+
+    async def scene(brokers: Brokers) -> None:
+        client, named = await brokers.client(), {"resource_type": 2, "resource_name": TOPIC}
+        await client.create()
+        for changes in requests:
+            resources = [named | {"configs": configs} for configs in changes]
+            answer = await client.ask("IncrementalAlterConfigs", resources=resources)
+            assert {one["error_code"] for one in answer["responses"]} == {Code.INVALID_REQUEST}
+        assert (await client.configs())["retention.ms"] == "-1"
+
+    play(scene)
+
+
+def test_topic_without_a_cleanup_policy_keeps_all_records() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client = await brokers.client()
+        await client.create(retention_ms=0)
+        assert not await client.alter("IncrementalAlterConfigs", 3, cleanup_policy="delete")
+        await client.put(record(b"old", b"key"), record(b"new", b"key"))
+        await apply_retention(brokers.node())
+        assert await client.values() == [b"old", b"new"]
+
+    play(scene)
+
+
 def test_setting_that_a_node_would_not_keep_to_is_refused() -> None:
     refused: list[dict[str, Any]] = [
         {"message_timestamp_type": "LogAppendTime"}, {"max_compaction_lag_ms": 1},
         {"retention_ms": "soon"}, {"retention_ms": "9" * 19}, {"min_insync_replicas": 0},
-        {"max_message_bytes": 1 << 30}, {"cleanup_policy": ""},
+        {"max_message_bytes": 1 << 30}, {"segment_bytes": 100},
         # The policy of the space would delete what these keep.
-        {"retention_ms": -1}, {"retention_ms": 2 * 86_400_000}, {"cleanup_policy": "compact"},
+        {"retention_ms": -1}, {"retention_ms": 2 * 86_400_000}, {"cleanup_policy": ""},
+        {"cleanup_policy": "compact"},
     ]  # fmt: skip
 
     async def scene(brokers: Brokers) -> None:
@@ -97,20 +129,26 @@ def test_batch_beyond_the_limit_of_its_topic_is_refused() -> None:
     play(scene)
 
 
-def test_state_of_a_framework_is_refused_with_the_reason_once_there_are_two_writers() -> None:
+def test_state_of_a_framework_is_refused_with_the_reason_once_there_are_two_writers(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def scene(brokers: Brokers) -> None:
         eu = await brokers.client()
-        wrong = await eu.create("counter-words-repartition", 2)
+        wrong = await eu.create(REPARTITION, 2)
         assert wrong["error_code"] == Code.INVALID_PARTITIONS
+        assert not (await eu.create(REPARTITION, 4))["error_code"]
         for topic in (CHANGELOG, TOPIC):
             assert not (await eu.create(topic, 4, cleanup_policy="compact"))["error_code"]
         await brokers.start("us")
         await brokers.converge()
         us = await brokers.client("us")
         assert await eu.topics() == [TOPIC]
-        unknown = await eu.topic(CHANGELOG, create=False)
-        assert unknown["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
+        for topic in (CHANGELOG, REPARTITION, CHANGELOG):
+            unknown = await eu.topic(topic, create=False)
+            assert unknown["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
+            assert caplog.text.count(f"the topic {topic} is withheld") == 1
         answers = [await eu.create(name, 8, cleanup_policy="compact") for name in (CHANGELOG, "b")]
+        answers.append(await eu.create(REPARTITION, 4))
         for answer in (*answers, await us.produce([record(b"us", b"key")])):
             assert "needs a cluster with one writer, and this one has 2" in answer["error_message"]
         await eu.put(record(b"eu", b"key"))
