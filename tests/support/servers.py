@@ -52,12 +52,9 @@ JAVA: Final = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """A server of a test ends before Java's optimising compiler has repaid its processor time."""
 
 _POM: Final = """<project><modelVersion>4.0.0</modelVersion><groupId>tests</groupId>
-<artifactId>tests</artifactId><version>1</version><dependencies>{}</dependencies></project>""".format(
-    "".join(
-        f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
-        f"<version>{_KAFKA}</version></dependency>"
-        for name in ("kafka_2.13", "kafka-tools", "connect-runtime", "connect-file", "connect-json")
-    )
+<artifactId>tests</artifactId><version>1</version><dependencies>{}</dependencies></project>"""
+_DEPENDENCY: Final = (
+    "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 )
 
 
@@ -96,16 +93,30 @@ def installed(name: str) -> str:
     return str(home / "bin" / name.removeprefix("oldest/"))
 
 
-def kafka_jars() -> Path:
-    """Return the folder with the jars of Kafka's broker, its tools and Connect."""
+def _from_maven(name: str, artifacts: Sequence[tuple[str, str, str]]) -> Path:
+    """Return a folder with the jars of some artifacts, and of all that they need."""
     needs("maven")
 
     def install(home: Path) -> None:
         home.mkdir()
-        (home / "pom.xml").write_text(_POM)
+        listed = "".join([_DEPENDENCY.format(*one) for one in artifacts])
+        (home / "pom.xml").write_text(_POM.format(listed))
         _run("mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=libs", cwd=home)
 
-    return cached(f"kafka-and-tools-{_KAFKA}", install) / "libs"
+    return cached(name, install) / "libs"
+
+
+def kafka_jars() -> Path:
+    """Return the folder with the jars of Kafka's broker, its tools and Connect."""
+    names = "kafka_2.13", "kafka-tools", "connect-runtime", "connect-file", "connect-json"
+    wanted = [("org.apache.kafka", name, _KAFKA) for name in names]
+    return _from_maven(f"kafka-and-tools-{_KAFKA}", wanted)
+
+
+def kafka_streams_jars() -> Path:
+    """Return the folder with the jars of Kafka Streams, and of a logger for it."""
+    wanted = ("org.apache.kafka", "kafka-streams", _KAFKA), ("org.slf4j", "slf4j-simple", "1.7.36")
+    return _from_maven(f"kafka-streams-{_KAFKA}", wanted)
 
 
 def schema_registry_jar() -> Path:
@@ -363,6 +374,6 @@ if __name__ == "__main__":
     print(*map(program, ("helm", "redis-server")), kafka_jars(), mcp_memory_script(), sep="\n")
     if sys.argv[1:] != ["short"]:
         print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
-        print(schema_registry_jar(), installed("docker-compose"), sep="\n")
+        print(schema_registry_jar(), kafka_streams_jars(), installed("docker-compose"), sep="\n")
         print(go_kafka_clients(), kafkajs(), sep="\n")
         print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")
