@@ -16,6 +16,7 @@ from tests.support.waiting import eventually_answered
 
 TOPIC: Final = "script.calls"
 GROUP: Final = "script-group"
+_COMPACTED: Final = "script.compacted"
 _ABSENT: Final = "script.absent"
 _INVALID: Final = "script calls!"
 _TIME_MS: Final = 1_700_000_000_000
@@ -80,7 +81,7 @@ class Script:
         """
         if name == "records":
             value = [{"offset": one[0], "record": repr((*one[1:4], [*one[4]]))}
-                     for one in _records(value)]  # fmt: skip
+                     for one in records_in(value)]  # fmt: skip
         if isinstance(value, dict):
             for key in [key for key in value if key not in _PROSE]:
                 yield from self.fields(value[key], f"{path}.{key}".lstrip("."), key)
@@ -90,6 +91,8 @@ class Script:
                 yield from self.fields(one, f"{path}.{number}", name.replace("records", ""))
         elif name == "error_code":
             yield path, Code(value).name
+        elif name == "topic_id":
+            yield path, "an id" if any(value) else None
         elif name in _OFFSETS and value >= 0:
             yield path, bisect_left(self.offsets, value)
         elif name in _IDS and value not in (None, "", -1):
@@ -106,12 +109,13 @@ def _order(item: Any) -> Any:
     return [item[name] for name in names if name in item][:1] if isinstance(item, dict) else []
 
 
-def _records(data: bytes | None) -> list[Any]:
+def records_in(data: bytes | None) -> list[Any]:
+    """Return the records of some batches."""
     batches = read_batches(data or b"", most_bytes=1 << 24, most_records=1_000)
     return [record for batch in batches for record in batch.records]
 
 
-def _new(name: str, partitions: int = 4, copies: int = 1, **configs: str) -> list[Any]:
+def _new(name: str, partitions: int = 4, copies: int = 1, **configs: str | None) -> list[Any]:
     settings = [{"name": key.replace("_", "."), "value": one} for key, one in configs.items()]
     sizes = {"num_partitions": partitions, "replication_factor": copies}
     return [{"name": name, **sizes, "configs": settings}]
@@ -145,7 +149,8 @@ async def _cluster(script: Script) -> None:
 
 async def _topics(script: Script) -> None:
     cases = {
-        "good": _new(TOPIC, min_insync_replicas="1"),
+        # By default, Kafka would soon delete the script's records for their age.
+        "good": _new(TOPIC, min_insync_replicas="1", retention_ms="-1"),
         "again": _new(TOPIC),
         "one partition": _new("script.one", 1),
         "no partition": _new("script.none", 0),
@@ -155,19 +160,25 @@ async def _topics(script: Script) -> None:
         "unknown setting": _new("script.unknown", no_such="1"),
         "invalid setting": _new("script.invalid", min_insync_replicas="many"),
         "retention": _new("script.kept", retention_ms="3600000"),
-        "compacted": _new("script.compacted", cleanup_policy="compact"),
+        "compacted": _new(_COMPACTED, cleanup_policy="compact", max_message_bytes="300"),
+        "two in sync": _new("script.two", min_insync_replicas="2"),
+        "setting without a value": _new("script.null", retention_ms=None),
+        "time of appending": _new("script.appended", message_timestamp_type="LogAppendTime"),
+        "unlisted setting": _new("script.unlisted", max_compaction_lag_ms="1000"),
+        "large batches": _new("script.large", max_message_bytes=str(1 << 30)),
     }
     for case, topics in cases.items():
         # From version 5 on, the answer lists all settings that the broker has.
         await script.ask("CreateTopics", case, 4, topics=topics)
     await script.ask("CreateTopics", "only validated", 4, topics=_new(_ABSENT), validate_only=True)
-    await _until_led(script, "script.one")
-    await _until_led(script, TOPIC)
+    for topic in ("script.one", "script.two", _COMPACTED, TOPIC):
+        await until_led(script, topic)
     await script.in_each_version("Metadata", "good", topics=[{"name": TOPIC}])
     for case, name in {"unknown topic": _ABSENT, "invalid name": _INVALID}.items():
         await script.ask("Metadata", case, topics=[{"name": name}], allow_auto_topic_creation=False)
     one = await script.ask("Metadata", "one partition", topics=[{"name": "script.one"}])
     one["topics"][0]["partitions"] = len(one["topics"][0]["partitions"])
+    await script.ask("Metadata", "by id", topics=[{"topic_id": b"\1" * 16, "name": None}])
     await script.ask("Metadata", "no topic", topics=[])
     await script.ask("Metadata", "creating", topics=[{"name": "script.made"}])
     for case, (name, count) in {
@@ -177,7 +188,9 @@ async def _topics(script: Script) -> None:
         await script.ask("CreatePartitions", case, topics=topics, timeout_ms=30_000)
 
 
-async def _until_led(script: Script, topic: str) -> None:
+async def until_led(script: Script, topic: str) -> None:
+    """Wait until a new topic has a leader."""
+
     def is_led(answer: Any) -> bool:
         return not answer["topics"][0]["partitions"][0]["error_code"]
 
@@ -193,12 +206,28 @@ async def _settings(script: Script) -> None:
         "unknown topic": (_ABSENT, "min.insync.replicas", "2"),
         "unknown setting": (TOPIC, "no.such", "1"),
         "invalid setting": (TOPIC, "min.insync.replicas", "many"),
+        "without a value": (TOPIC, "min.insync.replicas", None),
+        "invalid name": (_INVALID, "min.insync.replicas", "2"),
     }.items():
         resources = of(topic, configs=[{"name": name, "value": value}])
-        await script.ask("IncrementalAlterConfigs", case, resources=resources)
+        for api in ("AlterConfigs", "IncrementalAlterConfigs"):
+            await script.ask(api, case, resources=resources)
+    hour = {"name": "retention.ms", "value": "3600000"}
+    for api in ("AlterConfigs", "IncrementalAlterConfigs"):
+        once, twice = (of("script.kept", configs=[hour] * times) for times in (1, 2))
+        await script.in_each_version(api, "again", resources=once)
+        await script.ask(api, "setting named twice", resources=twice)
+    # Kafka never answers an AlterConfigs like this.
+    await script.ask("IncrementalAlterConfigs", "topic named twice", resources=once * 2)
+    unknown = of(TOPIC, configs=[hour | {"config_operation": 9}])
+    await script.ask("IncrementalAlterConfigs", "unknown operation", resources=unknown)
     wanted = of("script.one", configuration_keys=["min.insync.replicas", "cleanup.policy"])
     await script.until("DescribeConfigs", lambda said: "'2'" in str(said), resources=wanted)
     await script.in_each_version("DescribeConfigs", "good", resources=wanted)
+    for name in ("retention.ms", "retention.bytes", "max.message.bytes", "segment.ms"):
+        default = of("script.one", configuration_keys=[name])
+        await script.ask("DescribeConfigs", f"default {name}", resources=default)
+    await script.ask("DescribeConfigs", "synonyms", resources=wanted, include_synonyms=True)
     for case, name in {"unknown topic": _ABSENT, "invalid name": _INVALID}.items():
         await script.ask("DescribeConfigs", case, resources=of(name, configuration_keys=None))
 
@@ -220,7 +249,8 @@ def _batch(*values: bytes | None, at_ms: int = 0, **more: Any) -> bytes:
     return write_batches(records, **more)
 
 
-def _is_loaded(answer: Any) -> bool:
+def is_loaded(answer: Any) -> bool:
+    """Return whether an answer comes from a coordinator that is ready."""
     loading = (
         Code.COORDINATOR_LOAD_IN_PROGRESS,
         Code.COORDINATOR_NOT_AVAILABLE,
@@ -242,7 +272,10 @@ async def _produce(script: Script) -> None:
     await send("cut off", good[:-5])
     await send("no records", b"")
     await send("too large", _batch(b"x" * 5_000_000))
-    await script.until("InitProducerId", _is_loaded)
+    await send("without a key", _batch(b"keyed", None), 0, _COMPACTED)
+    await send("beyond the topic's limit", _batch(b"x" * 300), 0, _COMPACTED)
+    await send("too few in sync", _batch(b"a"), 0, "script.two")
+    await script.until("InitProducerId", is_loaded)
     await script.ask("InitProducerId", "empty transactional id", transactional_id="")
     producer = (await script.ask("InitProducerId", "good"))["producer_id"]
     for case, sequence in {"idempotent": 0, "repeated": 0, "next": 2}.items():
@@ -258,33 +291,35 @@ async def _strict_producers(script: Script) -> None:
         "FindCoordinator": {"key_type": 1, "coordinator_keys": ["script"]},
         "InitProducerId": {"transactional_id": "script", "transaction_timeout_ms": 9_000},
     }.items():
-        await script.until(api, _is_loaded, **body)
+        await script.until(api, is_loaded, **body)
         await script.ask(api, "of a transaction", **body)
 
 
-async def _fetch(script: Script) -> None:
-    def from_(offset: int, partition: int = 0, topic: str = TOPIC, most: int = 1 << 20) -> Any:
-        one = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": most}
-        return [{"topic": topic, "partitions": [one]}]
+def _from(offset: int, partition: int = 0, topic: str = TOPIC, most: int = 1 << 20) -> Any:
+    one = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": most}
+    return [{"topic": topic, "partitions": [one]}]
 
+
+async def _fetch(script: Script) -> None:
     def by_time(at_ms: int, *place: Any) -> dict[str, Any]:
         return {"replica_id": -1, "topics": _at(*place, timestamp=at_ms)}
 
     ask = script.ask
     earliest = await ask("ListOffsets", "earliest", **by_time(-2))
     start = earliest["topics"][0]["partitions"][0]["offset"]
-    await script.in_each_version("Fetch", "good", topics=from_(start))
+    await script.in_each_version("Fetch", "good", topics=_from(start))
     found = script.answers["Fetch good v12"]["responses"][0]["partitions"][0]
-    offsets = script.offsets = [one[0] for one in _records(found["records"])]
-    await ask("Fetch", "from a later batch", topics=from_(offsets[5]))
-    await ask("Fetch", "of one byte", topics=from_(offsets[5], most=1))
-    await ask("Fetch", "read committed", topics=from_(offsets[5]), isolation_level=1)
-    await ask("Fetch", "at the end", topics=from_(offsets[-1] + 1), min_bytes=1, max_wait_ms=50)
-    await ask("Fetch", "beyond the end", topics=from_(offsets[-1] + 1_000_000))
-    await ask("Fetch", "below the start", topics=from_(-5))
-    session = await ask("Fetch", "new session", topics=from_(offsets[5]), session_epoch=0)
+    offsets = script.offsets = [one[0] for one in records_in(found["records"])]
+    await ask("Fetch", "from a later batch", topics=_from(offsets[5]))
+    await ask("Fetch", "of one byte", topics=_from(offsets[5], most=1))
+    await ask("Fetch", "read committed", topics=_from(offsets[5]), isolation_level=1)
+    await ask("Fetch", "at the end", topics=_from(offsets[-1] + 1), min_bytes=1, max_wait_ms=50)
+    await ask("Fetch", "beyond the end", topics=_from(offsets[-1] + 1_000_000))
+    await ask("Fetch", "just beyond the end", topics=_from(1, 1))
+    await ask("Fetch", "below the start", topics=_from(-5))
+    session = await ask("Fetch", "new session", topics=_from(offsets[5]), session_epoch=0)
     session["session_id"] = bool(session["session_id"])
-    await ask("Fetch", "unknown session", topics=from_(start), session_id=7, session_epoch=3)
+    await ask("Fetch", "unknown session", topics=_from(start), session_id=7, session_epoch=3)
     await script.in_each_version("ListOffsets", "latest", **by_time(-1))
     for case, at_ms in {
         "by time": _TIME_MS + 15, "by a time out of order": _TIME_MS + 105,
@@ -293,8 +328,14 @@ async def _fetch(script: Script) -> None:
         await ask("ListOffsets", case, **by_time(at_ms))
     await ask("ListOffsets", "by time in an empty partition", **by_time(_TIME_MS, 1))
     for case, place in _NOWHERE.items():
-        await ask("Fetch", case, topics=from_(0, *place))
+        await ask("Fetch", case, topics=_from(0, *place))
         await ask("ListOffsets", case, **by_time(-1, *place))
+
+
+async def _log_dirs(script: Script) -> None:
+    both = [{"topic": TOPIC, "partitions": [0, 1, 9]}]
+    await script.in_each_version("DescribeLogDirs", "good", topics=both)
+    await script.ask("DescribeLogDirs", "unknown", topics=[{"topic": _ABSENT, "partitions": [0]}])
 
 
 def _joining(member: str = "", metadata: bytes = b"a", **more: Any) -> dict[str, Any]:
@@ -307,8 +348,8 @@ def _joining(member: str = "", metadata: bytes = b"a", **more: Any) -> dict[str,
 
 async def _one_member(script: Script) -> dict[str, Any]:
     ask = script.ask
-    await script.until("FindCoordinator", _is_loaded, coordinator_keys=[GROUP])
-    await script.until("OffsetFetch", _is_loaded, groups=[{"group_id": GROUP}])
+    await script.until("FindCoordinator", is_loaded, coordinator_keys=[GROUP])
+    await script.until("OffsetFetch", is_loaded, groups=[{"group_id": GROUP}])
     await script.in_each_version("FindCoordinator", "good", key=GROUP, coordinator_keys=[GROUP])
     await ask("JoinGroup", "without a group", **_joining(group_id=""))
     await ask("JoinGroup", "short session", **_joining(session_timeout_ms=1))
@@ -366,6 +407,7 @@ async def _commits(script: Script, own: dict[str, Any]) -> None:
     )
     await _commit(script, "back", own, _at(committed_offset=offsets[2], committed_metadata="note"))
     await _committed(script, "of all topics", None)
+    await _committed(script, "of a partition that was empty", _named(1))
     long = _at(committed_offset=offsets[2], committed_metadata="x" * 5_000)
     await _commit(script, "long metadata", own, long)
     await _commit(script, "of no member", {"group_id": GROUP}, _at(committed_offset=offsets[1]))
@@ -379,6 +421,10 @@ async def _commits(script: Script, own: dict[str, Any]) -> None:
         await script.ask("OffsetDelete", case, **alone, topics=_at(*place))
     await script.ask("OffsetDelete", "good", **alone, topics=_at())
     await _committed(script, "deleted", _named(), "script-alone")
+    idle = "without members and offsets"
+    await script.ask("OffsetDelete", idle, **alone, topics=_at())
+    await script.ask("DescribeGroups", idle, groups=["script-alone"])
+    await script.ask("DeleteGroups", idle, groups_names=["script-alone"])
     await script.ask("OffsetDelete", "with members", group_id=GROUP, topics=_at())
     await script.ask("OffsetDelete", "unknown group", group_id="script-absent", topics=_at())
     await script.ask("DeleteGroups", "with members", groups_names=[GROUP])
@@ -409,6 +455,10 @@ async def _second_member(script: Script, own: dict[str, Any]) -> None:
     await ask("LeaveGroup", "static", group_id=GROUP, members=[{"group_instance_id": "static"}])
     await ask("LeaveGroup", "good", group_id=GROUP, members=[{"member_id": own["member_id"]}])
     await ask("DescribeGroups", "left", groups=[GROUP])
+    for case, group in {"after all have left": GROUP, "never committing": "script-idle"}.items():
+        last = await ask("JoinGroup", case, 3, **_joining(group_id=group))
+        await ask("LeaveGroup", case, group_id=group, members=[{"member_id": last["member_id"]}])
+    await ask("DescribeGroups", "left, without members and offsets", groups=["script-idle"])
 
 
 async def _deletions(script: Script) -> None:
@@ -416,17 +466,37 @@ async def _deletions(script: Script) -> None:
     await ask("DeleteGroups", "good", groups_names=[GROUP])
     await ask("DeleteGroups", "unknown group", groups_names=["script-absent"])
     await _committed(script, "of a deleted group", _named())
-    await ask("DeleteRecords", "good", topics=_at(offset=script.offsets[5]), timeout_ms=30_000)
-    await ask("DeleteRecords", "unknown topic", topics=_at(0, _ABSENT), timeout_ms=30_000)
-    await ask("DeleteTopics", "good", topic_names=[TOPIC], timeout_ms=30_000)
-    await ask("DeleteTopics", "unknown topic", topic_names=[_ABSENT], timeout_ms=30_000)
+    offsets, wait = script.offsets, {"timeout_ms": 30_000}
+    await script.in_each_version("DeleteRecords", "good", topics=_at(offset=offsets[6]), **wait)
+    for case, topics in {
+        "below the start": _at(offset=offsets[2]),
+        "beyond the end": _at(offset=offsets[-1] + 1_000_000),
+        "negative": _at(offset=-2),
+        "compacted": _at(0, _COMPACTED, offset=-1),
+        **{case: _at(*place) for case, place in _NOWHERE.items()},
+    }.items():
+        await ask("DeleteRecords", case, topics=topics, **wait)
+    for case, at_ms in {"earliest": -2, "by time": _TIME_MS, "highest time": -3}.items():
+        topics = _at(timestamp=at_ms)
+        await ask("ListOffsets", f"{case} after a deletion", replica_id=-1, topics=topics)
+    await ask("Fetch", "of deleted records", topics=_from(offsets[5]))
+    await ask("DeleteTopics", "good", topic_names=[TOPIC], **wait)
+    await ask("DeleteTopics", "unknown topic", topic_names=[_ABSENT], **wait)
+    await script.until("ListOffsets", _is_unknown, replica_id=-1, topics=_at(timestamp=-1))
+    await ask("CreateTopics", "after its deletion", 4, topics=_new(TOPIC))
+    await until_led(script, TOPIC)
+    await ask("Fetch", "from 0 in a topic that was deleted", 4, topics=_from(0))
+
+
+def _is_unknown(answer: Any) -> bool:
+    return answer["topics"][0]["partitions"][0]["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def answers_of(address: str) -> dict[str, dict[str, Any]]:
     """Play the script; return the fields of each answer, by API and case."""
     script = Script(address, await RawClient.connect(address))
     try:
-        for part in (_cluster, _topics, _settings, _produce, _fetch, _strict_producers):
+        for part in (_cluster, _topics, _settings, _produce, _fetch, _log_dirs, _strict_producers):
             await part(script)
         own = await _one_member(script)
         await _commits(script, own)
