@@ -205,10 +205,10 @@ def _resource(item: Body) -> Body:
     return {"resource_name": item["resource_name"], "resource_type": item["resource_type"]}
 
 
-async def _configured(caller: Caller, item: Body) -> Place:
+def _topic_of(item: Body) -> str:
     if item["resource_type"] != _TOPIC_RESOURCE:
         raise Refusal(Code.INVALID_REQUEST, "only topics have settings here; see `crdtmem config`")
-    return await caller.existing(item["resource_name"])
+    return str(item["resource_name"])
 
 
 async def describe_configs(caller: Caller, request: Request) -> Body:
@@ -217,7 +217,7 @@ async def describe_configs(caller: Caller, request: Request) -> Body:
     async def describe(item: Body) -> Body:
         if item["resource_type"] == _BROKER_RESOURCE:
             return {}
-        place, wanted = await _configured(caller, item), item["configuration_keys"]
+        place, wanted = await caller.existing(_topic_of(item)), item["configuration_keys"]
         configs = described(caller, place, settings_of(caller.fields(place)))
         return {"configs": [one for one in configs if not wanted or one["name"] in wanted]}
 
@@ -244,9 +244,11 @@ async def alter_configs(caller: Caller, request: Request) -> Body:
         if times[named(item)] > 1:
             raise Refusal(Code.INVALID_REQUEST, "the request names this topic twice")
         _require_well_formed(given := item["configs"])
-        place = await _configured(caller, item)
-        former = settings_of(caller.fields(place))
-        settings = changed(caller, place, former, given)
+        place = caller.place(topic := _topic_of(item))
+        if not await caller.exists(place):
+            changed(caller, place, {}, given)  # Kafka refuses a setting before an unknown topic.
+            raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+        settings = changed(caller, place, settings_of(caller.fields(place)), given)
         if request.api.name == "AlterConfigs":
             settings = {one["name"]: settings[one["name"]] for one in given}
         if not request.body["validate_only"]:

@@ -26,6 +26,8 @@ def test_settings_are_described_changed_one_by_one_and_replaced() -> None:
         told = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "1000"}
         assert told.items() <= (await client.configs()).items()
         assert "segment.bytes" not in await client.configs()
+        created = await client.create("spaced", cleanup_policy="delete, compact")
+        assert created["configs"][0]["value"] == "delete, compact"
 
     play(scene)
 

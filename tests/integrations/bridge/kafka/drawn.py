@@ -16,7 +16,13 @@ from typing import Any, Final, NamedTuple
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.kafka.wire.records import write_batches
 from crdtmem.node.kafka.wire.tables import APIS
-from tests.integrations.bridge.kafka.script import Script, is_loaded, records_in, until_led
+from tests.integrations.bridge.kafka.script import (
+    Script,
+    as_consumer,
+    is_loaded,
+    records_in,
+    until_led,
+)
 from tests.node.kafka.raw_client import RawClient
 
 _PARTITIONS: Final = range(4)
@@ -29,7 +35,7 @@ _UNCOMPACTED: Final = {"min.compaction.lag.ms": str(_DAY_MS)}
 """Brokers clean up at times of their own, so no setting lets them do so during a sequence."""
 
 _SETTINGS: Final = {
-    "cleanup.policy": ["delete", "delete", "compact", "compact,delete", "delete, compact", "all"],
+    "cleanup.policy": ["delete", "delete", "compact", "compact,delete", "delete,compact", "all"],
     "retention.ms": ["-1", str(_DAY_MS), str(30 * _DAY_MS), "-2", "soon"],
     "retention.bytes": ["-1", str(1 << 30), "1.5"],
     "max.message.bytes": ["300", "2000", "1000000", "-1"],
@@ -77,6 +83,11 @@ class _Partition:
     passed_over: set[str] = field(default_factory=set)
     """The groups that committed elsewhere in the topic while it was empty, and never here."""
 
+    @property
+    def start(self) -> int:
+        """The offset that follows the deleted records."""
+        return self.after(self.deleted)
+
     def after(self, rank: int) -> int:
         """Return the offset that follows so many records."""
         if rank > len(self.offsets):
@@ -96,6 +107,7 @@ class _Sequence:
         self._topics: dict[str, list[_Partition]] = {}
         self._producers: dict[str, int] = {}
         self._members: dict[str, dict[str, Any]] = {}
+        self._subscribed: dict[str, str] = {}
         self._request = ""
         self.observed: list[Observation] = []
 
@@ -126,7 +138,7 @@ class _Sequence:
     async def end(self) -> None:
         """Observe all that is left."""
         for topic in self._topics:
-            await self._read(topic, {at: one.after(one.deleted) for at, one in self._all(topic)})
+            await self._read(topic, {at: one.start for at, one in self._all(topic)})
             await self.describe(topic)
             for group in self._groups:
                 await self._committed(group, topic, [*_PARTITIONS])
@@ -349,7 +361,10 @@ class _Sequence:
         asked = [
             {
                 "partition_index": index,
-                "committed_offset": self._position(partition),
+                # A node may ignore a member's commit below the start.
+                "committed_offset": max(
+                    self._position(partition), partition.start if member else 0
+                ),
                 "committed_metadata": chance.choice(["", None, "note", "größer"]),
             }
             for index, partition in some
@@ -383,16 +398,20 @@ class _Sequence:
                 partition = self._partition(name, index)
                 part, case = _NO_COMMIT | found.get(name, {}).get(index, {}), "drawn"
                 part["partition_index"] = index
-                if group in partition.passed_over:
-                    start = partition.after(partition.deleted)
-                    if part["committed_offset"] <= start:
-                        case = "of a partition that was empty"
+                if group in partition.passed_over and part["committed_offset"] <= partition.start:
+                    case = "of a partition that was empty"
                 self._note(f"OffsetFetch {case}", part, partition)
 
     async def delete_offsets(self, topic: str) -> None:
         (group, case), some = self._group(), self._some(topic)
         asked = [{"partition_index": index} for index, _ in some]
         answer = await self._ask("OffsetDelete", group_id=group, topics=[_topic(topic, asked)])
+        if (
+            group in self._members
+            and topic not in self._topics
+            and topic == self._subscribed[group]
+        ):
+            case = "of an unknown topic in use"
         self._note(f"OffsetDelete {case}", answer)
         for index, partition in () if answer["error_code"] else some:
             if not _parts(answer)[index]["error_code"]:
@@ -406,15 +425,11 @@ class _Sequence:
             answer = await self._ask("LeaveGroup", group_id=group, **named, members=[named])
             self._note("LeaveGroup drawn", answer)
             return
-        subscription = b"\0\0\0\0\0\1" + len(topic).to_bytes(2) + topic.encode() + b"\xff" * 4
-        joining = {
-            "group_id": group, "protocol_type": "consumer", "session_timeout_ms": 600_000,
-            "rebalance_timeout_ms": 600_000,
-            "protocols": [{"name": "roundrobin", "metadata": subscription}],
-        }  # fmt: skip
+        joining, self._subscribed[group] = as_consumer(group, topic), topic
         joined = await self._ask("JoinGroup", **joining)
         if joined["error_code"] == Code.MEMBER_ID_REQUIRED:
-            joined = await self._ask("JoinGroup", 4, **joining, member_id=joined["member_id"])
+            joining["member_id"] = joined["member_id"]
+            joined = await self._ask("JoinGroup", 4, **joining)
         self._note("JoinGroup after all have left", joined)
         member = {"group_id": group, **{at: joined[at] for at in ("member_id", "generation_id")}}
         shares = [{"member_id": joined["member_id"], "assignment": bytes(6) + b"\xff" * 4}]

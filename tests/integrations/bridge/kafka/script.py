@@ -207,6 +207,7 @@ async def _settings(script: Script) -> None:
         "unknown setting": (TOPIC, "no.such", "1"),
         "invalid setting": (TOPIC, "min.insync.replicas", "many"),
         "without a value": (TOPIC, "min.insync.replicas", None),
+        "invalid setting of an unknown topic": (_ABSENT, "min.insync.replicas", "many"),
         "invalid name": (_INVALID, "min.insync.replicas", "2"),
     }.items():
         resources = of(topic, configs=[{"name": name, "value": value}])
@@ -346,6 +347,25 @@ def _joining(member: str = "", metadata: bytes = b"a", **more: Any) -> dict[str,
     }  # fmt: skip
 
 
+def as_consumer(group: str, topic: str) -> dict[str, Any]:
+    """Return the JoinGroup of a consumer that subscribes to a topic."""
+    subscription = b"\0\0\0\0\0\1" + len(topic).to_bytes(2) + topic.encode() + b"\xff" * 4
+    protocols = [{"name": "roundrobin", "metadata": subscription}]
+    return _joining(group_id=group, protocol_type="consumer", protocols=protocols)
+
+
+async def _late_member(script: Script) -> None:
+    """Let a consumer commit in a partition whose records are all deleted."""
+    ask, group = script.ask, "script-late"
+    await ask("DeleteRecords", "to the end", topics=_at(offset=-1), timeout_ms=30_000)
+    joined = await ask("JoinGroup", "late", 3, **as_consumer(group, _ABSENT))
+    own = {"group_id": group, **{name: joined[name] for name in ("member_id", "generation_id")}}
+    await ask("SyncGroup", "late", 3, **own)
+    await _commit(script, "below the start", own, _at(committed_offset=script.offsets[2]))
+    await _committed(script, "below the start", _named(), group)
+    await ask("OffsetDelete", "of an unknown topic in use", group_id=group, topics=_at(0, _ABSENT))
+
+
 async def _one_member(script: Script) -> dict[str, Any]:
     ask = script.ask
     await script.until("FindCoordinator", is_loaded, coordinator_keys=[GROUP])
@@ -480,6 +500,7 @@ async def _deletions(script: Script) -> None:
         topics = _at(timestamp=at_ms)
         await ask("ListOffsets", f"{case} after a deletion", replica_id=-1, topics=topics)
     await ask("Fetch", "of deleted records", topics=_from(offsets[5]))
+    await _late_member(script)
     await ask("DeleteTopics", "good", topic_names=[TOPIC], **wait)
     await ask("DeleteTopics", "unknown topic", topic_names=[_ABSENT], **wait)
     await script.until("ListOffsets", _is_unknown, replica_id=-1, topics=_at(timestamp=-1))

@@ -103,6 +103,7 @@ DIFFERENCES: Final = {
         ("OffsetFetch *", "partitions.count", 1, 4),
         ("OffsetFetch *", "partitions.[123].*", ABSENT, "*"),
     ],
+    "a commit below the start": [("OffsetFetch below the start", "committed_offset", 2, 10)],
     "groups without members": [
         ("DescribeGroups without members*", "protocol_type", "", "consumer"),
         ("DescribeGroups left", "protocol_type", "raw", "consumer"),
@@ -119,6 +120,7 @@ DIFFERENCES: Final = {
         ("ApiVersions invalid name", "error_code", "INVALID_REQUEST", "NONE"),
         ("InitProducerId empty transactional id", "error_code", "INVALID_REQUEST", NO_TRANSACTIONS),
         ("* unknown operation", "error_code", "UNKNOWN_SERVER_ERROR", "INVALID_REQUEST"),
+        ("* unknown topic in use", "error_code", "UNKNOWN_TOPIC_*", "GROUP_SUBSCRIBED_TO_TOPIC"),
         ("OffsetCommit unknown group", "error_code", "ILLEGAL_GENERATION", "UNKNOWN_MEMBER_ID"),
     ],
     "empty fields": [

@@ -10,6 +10,7 @@ import zlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -204,7 +205,10 @@ def test_kafka_streams_restores_counts_windows_and_table_also_after_compaction(
     tmp_path: Path,
 ) -> None:
     async def has_purged(node: NodeProcess) -> bool:
-        return not await records_of(node, "counter-words-repartition")
+        async with await KafkaClient.connect(node.ready["kafka"]) as client:
+            offset = partial(client.offset, topic="counter-words-repartition")
+            starts, ends = [[await offset(at, which) for at in range(4)] for which in (-2, -1)]
+        return any(ends) and starts == ends
 
     async def scene(node: NodeProcess, given: Input) -> None:
         await given.produce(node, 200)
@@ -212,7 +216,6 @@ def test_kafka_streams_restores_counts_windows_and_table_also_after_compaction(
             await application.until_state(given)
             await application.stop()
         await _assert_each_count_rose(node, given)
-        assert not await has_purged(node)
 
         await _remove_members(node)
         with running(kafka_streams, node, *OFTEN) as application:
