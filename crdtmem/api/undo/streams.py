@@ -24,6 +24,7 @@ from crdtmem.crdt.entries import Field
 from crdtmem.crdt.streams.event import UNDO, UNDONE
 from crdtmem.crdt.streams.fields import LEASES, OFFSETS, PROGRESS
 from crdtmem.crdt.streams.rules import RULE
+from crdtmem.crdt.streams.topic import GONE_FIELD
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import with_added_subjects
 
@@ -71,6 +72,8 @@ def plan_attributes(
         name = str(field)
         if name.startswith((LEASES, PROGRESS, _ATTRIBUTE + OFFSETS)):
             continue  # The field of its position stands for the whole group.
+        if name == GONE_FIELD:
+            continue  # It describes cuts and erasures, which stay.
         written = held.written()
         if not written and not held.to_restore(by.now_us):
             if held.changed_by is not None:

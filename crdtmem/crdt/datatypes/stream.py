@@ -47,10 +47,12 @@ from crdtmem.crdt.streams.fields import attributes_of as attributes_of
 from crdtmem.crdt.streams.groups import GroupState, check_change, stored_group
 from crdtmem.crdt.streams.publication import event_parts, rule_fields, without_spelling
 from crdtmem.crdt.streams.rules import RULE, check_and_mask, exported_rule, stored_rule
+from crdtmem.crdt.streams.topic import GONE, GONE_FIELD, joined_notes
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue
 
+_OF_CUTS: Final = CUTS | {GONE_FIELD}
 _PARTS: Final = ("value", "kind", "key", "headers", "answers")
 """The parts of an event in their stored order; empty parts at the end are left out."""
 
@@ -167,6 +169,8 @@ class StreamType(NestedType):
         held = view.slot(field)
         if name.startswith(RULE):
             value = stored_rule(value, greatest_value(held) if held else None)
+        elif name == GONE and value is not None:
+            value = joined_notes([freeze(value), *[rows for _, rows, _ in held]], view.joined)
         superseded = view.supersede_all(held)
         if value is None:
             view.remove(superseded, field)
@@ -201,7 +205,9 @@ class StreamType(NestedType):
 
     def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
         """Return whether the stream has an event, group or attribute; cuts alone do not count."""
-        return any(reader.live(slot) for field, slot in (place or {}).items() if field not in CUTS)
+        return any(
+            reader.live(slot) for field, slot in (place or {}).items() if field not in _OF_CUTS
+        )
 
     def value(self, place: Mapping[Field, Slot] | None, reader: Reader) -> dict[str, Any]:
         """Return the latest events, the attributes, and each group's position as a ``Context``.

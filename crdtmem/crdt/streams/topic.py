@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.event import Event, EventRow, bucket_of, event_of
-from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, OFFSETS, STREAM, greatest_value
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, STREAM, greatest_value
 from crdtmem.crdt.streams.publication import KAFKA
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -38,6 +38,9 @@ MESSAGE_BYTES: Final = "max.message.bytes"
 CUT, DELETED, ENDED = "cut", "deleted", "ended"
 """How events of a stripe go: by a cut, by ``DeleteRecords``, or without moving its start."""
 
+COMPACTED: Final = "compacted"
+"""Noted for the writers whose events a topic's own setting has compacted."""
+
 HOLDS: Final = "holds"
 """Begins the row of a group's offsets with its native position, and the position for retention."""
 
@@ -45,6 +48,7 @@ Fields: TypeAlias = Mapping[Field, Slot]
 Lasts: TypeAlias = dict[tuple[int, int], int]
 """A sequence for each writer and stripe."""
 
+_MOST_SEQUENCE: Final = 1 << 56
 _THROUGH: Final = STRIPES
 """In place of a stripe: the row has the sequence up to which the other rows describe the cut."""
 
@@ -73,6 +77,11 @@ def is_compacted(settings: Mapping[str, Any]) -> bool:
     return "compact" in str(settings.get(CLEANUP))
 
 
+def was_compacted(fields: Fields) -> bool:
+    """Return whether events replace each other by ``record_key``; that outlasts the setting."""
+    return is_compacted(settings_of(fields)) or Gone(fields).has(COMPACTED)
+
+
 def deletes(settings: Mapping[str, Any]) -> bool:
     """Return whether the limits of a topic count, which compaction alone sets aside."""
     return "delete" in str(settings.get(CLEANUP, "delete"))
@@ -91,7 +100,7 @@ def is_used_by_kafka(fields: Fields, *, has_records: bool) -> bool:
     marks = ATTRIBUTE + TOPIC, GONE_FIELD
     if any(name in marks or str(name).startswith(ATTRIBUTE + OFFSETS) for name in fields):
         return True
-    return has_records and EVENT in fields
+    return has_records and not CUTS.issuperset(fields)
 
 
 def is_record(event: Event) -> bool:
@@ -116,19 +125,19 @@ def stripe_of(event: Event) -> int:
 def record_key(row: EventRow) -> tuple[str, bool, int]:
     """Return what the records have in common that replace each other in a compacted topic."""
     event = event_of(row)
-    return event.key, "hex" in _note_of(event), stripe_of(event)
+    return event.key or event.answers, "hex" in _note_of(event), stripe_of(event)
 
 
 class Gone:
     """The last events of a stream's stripes that are gone. Concurrent values join by maximum."""
 
     def __init__(self, fields: Fields) -> None:
-        self._held: dict[tuple[str, int, int], int] = {}
+        self._held = _joined([rows for _, rows, _ in as_siblings(fields.get(GONE_FIELD))])
         self.has_changed = False
-        for _, rows, _ in as_siblings(fields.get(GONE_FIELD)):
-            for row in rows if type(rows) is tuple else ():
-                if type(row) is tuple and [*map(type, row)] == [str, int, int, int]:
-                    self._held[row[:3]] = max(row[3], self._held.get(row[:3], 0))
+
+    def has(self, way: str) -> bool:
+        """Return whether any event has gone in one way."""
+        return any(one == way for one, _, _ in self._held)
 
     def last(self, way: str, writer: int, stripe: int) -> int:
         """Return the last sequence of a stripe that has gone in one way; 0 if none has."""
@@ -159,6 +168,28 @@ class Gone:
     def as_step(self) -> tuple[Any, ...]:
         """Return the operation of the stream that stores these notes."""
         return "set", GONE, [(*name, last) for name, last in sorted(self._held.items())]
+
+
+def _joined(values: Iterable[Any]) -> dict[tuple[str, int, int], int]:
+    held: dict[tuple[str, int, int], int] = {}
+    for rows in values:
+        for row in rows if type(rows) is tuple else ():
+            is_sound = type(row) is tuple and [*map(type, row)] == [str, int, int, int]
+            if is_sound and 0 < row[3] < _MOST_SEQUENCE:
+                held[row[:3]] = max(row[3], held.get(row[:3], 0))
+    return held
+
+
+def joined_notes(values: Iterable[Any], joined: Mapping[int, int]) -> list[tuple[Any, ...]]:
+    """Return the value of ``GONE`` with the notes of several, for sequences that are ``joined``.
+
+    Notes are written from several places at once, so each write adds to those that are there.
+    """
+    return [
+        (way, writer, stripe, min(last, joined[writer]))
+        for (way, writer, stripe), last in sorted(_joined(values).items())
+        if joined.get(writer)
+    ]
 
 
 def notes_of_erased(state: State, rows: Iterable[EventRow]) -> Iterator[tuple[SpaceKey, Gone]]:

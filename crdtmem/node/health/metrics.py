@@ -182,7 +182,7 @@ class _NodeCollector(Collector):
             "Connections of clients refused because as many as a setting allows were open.",
             [
                 ({"setting": setting}, refused[setting])
-                for setting in ("admission.connections", "http.connections")
+                for setting in ("admission.connections", "http.connections", "kafka.connections")
             ],
         )
 

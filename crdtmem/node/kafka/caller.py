@@ -20,7 +20,7 @@ from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, greatest_value
 from crdtmem.crdt.streams.rules import RULE
-from crdtmem.crdt.streams.topic import STRIPES, fields_of
+from crdtmem.crdt.streams.topic import GONE_FIELD, STRIPES, fields_of
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.rules import admit
@@ -250,6 +250,7 @@ class Caller:
         place = self.place(topic, consumes=consumes)
         if not await self.exists(place):
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
+        await self.service.logs.learn_cuts(place, self.service.directory.lines)
         return place
 
     async def topics(self) -> AsyncIterator[tuple[str, Mapping[Field, Slot]]]:
@@ -333,7 +334,8 @@ class Caller:
 
 def _is_topic(fields: Mapping[Field, Slot]) -> bool:
     """Return whether a stream has more than cuts and rules, which outlast its deletion."""
-    return any(name not in CUTS and not str(name).startswith(ATTRIBUTE + RULE) for name in fields)
+    lasting = ATTRIBUTE + RULE, GONE_FIELD
+    return any(name not in CUTS and not str(name).startswith(lasting) for name in fields)
 
 
 def _created_as(place: Place, fields: Mapping[Field, Slot]) -> str | None:

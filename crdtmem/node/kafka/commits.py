@@ -98,10 +98,12 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
         positions = _positions(caller, place, group, lines, lasts)
         if not positions.exists:
             positions.begin(
-                (log.line.name, stripe)
-                for log in logs
-                for stripe, start in enumerate(log.starts())
-                if log not in ends or ends[log][stripe] > start
+                {
+                    (log.line.name, stripe): log.line.offset(lasts)
+                    for log in logs
+                    for stripe, start in enumerate(log.starts())
+                    if log not in ends or ends[log][stripe] > start
+                }
             )
         for log, its_ends in ends.items() if positions.are_native else ():
             positions.lower_to(log.line.name, its_ends)

@@ -133,6 +133,10 @@ def changed(
             settings[name] = _parsed(name, ",".join(dict.fromkeys(filter(None, listed))))
         else:
             raise Refusal(Code.INVALID_CONFIG, f"{name} can only be set or deleted")
+    for name, most in _limits_of_space(caller, place).items():
+        # Tools send back what they were shown, and the limits of the space apply anyway.
+        if most >= 0 and settings.get(name) == most:
+            del settings[name]
     # A policy that has changed since must not keep a client from changing another setting.
     new = {name: one for name, one in settings.items() if former.get(name) != one}
     if why := _why_not_kept(caller, place, new):
@@ -250,7 +254,9 @@ async def alter_configs(caller: Caller, request: Request) -> Body:
             raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {topic}")
         settings = changed(caller, place, settings_of(caller.fields(place)), given)
         if request.api.name == "AlterConfigs":
-            settings = {one["name"]: settings[one["name"]] for one in given}
+            settings = {
+                one["name"]: settings[one["name"]] for one in given if one["name"] in settings
+            }
         if not request.body["validate_only"]:
             await caller.change(place, ("set", TOPIC, settings))
 

@@ -95,10 +95,11 @@ class Positions:
         is_moved = 0 <= position.offset < start <= position.passed + 1
         return position._replace(offset=start) if is_moved else position
 
-    def begin(self, filled: Iterable[tuple[int, int]]) -> None:
-        """Create the group; ``filled`` are the partitions that have events older than it."""
+    def begin(self, filled: Mapping[tuple[int, int], int]) -> None:
+        """Create the group. ``filled`` has the last offset of each partition with older events."""
         self.exists = True
         self._held = dict.fromkeys(filled, Position(NO_OFFSET))
+        self._released = dict(filled)
 
     def commit(self, line: int, stripe: int, offset: int, metadata: str) -> None:
         """Set an offset; ``NO_OFFSET`` removes it."""
@@ -128,7 +129,7 @@ class Positions:
             passed = max(passed, cut) if start <= passed + 1 else passed
             passed = max(passed, last) if end <= passed + 1 else passed
             self._held[line, stripe] = position._replace(passed=passed)
-            if position.offset == NO_OFFSET and end <= self._released.get((line, stripe), last) + 1:
+            if position.offset == NO_OFFSET and end <= self._released.get((line, stripe), -1) + 1:
                 self._released[line, stripe] = last
 
     def hold_before(self, writer: int, sequence: int) -> None:

@@ -51,10 +51,14 @@ async def _delete(caller: Caller, topic: str, index: int, before: int) -> Body:
         raise Refusal(Code.OFFSET_OUT_OF_RANGE)
     starts = log.starts()
     if before > max(starts[stripe], 1):
-        starts[stripe], gone = before, Gone(caller.fields(place))
-        gone.note(DELETED, {(one, stripe): at for one, at in log.line.vector(before - 1).items()})
+        starts[stripe], begin = before, begin_of(engine.state, *place)
         needed = [start for start, its_end in zip(starts, ends, strict=True) if start < its_end]
         cut = log.line.vector(min(needed, default=last + 1) - 1)
+        # A cut of a hidden copy would take its original from another partition.
+        for writer, first in (await caller.service.logs.first_parted(place, begin, cut)).items():
+            cut = cut.meet({**cut, writer: first - 1})
+        gone = Gone(caller.fields(place))
+        gone.note(DELETED, {(one, stripe): at for one, at in log.line.vector(before - 1).items()})
         gone.note_cut(begin_of(engine.state, *place), cut, {})
         await caller.change(place, gone.as_step(), *[("cut", str(Context(cut)))] * bool(cut))
     return {"low_watermark": starts[stripe]}

@@ -8,12 +8,12 @@ from __future__ import annotations
 import logging
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.streams.topic import CLEANUP, TOPIC, is_compacted, settings_of
+from crdtmem.crdt.streams.topic import CLEANUP, RETENTION_MS, TOPIC, is_compacted, settings_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden
 from crdtmem.node.kafka.caller import Body, Caller
@@ -26,6 +26,9 @@ from crdtmem.node.kafka.wire.codes import Code, Refusal
 
 _NUMBERING_S: Final = 1.0
 """How long Metadata waits for the numbers of new writers, which a client asks for only seldom."""
+
+_OF_ALL_SHARDS: Final = 9
+"""The last version of Metadata that a shard of 0.4.0 knows."""
 
 _NAME: Final = itemgetter("name")
 _OF_STATE: Final = re.compile(r".*-(changelog|repartition)|(changelog|repartition)__.*")
@@ -53,7 +56,7 @@ async def metadata(caller: Caller, request: Request) -> Body:
     is_all = asked is None or (not asked and request.version == 0)
 
     async def ask(number: int, topics: list[Any] | None) -> list[Any] | None:
-        answer = await shards.ask(number, "Metadata", {**body, "topics": topics})
+        answer = await shards.ask(number, "Metadata", {**body, "topics": topics}, _OF_ALL_SHARDS)
         listed.update({one["node_id"]: one for one in answer["brokers"]} if answer else {})
         return answer["topics"] if answer else None
 
@@ -93,8 +96,7 @@ async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> 
     """Create a topic if it is missing and the client asks for that, and add its writers."""
     place = caller.place(topic)
     if not create and (why := _why_state_is_withheld(caller, topic, place)):
-        if caller.fields(place):
-            _warn_once(caller.memory.replica_id, topic, why)
+        _warn_once(caller.memory.replica_id, topic, why)
         raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION)
     if create and not await caller.exists(place):
         try:
@@ -104,17 +106,28 @@ async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> 
     writers.update(await caller.service.logs.last_sequences(await caller.existing(topic)))
 
 
-def _why_state_is_withheld(caller: Caller, topic: str, place: Place) -> str:
+def _holds_state(topic: str, settings: Mapping[str, Any]) -> bool:
+    """Return whether a topic has the name of a framework's topic, and settings such as it gives."""
+    has_own = is_compacted(settings) or RETENTION_MS in settings
+    return has_own and _OF_STATE.fullmatch(topic) is not None
+
+
+def _why_state_is_withheld(
+    caller: Caller, topic: str, place: Place, settings: Mapping[str, Any] | None = None
+) -> str:
     """Return why a framework must not restore its state from a topic; empty if it may.
 
     Metadata has no text for an error. So it leaves such a topic out: the framework then creates the
     topic before it computes anything, and ends with this reason. Kafka Streams looks at its
     repartition topics first, and would blame their new partitions on the application.
     """
-    if topic.endswith("-repartition") and (why := why_unordered(caller, "repartition")):
-        return why
-    is_state = _OF_STATE.fullmatch(topic) and is_compacted(settings_of(caller.fields(place)))
-    return why_not_compacted(caller, place) if is_state else ""
+    if _OF_STATE.fullmatch(topic) is None:
+        return ""
+    settings = settings or settings_of(caller.fields(place))
+    if is_compacted(settings):
+        return why_not_compacted(caller, place)
+    is_read_first = topic.endswith("-repartition") and _holds_state(topic, settings)
+    return why_unordered(caller, "repartition") if is_read_first else ""
 
 
 @lru_cache(1_024)
@@ -180,7 +193,9 @@ async def create_topics(caller: Caller, request: Request) -> Body:
             raise Refusal(Code.INVALID_REPLICATION_FACTOR, "the replication factor is below 1")
         await _await_numbers(caller, [caller.memory.replica_id])
         settings, count = changed(caller, place, {}, topic["configs"]), len(caller.partitions)
-        if _OF_STATE.fullmatch(topic["name"]) and topic["num_partitions"] not in (-1, count):
+        if why := _why_state_is_withheld(caller, topic["name"], place, settings):
+            raise Refusal(Code.INVALID_CONFIG, why)
+        if _holds_state(topic["name"], settings) and topic["num_partitions"] not in (-1, count):
             words = f"every topic has {count} partitions, and this one would need fewer or more"
             raise Refusal(Code.INVALID_PARTITIONS, words)
         if not request.body["validate_only"]:

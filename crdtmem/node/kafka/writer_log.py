@@ -15,7 +15,7 @@ and ``Logs`` remembers what it has shown until they are noted there.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
@@ -79,6 +79,8 @@ class Logs:
         self._shown: BoundedDict[tuple[Place, int], tuple[object, list[int]]] = BoundedDict(
             _MOST_ENDS
         )
+        # The number of a line's first writers whose events are all cut.
+        self._emptied: BoundedDict[tuple[Place, int], int] = BoundedDict(_MOST_ENDS)
 
     def of(self, place: Place, line: Line) -> WriterLog:
         """Return the log of a line."""
@@ -87,6 +89,28 @@ class Logs:
     async def last_sequences(self, place: Place) -> VersionVector:
         """Return the last event of each writer of a stream, or the end of what was cut."""
         return (await self.memory.read_events(*place, last=1)).cursor.vector
+
+    def leading_cuts(self, place: Place, line: Line) -> dict[int, int]:
+        """Return the cuts of a line's writers, up to the first that may have events left.
+
+        Two writers may have written at the same time before one followed the other. A cut of the
+        second then leaves a gap within the partitions, and does not move their starts.
+        """
+        begin = begin_of(self.memory.engine.state, *place)
+        links = line[: (self._emptied.get((place, line.name)) or 0) + 1]
+        return {one.writer: begin[one.writer] for one in links if one.writer in begin}
+
+    async def learn_cuts(self, place: Place, lines: Iterable[Line]) -> None:
+        """Find out which former writers have no events left, if a later writer has a cut."""
+        for line in [one for one in lines if len(one) > 1]:
+            begin = begin_of(self.memory.engine.state, *place)
+            if line.offset(begin) > line.offset(self.leading_cuts(place, line)):
+                read = await self.memory.read_events(*place, last=1, order="canonical")
+                lasts = None if read.lacking else await self.last_sequences(place)
+                for count, link in enumerate(line[:-1], 1):
+                    if lasts is None or begin.get(link.writer, 0) < lasts.get(link.writer, 0):
+                        break
+                    self._emptied.put((place, line.name), count)
 
     async def first_parted(
         self, place: Place, after: VersionVector, within: VersionVector
@@ -144,7 +168,7 @@ class WriterLog:
     @property
     def cut(self) -> int:
         """The last offset that was cut, in all stripes."""
-        return self.line.offset(begin_of(self._memory.engine.state, *self.place))
+        return self.line.offset(self._logs.leading_cuts(self.place, self.line))
 
     @property
     def joined(self) -> int:
@@ -173,7 +197,7 @@ class WriterLog:
 
     def starts(self) -> list[int]:
         """Return the offset after the last event of each stripe that was cut or deleted."""
-        gone, begin = self._gone(), begin_of(self._memory.engine.state, *self.place)
+        gone, begin = self._gone(), self._logs.leading_cuts(self.place, self.line)
         starts = []
         for stripe, deleted in enumerate(self._lasts_gone(gone, DELETED)):
             cuts = {writer: gone.last_cut(writer, stripe, cut) for writer, cut in begin.items()}
@@ -232,6 +256,9 @@ class WriterLog:
         """Return the events of one writer that follow an offset."""
         vector, (writer, base, _) = self._memory.engine.state.vector, link
         sequence, joined = after - base, vector.get(writer, 0)
+        if base and writer not in self._logs.leading_cuts(self.place, self.line):
+            begin = begin_of(self._memory.engine.state, *self.place)
+            sequence = max(sequence, begin.get(writer, 0))
         if sequence >= joined:
             return Page([], after, ended=True, lacking=False)
         cursor = VersionVector(dict.fromkeys(vector, LAST_OFFSET))
@@ -280,15 +307,21 @@ class WriterLog:
         that for all nodes.
         """
         visible, highest = (await self.ends(last))[stripe], self.highest_ends({})[stripe]
-        if highest > visible and self._memory.engine.replica.writable:
-            gone, lasts = self._gone(), [*self.line.vector(highest - 1).items()][-1:]
-            gone.note(ENDED, {(writer, stripe): sequence for writer, sequence in lasts})
-            if gone.has_changed:
-                name, *given = gone.as_step()
-                note = Operation(self.place.space, STREAM, self.place.stream, name, tuple(given))
-                with suppress(LocalError):  # With a full quota, only this node keeps that end.
-                    await commit_as_node(self._memory, [note])
+        if highest > max(visible, self._lasts_gone(self._gone(), ENDED)[stripe] + 1):
+            # A fetch may have sent newer events since ``last`` was read.
+            last = self.line.offset(await self._logs.last_sequences(self.place))
+            visible = (await self.ends(last))[stripe]
+            if highest > visible and self._memory.engine.replica.writable:
+                await self._note_end(stripe, highest)
         return max(visible, highest)
+
+    async def _note_end(self, stripe: int, end: int) -> None:
+        gone, lasts = self._gone(), [*self.line.vector(end - 1).items()][-1:]
+        gone.note(ENDED, {(writer, stripe): sequence for writer, sequence in lasts})
+        name, *given = gone.as_step()
+        note = Operation(self.place.space, STREAM, self.place.stream, name, tuple(given))
+        with suppress(LocalError):  # With a full quota, only this node keeps that end.
+            await commit_as_node(self._memory, [note])
 
     async def _read_back(self, ends: _Ends, last: int) -> None:
         """Read windows from the newest on, until each stripe's last event is known."""

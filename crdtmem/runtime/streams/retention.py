@@ -216,7 +216,7 @@ class Retention:
             continue
         after = begin.copy()
         find = partial(EventTable.replaced_rows, vectors=(begin, after, within))
-        if within and topic.is_compacted(topic.settings_of(topic.fields_of(engine.state, place))):
+        if within and topic.was_compacted(topic.fields_of(engine.state, place)):
             find = partial(find, identity=topic.record_key)
         while within != self._compacted.get(place, {}):
             yield InStore(partial(_delete_some, store, place, find))
@@ -258,7 +258,10 @@ class Retention:
             for group, native in positions_of(state, *place).items()
         }
         search = CutSearch(place, begin, {**groups, "": stable})
-        search.limit(limits, executor.now_us(), self._searches.get((place, number)))
+        # Compaction deletes events that a former search has counted.
+        is_thinned = form != "latest" and bool(begin_of(state, *place, "latest"))
+        former = None if is_thinned else self._searches.get((place, number))
+        search.limit(limits, executor.now_us(), former)
         while not (yield InStore(partial(executor.store.read_events, search.step))):
             continue
         if search.counted is not begin:
@@ -298,11 +301,13 @@ class Retention:
         fields = topic.fields_of(engine.state, place)
         if topic.is_used_by_kafka(fields, has_records=search.has_records):
             gone = topic.Gone(fields)
+            if form == "latest" and topic.was_compacted(fields):
+                gone.note(topic.COMPACTED, {(writer, 0): 1 for writer in search.found})
             if form:
                 gone.note(topic.ENDED, search.lasts)
             else:
                 gone.note_cut(begin_of(engine.state, *place), search.found, search.lasts)
-            self._write(engine, place, [gone.as_step()], as_siblings(fields.get(topic.GONE_FIELD)))
+            self._write(engine, place, [gone.as_step()])
 
     def _delete_expired(
         self, place: SpaceKey, over_us: float, stable: VersionVector

@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from crdtmem import Policy
+from crdtmem.crdt.entries import unpack_dot
 from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.runtime.streams.retention import Retention
 from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
 
 CHANGELOG, REPARTITION = "counter-counts-changelog", "counter-words-repartition"
@@ -136,9 +138,9 @@ def test_state_of_a_framework_is_refused_with_the_reason_once_there_are_two_writ
 ) -> None:
     async def scene(brokers: Brokers) -> None:
         eu = await brokers.client()
-        wrong = await eu.create(REPARTITION, 2)
+        wrong = await eu.create(REPARTITION, 2, retention_ms=-1)
         assert wrong["error_code"] == Code.INVALID_PARTITIONS
-        assert not (await eu.create(REPARTITION, 4))["error_code"]
+        assert not (await eu.create(REPARTITION, 4, retention_ms=-1))["error_code"]
         for topic in (CHANGELOG, TOPIC):
             assert not (await eu.create(topic, 4, cleanup_policy="compact"))["error_code"]
         await brokers.start("us")
@@ -150,10 +152,68 @@ def test_state_of_a_framework_is_refused_with_the_reason_once_there_are_two_writ
             assert unknown["error_code"] == Code.UNKNOWN_TOPIC_OR_PARTITION
             assert caplog.text.count(f"the topic {topic} is withheld") == 1
         answers = [await eu.create(name, 8, cleanup_policy="compact") for name in (CHANGELOG, "b")]
-        answers.append(await eu.create(REPARTITION, 4))
+        answers.append(await eu.create(REPARTITION, 4, retention_ms=-1))
         for answer in (*answers, await us.produce([record(b"us", b"key")])):
             assert "needs a cluster with one writer, and this one has 2" in answer["error_message"]
         await eu.put(record(b"eu", b"key"))
         assert await eu.values() == [b"eu"]
+
+    play(scene)
+
+
+def test_plain_topic_with_the_name_of_a_frameworks_topic_is_served() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, names = await brokers.client(), ["db-changelog", "db-repartition"]
+        for name in names:
+            assert not (await client.create(name, 3))["error_code"]
+        assert await client.topics() == names
+
+    play(scene, "eu", "us")
+
+
+def test_compacted_records_do_not_count_towards_the_size_of_a_topic() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, runtime = await brokers.client(), brokers.node().runtime
+        await client.create(cleanup_policy="compact,delete", retention_bytes=1_000)
+        await client.put(record(b"once", b"quiet"))
+        retention = Retention(runtime)
+        for _ in range(8):
+            await client.put(record(bytes(1_000), b"busy"))
+            for _ in range(2):
+                retention._compaction_due_us = 0
+                await runtime.perform(retention.run())
+                await brokers.stream(name="other").publish("after the cuts")
+        assert await client.values() == [b"once", bytes(1_000)]
+
+    play(scene)
+
+
+def test_compaction_keeps_its_keys_apart_after_the_setting_has_gone() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, stream = await brokers.client(), brokers.stream()
+        await client.create(cleanup_policy="compact")
+        for partition in range(2):
+            await client.put(record(b"%d" % partition, b"key"), partition=partition)
+        for number in range(6):
+            call = unpack_dot((await stream.publish("call", key=f"{number}")).first)
+            await stream.publish("answer", answers=str(call))
+        await apply_retention(brokers.node())
+        assert not await client.alter()
+        await apply_retention(brokers.node())
+        assert sorted(await client.values()) == [b"0", b"1", *[b"answer"] * 6, *[b"call"] * 6]
+
+    play(scene)
+
+
+def test_settings_that_were_described_can_be_sent_back() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, limits = await brokers.client(), {"events_days": 1, "events_mib": 5}
+        await brokers.node().memory.space("team").set_policy(Policy(**limits))
+        await client.create()
+        shown = await client.configs()
+        assert not await client.alter(**shown)
+        assert await client.configs() == shown
+        await brokers.node().memory.space("team").set_policy(Policy())
+        assert (await client.configs())["retention.ms"] == "-1"
 
     play(scene)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from crdtmem import Policy
@@ -148,5 +150,44 @@ def test_commit_of_offset_zero_outlasts_the_deletion_of_the_other_offsets() -> N
             await client.ask("OffsetDelete", group_id="g", topics=topics)
             assert await client.committed(2) == {0: -1, 1: left}
         assert not (await client.ask("ListGroups"))["groups"]
+
+    play(scene)
+
+
+def test_deletions_of_several_partitions_at_once_all_hold() -> None:
+    async def scene(brokers: Brokers) -> None:
+        clients = [await brokers.client() for _ in range(3)]
+        for partition in range(4):
+            await clients[0].put(b"%d" % partition, partition=3 - partition)
+        await asyncio.gather(*[one.delete_records(at, -1) for at, one in enumerate(clients)])
+        assert await clients[0].values() == [b"0"]
+
+    play(scene)
+
+
+def test_deletion_of_a_hidden_copy_leaves_its_original() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu, us = await brokers.client("eu"), await brokers.client("us")
+        brokers.node("us").peers.pause()
+        for client in (eu, us):
+            await client.put(b"retried", producer=(7, 0, 0))
+        brokers.node("us").peers.resume()
+        await brokers.converge()
+        await us.put(b"deleted", partition=4)
+        assert not (await us.delete_records(4, -1))["error_code"]
+        await brokers.converge()
+        await apply_retention(brokers.node("us"))
+        assert await us.values() == [b"retried"]
+
+    play(scene, "eu", "us")
+
+
+def test_note_of_a_program_hides_no_later_record_and_makes_no_topic() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, own = await brokers.client(), brokers.node().memory.replica_id
+        await brokers.stream().set("kafka-gone", [["deleted", own, 0, 1 << 50], "odd"])
+        assert await client.topics() == []
+        await client.put(b"later")
+        assert await client.values() == [b"later"]
 
     play(scene)

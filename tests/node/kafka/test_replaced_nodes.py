@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.node.kafka.wire.codes import Code
 from tests.node.kafka.broker import Brokers, apply_retention, play, record, service_of
 from tests.support.waiting import eventually
@@ -68,5 +69,17 @@ def test_consumer_that_has_read_lost_records_gets_all_of_the_next_writer() -> No
         assert await client.commit({0: position}) == {Code.NONE}
         assert await client.values(offsets=await client.committed()) == [b"new"]
         assert await client.values() == [b"kept", b"new"]
+
+    play(scene)
+
+
+def test_cut_of_the_later_writer_hides_no_record_of_the_former() -> None:
+    async def scene(brokers: Brokers) -> None:
+        await (await brokers.client()).put(b"former")
+        await _replace(brokers)
+        client, own = await brokers.client(), brokers.node().memory.replica_id
+        cut = await client.put(b"cut", b"later") % (1 << 32)
+        await brokers.stream().cut(Context(VersionVector({own: cut})))
+        assert await client.values() == [b"former", b"later"]
 
     play(scene)

@@ -193,7 +193,7 @@ def test_native_position_covers_only_committed_events(steps: Any) -> None:
         ends = [max([0] + [at + 2 for at, one in enumerate(events) if one == b]) for b in offsets]
         offsets[step[0]] = round(step[1] * ends[step[0]])
         if not positions.exists:
-            positions.begin([(7, stripe) for stripe, end in enumerate(ends) if end])
+            positions.begin({(7, stripe): len(events) for stripe, end in enumerate(ends) if end})
         positions.commit(7, step[0], offsets[step[0]], "")
         positions.pass_to(7, 0, len(events), [0] * STRIPES, ends)
         positions = Positions([tuple(positions.as_value())], VersionVector(positions.floor))

@@ -1,4 +1,4 @@
-"""Nodes join on both sides of a cut, and others crash, are restored and are evicted.
+"""Nodes become writers on both sides of a cut, and others crash, are restored and are evicted.
 
 One clock is behind, and one node has no listener. What must hold: no node ever gives a writer
 another number than any other did; a new writer gets none while a member is away, and gets one
@@ -19,7 +19,8 @@ def play(stage: SimulatedStage) -> None:
     stage.start()
     stage.clock("us-east", jump_s=-20)
     stage.backup("us-east")
-    kafka = KafkaListeners(stage.world, without=["ap-southeast"])
+    without = ["ap-southeast", "eu-new", "us-new"]
+    kafka = KafkaListeners(stage.world, without)
 
     def expect_numbers(count: int) -> None:
         listening = [one for one in stage.others("ap-southeast") if stage.is_up(one)]
@@ -31,10 +32,14 @@ def play(stage: SimulatedStage) -> None:
 
     stage.do("ap-southeast", "stream", "orders", "publish", "from a node without a listener")
     expect_numbers(3)
-    stage.say("us-east is cut off, and a node joins on each side")
+    stage.say("two nodes join, us-east is cut off, and one on each side opens its listener")
     stage.add("eu-new", "eu-west")
     stage.add("us-new", "us-east")
+    stage.run(10)
     stage.cut(["us-east", "us-new"])
+    del without[1:]
+    for name in ("eu-new", "us-new"):
+        kafka.started(stage.world.machines[name])
     stage.run(15)
     stage.expect(len(kafka.writers("eu-west")) == 3, "the new writers wait for their numbers")
     stage.crash("eu-west")
