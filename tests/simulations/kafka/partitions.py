@@ -35,7 +35,10 @@ def play(stage: SimulatedStage) -> None:
     stage.say("two nodes join, us-east is cut off, and one on each side opens its listener")
     stage.add("eu-new", "eu-west")
     stage.add("us-new", "us-east")
-    stage.run(10)
+    stage.run(5)
+    for name in ("eu-new", "us-new"):
+        stage.do(name, "register", name, "set", "a write that every member acknowledges")
+    stage.run(5)
     stage.cut(["us-east", "us-new"])
     del without[1:]
     for name in ("eu-new", "us-new"):
