@@ -38,7 +38,7 @@ async def consume(
     retry_ms: int,
 ) -> None:
     """Run a command for each event, or ``show`` it, until SIGTERM, ``limit`` or ``idle_ms``."""
-    from crdtmem.api.tasks.worker import stop_flag
+    from crdtmem.api.working import stop_flag
 
     clock, left = asyncio.get_running_loop().time, inf if limit is None else limit
     longest_idle_ms, busy_s = inf if idle_ms is None else idle_ms, clock()

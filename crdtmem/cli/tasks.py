@@ -132,7 +132,10 @@ def _add(space: str, value: str, worker: str, as_json: bool, **given: Any) -> No
     task = _call(
         where, space, worker, lambda tasks: tasks.add(parse_value_argument(value), **given)
     )
-    print_result(task.as_value(), task.id, as_json=as_json)
+    if not (task.is_new or as_json):
+        click.echo(f"nothing was added: the key belongs to a task that is {task.state}", err=True)
+    told = task.as_value() if task.is_new else {**task.as_value(), "added": False}
+    print_result(told, task.id, as_json=as_json)
 
 
 @tasks_command.command("claim")
@@ -240,7 +243,7 @@ def _work(space: str, command: tuple[str, ...], worker: str, as_json: bool, **gi
     failure. If the task is cancelled or its lease is lost, the command gets SIGTERM, and a second
     later SIGKILL.
     """
-    from crdtmem.api.tasks.worker import stop_flag
+    from crdtmem.api.working import stop_flag
     from crdtmem.cli.task_command import run_command
 
     if shutil.which(command[0]) is None:

@@ -56,9 +56,9 @@ from crdtmem.api.streams.stream import Stream
 from crdtmem.api.streams.subscription import AnyOpenTransaction, Subscription
 from crdtmem.api.streams.views import Fold, Summarize, Summary, V
 from crdtmem.api.tasks.tasks import Task, TaskCounts, Tasks
-from crdtmem.api.tasks.worker import StopFlag
 from crdtmem.api.undo.run import Undone
 from crdtmem.api.versions import KeyHistory
+from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import Policy
@@ -1576,6 +1576,40 @@ class SyncStream(Shell, Generic[R]):
           the consumer counts as dead, so that a handler that hangs does not block its buckets.
         """
 
+    def work(
+        self,
+        group: str,
+        handler: Callable[[Event], Any],
+        *,
+        concurrency: int = 1,
+        max_attempts: int | None = None,
+        retry_ms: int = 1000,
+        longest_retry_ms: int = 60000,
+        after: AnyContext | None = None,
+        consumer: str = "",
+        lease_ms: int = 10000,
+        max_handling_ms: int = 300000,
+        grace_ms: int = 5000,
+        stop: StopFlag | None = None,
+    ) -> None:
+        """Call ``handler(event)`` for the events of a shared group, until the process gets SIGTERM.
+
+        An event is committed once its handler has returned, so delivery is at least once. An
+        exception is a failed attempt: the event comes again, and later ones of its key wait for it.
+        Handlers run as those of ``Tasks.work`` do, and ``grace_ms`` and ``stop`` mean the same.
+
+        - ``concurrency`` is the most handlers that run at once, each for another bucket.
+        - ``max_attempts`` is how often an event may fail before it is rejected; by default it never
+          is.
+        - ``retry_ms`` is the pause after an event's first failure. It doubles with each further
+          one, up to ``longest_retry_ms``.
+        - ``after``, ``consumer``, ``lease_ms`` and ``max_handling_ms`` are those of ``subscribe``.
+
+        The call waits for a node that is down. Raises ``Closed`` if the memory is closed,
+        ``ConditionFailed`` if the group is forgotten or another consumer takes this one's name,
+        ``HistoryGap`` if unread events were deleted, and other errors that a retry cannot mend.
+        """
+
 
 @shell_of(Tasks)
 class SyncTasks(Shell, Generic[R]):
@@ -1583,7 +1617,7 @@ class SyncTasks(Shell, Generic[R]):
 
     ```python
     tasks = memory.session(author="bob").space("team").tasks
-    tasks.add("write the report", kind="docs")
+    tasks.add("write the report", kind="docs", retry_ms=5_000)
     task = tasks.claim(kinds=["docs"], for_ms=600_000)
     if task is not None:
         tasks.done(task, "see report.md")
@@ -1626,11 +1660,12 @@ class SyncTasks(Shell, Generic[R]):
           home. The time is a ``datetime`` with its zone, ISO 8601 text, or microseconds since 1970.
         - ``priority``, from -1,000,000 to 1,000,000: higher ones are handed out first.
         - ``retry_ms`` is the pause after the first failure. It doubles with each further one, up to
-          ``longest_retry_ms``, which is an hour by default.
+          ``longest_retry_ms``, which is an hour by default. Without it, a short outage uses up all
+          claims.
         - ``key``, of at most 256 letters, makes the call idempotent: if the space has a task with
-          this key, in any state, that task is returned. Adds in regions that are cut off from each
-          other are one task too, because its default home is the cluster's oldest member. If you
-          pass ``home``, pass the same one everywhere.
+          this key, in any state, that task is returned, and its ``is_new`` is false. Adds in
+          regions that are cut off from each other are one task too, because its default home is the
+          cluster's oldest member. If you pass ``home``, pass the same one everywhere.
 
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """

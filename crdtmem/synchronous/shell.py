@@ -23,8 +23,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
 from crdtmem.api.places import warn_of_slash
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
+from crdtmem.api.streams.stream import Stream
 from crdtmem.api.tasks.tasks import Tasks, meant_error
-from crdtmem.api.tasks.worker import stop_flag
+from crdtmem.api.working import stop_flag
 from crdtmem.errors import Closed, LocalError
 from crdtmem.ownership import Owner
 
@@ -220,7 +221,7 @@ class Shell:
         return self._shell(self._loop.run(lambda: found(*args, **kwargs)))
 
     def _work(self, *args: Any, stop: Any = None, **kwargs: Any) -> None:
-        """Carry out ``Tasks.work``, which needs the caller's thread for signals.
+        """Carry out ``work`` of tasks or a stream, which needs the caller's thread for signals.
 
         Only the main thread may handle SIGTERM. And after an interrupt the call must not return
         before the tasks are given back, since the caller closes the memory next.
@@ -326,6 +327,7 @@ _ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (MemoryProtocol, "space"): Shell._space,
     (OpenTransaction, "space"): Shell._space,
     (Session, "space"): Shell._space,
+    (Stream, "work"): Shell._work,
     (Tasks, "work"): Shell._work,
     (Tasks, "release"): Shell._release,
 }

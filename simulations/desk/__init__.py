@@ -64,6 +64,7 @@ Each check holds if:
   repeated it at another node.
 - ``topic``: a new Kafka consumer gets from each node the events that it shows natively, once, and
   at the partitions and offsets at which the auditor got them.
+- ``filing``: the worker of a shared group got each event, and no accident ended it.
 - ``billing``: each event was booked or rejected, and no refused transaction is in the count.
 - ``rejections``: each refund without an amount is in ``calls.rejected``, and no event went there
   before its third attempt.

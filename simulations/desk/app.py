@@ -49,6 +49,7 @@ LEASE_MS: Final = 20_000
 RETRY_MS: Final = 2_000
 """The first pause after a task has failed."""
 
+FILING: Final = "filing"
 BILLING: Final = "billing"
 ATTEMPTS: Final = 3
 """How often the group ``billing`` tries an event before it rejects it."""
@@ -223,6 +224,14 @@ class Desk:
         for dot in [dot for dot, seen_s in open_calls.items() if seen_s < time.time() - _LINGER_S]:
             await self.track("give up", self.calls.publish(None, kind="error", answers=dot))
             del open_calls[dot]
+
+    async def file_events(self, shift: Shift) -> None:
+        """File each event as a worker of the shared group ``filing``, which no accident ends."""
+
+        async def file(event: Event) -> None:
+            await self.track("file", asyncio.sleep(0), event=event)
+
+        await self.track("filing", self.calls.work(FILING, file, concurrency=3, stop=shift))
 
     async def bill(self, shift: Shift) -> None:
         """Book events as a consumer of the shared group ``billing``, until the shift ends."""

@@ -19,6 +19,7 @@ from simulations.desk.event_checks import (
     billing,
     dots_of_repeated,
     events,
+    filing,
     kafka_audit,
     order,
     rejections,
@@ -286,7 +287,8 @@ def health(ledger: Ledger, held: NodeContents) -> Findings:
 
 
 NODE_CHECKS: Final[Sequence[Callable[[Ledger, NodeContents], Findings]]] = (
-    tickets, scheduled, facts, per_user, packing, events, billing, rejections, rows, counter,
+    tickets, scheduled, facts, per_user, packing, events, billing, filing, rejections, rows,
+    counter,
     budget, erasures, undone, past, verdicts, learning, health,
 )  # fmt: skip
 

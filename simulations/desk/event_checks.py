@@ -195,3 +195,11 @@ def rejections(_: Ledger, held: NodeContents) -> Findings:
     yield from finding_for(unfit - _names(held.rejected), "unfit refunds that are not rejected")
     early = [name_of(event) for event in held.rejected if event.headers["attempts"] < ATTEMPTS]
     yield from finding_for(early, "events that were rejected before their last attempt")
+
+
+def filing(ledger: Ledger, held: NodeContents) -> Findings:
+    """Check that the worker of ``filing`` has got each event, and never ended by itself."""
+    filed = _names(step.details["event"] for step in ledger.steps["file"])
+    yield from finding_for(_names(held.events) - filed, "events that filing has skipped")
+    ended = [step.message for step in ledger.steps["filing"] if step.error]
+    yield from finding_for(ended, "errors that ended the worker of filing")

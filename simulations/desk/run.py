@@ -31,7 +31,7 @@ from simulations.desk.accidents import (
     stop_worker,
     undo,
 )
-from simulations.desk.app import BILLING, CHATS, KEPT_EVENTS, user_of
+from simulations.desk.app import BILLING, CHATS, FILING, KEPT_EVENTS, Desk, user_of
 from simulations.desk.checks import judge
 from simulations.desk.findings import explanation
 from simulations.desk.holdings import (
@@ -46,7 +46,7 @@ from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.memory_trend import BOUNDED_BYTES, Sample, trend
 from simulations.desk.regions import PATIENCE_S, Regions
 from simulations.desk.shards import Shards
-from simulations.desk.staff import Staff
+from simulations.desk.staff import Job, Staff
 from simulations.errors import LivenessViolation, SimulationError
 
 if TYPE_CHECKING:
@@ -325,7 +325,10 @@ class DeskRun:
         await self._attempt("the last audit", self._audit_all())
         if self._kafka is not None:
             await self._attempt("the last audit by Kafka", self._kafka.finish(self._watched))
-        await self._attempt("the last bills", self._bill_all())
+        await asyncio.gather(
+            self._attempt("the last bills", self._finish_group(BILLING, "billing-0", Desk.bill)),
+            self._attempt("the last files", self._finish_group(FILING, "filer", Desk.file_events)),
+        )
         if self._bridges is not None:
             self._say("comparing, verifying and removing the bridges")
             await self._attempt("closing the bridges", self._bridges.close())
@@ -389,21 +392,21 @@ class DeskRun:
 
             await until(has_all, "end of the events", timeout_s=PATIENCE_S)
 
-    async def _bill_all(self) -> None:
-        """Let one consumer book the rest; it takes over the buckets of those that have died."""
-        async with self._staff.desk("billing-0", [self._watched]) as desk:
+    async def _finish_group(self, group: str, author: str, job: Job) -> None:
+        """Let one consumer handle the rest; it takes over the buckets of those that have died."""
+        async with self._staff.desk(author, [self._watched]) as desk:
 
             async def has_all() -> bool:
                 await asyncio.sleep(1)
-                return billing.done() or not await desk.calls.lag(BILLING)
+                return working.done() or not await desk.calls.lag(group)
 
             closing = asyncio.Event()
-            billing = asyncio.create_task(desk.bill(closing))
+            working = asyncio.ensure_future(job(desk, closing))
             try:
-                await until(has_all, "end of the bills", timeout_s=PATIENCE_S)
+                await until(has_all, f"end of the events of {group}", timeout_s=PATIENCE_S)
             finally:
                 closing.set()
-                await billing
+                await working
 
     async def _read(self, region: str) -> None:
         regions, ledger = self._regions, self._ledger

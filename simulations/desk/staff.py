@@ -1,4 +1,4 @@
-"""Runs the desk's jobs: agents, a mailroom and billing in each region, and three that move around.
+"""Runs the desk's jobs: agents, a mailroom and billing in each region, and five that move around.
 
 A job works in shifts, each with a new connection, and begins the next one after any error.
 Customers are made up. Their number stays the same, since a new one follows each that is erased.
@@ -106,6 +106,7 @@ class Staff:
         """Create keys, rules and policy, and start all jobs."""
         jobs: dict[str, tuple[Job, list[Sequence[str]]]] = {
             "auditor": (self._audit, [[region] for region in REGIONS]),
+            "filer": (Desk.file_events, [[region] for region in REGIONS]),
             "manager": (self._manage, [[region] for region in REGIONS]),
             "operator": (self._look, [[region] for region in REGIONS]),
             "clerk": (self._tidy, [[region] for region in REGIONS]),

@@ -39,6 +39,7 @@ def test_tasks_are_scheduled_counted_cancelled_retried_and_removed(
     place = ("later", "--node", node.url)
     options = ("--priority=3", "--retry=2s", "--longest-retry=1min", "--key=k", "--json")
     added = run("tasks", "add", *place, "mow", "--due=2034-01-01T00:00Z", *options).json
+    assert run("tasks", "add", *place, "again", *options).json == {**added, "added": False}
     named = [added[name] for name in ("due_us", "priority", "retry_ms", "longest_retry_ms", "key")]
     assert named == [2_019_686_400_000_000, 3, 2_000, 60_000, "k"]
     other = run("tasks", "add", *place, "rake", "--delay=2h").out.strip()

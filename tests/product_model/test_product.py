@@ -19,7 +19,7 @@ from tests.product_model.doors.command import Command
 from tests.product_model.doors.http import Http
 from tests.product_model.doors.kafka import Kafka
 from tests.product_model.doors.mcp import Mcp
-from tests.product_model.doors.python import CALLED, Socket, WebSocket
+from tests.product_model.doors.python import CALLED, Socket, Synchronous, WebSocket
 from tests.product_model.doors.released import released_doors
 from tests.product_model.known_faults import KNOWN_FAULTS
 from tests.product_model.machine import play, started, tour
@@ -172,6 +172,12 @@ def test_kafka_group_passes_a_cut_and_skips_nothing_through_an_erasure() -> None
     names += ["produce_batch", "commit_offsets", "consume", "delete_records", "commit_offsets"]
     fixed = {"labels": SHOP, "key": None, "region": "eu", "turns": Counter()}
     play(Record(KNOWN_FAULTS, [Socket, Kafka]), names, **fixed)
+
+
+@pytest.mark.slow
+def test_worker_of_a_group_handles_what_is_left_through_an_erasure() -> None:
+    names = ["run_group_worker", "publish", "erase", "run_group_worker", "cut_stream"]
+    play(Record(KNOWN_FAULTS, [Socket, Synchronous]), names, labels=SHOP, key=None)
 
 
 def _expected_to_fail(name: str) -> Any:

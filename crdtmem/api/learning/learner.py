@@ -29,7 +29,7 @@ from crdtmem.api.learning.extractor import Extractor, NewFact
 from crdtmem.api.learning.turns import LEARNING, NO_TURNS, learned_from
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
-from crdtmem.api.tasks.worker import StopFlag
+from crdtmem.api.working import StopFlag
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial, reduce
 from math import ceil
@@ -225,6 +225,14 @@ class SharedSubscription(Subscription):
         """
         is_committed = self._outcome is not None and self._outcome[1]
         return not is_committed and parse_dot(getattr(event, "dot", event)) in self._state.in_hand
+
+    def _attempts_at(self, event: Event) -> int:
+        """Return how often an event that this consumer holds has failed."""
+        return self._state.attempts_at(self._state.in_hand[parse_dot(event.dot) or 0])
+
+    def _give_back(self, events: Iterable[Event]) -> None:
+        """Let some events come again, with the later ones of their buckets; no attempt counts."""
+        self._state.give_back({parse_dot(event.dot) or 0 for event in events})
 
     async def fail(
         self, event: Event | str, error: str | BaseException, *, retry_ms: int = 1_000

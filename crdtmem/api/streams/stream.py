@@ -12,6 +12,7 @@ consumer that reads alone, and ``shared`` the one that shares a group with other
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
@@ -21,6 +22,8 @@ from crdtmem.api.places import page_size
 from crdtmem.api.streams.groups import Group, StreamPlace, count_events, describe_group
 from crdtmem.api.streams.shared import SharedSubscription, Terms
 from crdtmem.api.streams.subscription import Subscription
+from crdtmem.api.streams.worker import GroupWorker
+from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -328,6 +331,44 @@ class Stream(Generic[R]):
         begun = stored if stored.vector else None if after is None else Context.of(after)
         placed = self._backend, self._place, stored
         return Subscription(self.read, self._commit, group, begun, max_lag, *placed)
+
+    async def work(
+        self,
+        group: str,
+        handler: Callable[[Event], Any],
+        *,
+        concurrency: int = 1,
+        max_attempts: int | None = None,
+        retry_ms: int = 1_000,
+        longest_retry_ms: int = 60_000,
+        after: AnyContext | None = None,
+        consumer: str = "",
+        lease_ms: int = 10_000,
+        max_handling_ms: int = 300_000,
+        grace_ms: int = 5_000,
+        stop: StopFlag | None = None,
+    ) -> None:
+        """Call ``handler(event)`` for the events of a shared group, until the process gets SIGTERM.
+
+        An event is committed once its handler has returned, so delivery is at least once. An
+        exception is a failed attempt: the event comes again, and later ones of its key wait for it.
+        Handlers run as those of ``Tasks.work`` do, and ``grace_ms`` and ``stop`` mean the same.
+
+        - ``concurrency`` is the most handlers that run at once, each for another bucket.
+        - ``max_attempts`` is how often an event may fail before it is rejected; by default it never
+          is.
+        - ``retry_ms`` is the pause after an event's first failure. It doubles with each further
+          one, up to ``longest_retry_ms``.
+        - ``after``, ``consumer``, ``lease_ms`` and ``max_handling_ms`` are those of ``subscribe``.
+
+        The call waits for a node that is down. Raises ``Closed`` if the memory is closed,
+        ``ConditionFailed`` if the group is forgotten or another consumer takes this one's name,
+        ``HistoryGap`` if unread events were deleted, and other errors that a retry cannot mend.
+        """
+        terms = Terms(consumer, lease_ms, max_attempts, max_handling_ms)._asdict()
+        subscribe = partial(self.subscribe, group, shared=True, after=after, **terms)
+        pauses_ms = retry_ms, longest_retry_ms
+        await GroupWorker(subscribe, handler, concurrency, pauses_ms, grace_ms).run(stop)
 
     @property
     def _place(self) -> StreamPlace:

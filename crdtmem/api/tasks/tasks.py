@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field, replace
+from functools import lru_cache
 from typing import Any, Final, Generic
 
 from crdtmem.api.backend import InternalBackend
@@ -21,7 +23,8 @@ from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.tasks.reads import LARGEST_PAGE
 from crdtmem.api.tasks.requests import TaskRequest, await_settled
-from crdtmem.api.tasks.worker import StopFlag, TaskWorker
+from crdtmem.api.tasks.worker import TaskWorker
+from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.bounded import parse_replica
@@ -68,6 +71,9 @@ _CLAIM_DIGITS: Final = 18
 
 _RETRY_PAUSE_S: Final = 0.2
 """The pause before a worker claims again, after its node has withdrawn the claim."""
+
+_ENDED: Final = ("done", "failed", "cancelled")
+_log = logging.getLogger("crdtmem.tasks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,13 +124,16 @@ class Task:
     That is the author of the key that claimed the task, whatever name its worker gave. After a
     claim without a key, or with an admin's, it is ``worker``.
     """
+    is_new: bool = field(default=False, compare=False, repr=False)
+    """Whether ``add`` has returned this task, and added it; false if its ``key`` was taken."""
 
     def __str__(self) -> str:
         return f"{self.id}:{self.number}"
 
     def as_value(self) -> dict[str, Any]:
         """Return the task as a plain dict, with ``ID:NUMBER`` under ``claim``."""
-        return {**asdict(self), "claim": str(self)}
+        told = {name: one for name, one in asdict(self).items() if name != "is_new"}
+        return {**told, "claim": str(self)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +172,7 @@ class Tasks(Generic[R]):
 
     ```python
     tasks = memory.session(author="bob").space("team").tasks
-    await tasks.add("write the report", kind="docs")
+    await tasks.add("write the report", kind="docs", retry_ms=5_000)
     task = await tasks.claim(kinds=["docs"], for_ms=600_000)
     if task is not None:
         await tasks.done(task, "see report.md")
@@ -227,11 +236,12 @@ class Tasks(Generic[R]):
           home. The time is a ``datetime`` with its zone, ISO 8601 text, or microseconds since 1970.
         - ``priority``, from -1,000,000 to 1,000,000: higher ones are handed out first.
         - ``retry_ms`` is the pause after the first failure. It doubles with each further one, up to
-          ``longest_retry_ms``, which is an hour by default.
+          ``longest_retry_ms``, which is an hour by default. Without it, a short outage uses up all
+          claims.
         - ``key``, of at most 256 letters, makes the call idempotent: if the space has a task with
-          this key, in any state, that task is returned. Adds in regions that are cut off from each
-          other are one task too, because its default home is the cluster's oldest member. If you
-          pass ``home``, pass the same one everywhere.
+          this key, in any state, that task is returned, and its ``is_new`` is false. Adds in
+          regions that are cut off from each other are one task too, because its default home is the
+          cluster's oldest member. If you pass ``home``, pass the same one everywhere.
 
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """
@@ -256,7 +266,7 @@ class Tasks(Generic[R]):
         held = new_task(value, replica, kind, max_claims, **schedule)
         written: Any = self._register(TASK_PREFIX + name).set(held)
         await written
-        return _task_of(name, held)
+        return replace(_task_of(name, held), is_new=True)
 
     async def _add_once(self, held: dict[str, Any]) -> Task:
         """Add a task with a key, unless this node has one with that key; return either."""
@@ -266,6 +276,8 @@ class Tasks(Generic[R]):
         read = await register.read()
         earlier = latest_task(entry.value for entry in read.siblings)
         if earlier is not None:
+            if earlier["state"] in _ENDED:
+                _warn_once(space_text(self._space[:-1]), earlier["state"])
             return _task_of(name, earlier)
         # A condition would refuse the transaction's other writes too. Without it a concurrent add
         # stays as a sibling, which the home merges like one from another region.
@@ -281,7 +293,7 @@ class Tasks(Generic[R]):
             if found is None:
                 raise
             return found
-        return _task_of(name, held)
+        return replace(_task_of(name, held), is_new=True)
 
     async def work(
         self,
@@ -632,9 +644,9 @@ def meant_error(error: Any) -> Any:
 
 def _task_of(name: str, held: Record, *, copy: bool = False) -> Task:
     """Return the task of a record; with ``copy`` it shares no value with the record."""
-    given = {field: held[field] for field in _FIELDS}
+    given = {one: held[one] for one in _FIELDS}
     if NEEDS in held:
-        given |= {field: held[field] for field in _SCHEDULE_FIELDS if field in held}
+        given |= {one: held[one] for one in _SCHEDULE_FIELDS if one in held}
     if copy:
         given["value"], given["result"] = thaw(held["value"]), thaw(held["result"])
     return Task(name, **given, holder=holder_of(held))
@@ -645,6 +657,16 @@ def _granted(grant: Record, held: Record | None) -> Task | None:
     if held is None or held["number"] != grant["number"] or held["state"] == "cancelled":
         return None
     return _task_of(grant["task"].removeprefix(TASK_PREFIX), held, copy=True)
+
+
+@lru_cache(1_024)
+def _warn_once(space: str, state: str) -> None:
+    """Log that no worker will get what was added; a program may do that on purpose, and often."""
+    _log.warning(
+        "nothing was added to the tasks of %s: the key belongs to a task that is %s. Remove that "
+        "task or use another key; Task.is_new tells of each add, and this is logged once",
+        space, state,
+    )  # fmt: skip
 
 
 def _no_task(name: str) -> ConditionFailed:

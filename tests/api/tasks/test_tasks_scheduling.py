@@ -219,6 +219,22 @@ def test_first_call_on_a_new_store_adds_a_task_with_a_key() -> None:
     asyncio.run(scene())
 
 
+def test_add_says_that_the_key_of_a_finished_task_adds_nothing(caplog: Any) -> None:
+    async def scene() -> None:
+        async with Memory.open("memory:", tune_gc=False) as memory:
+            tasks = memory.space("lawn of the finished task").tasks
+            assert (await tasks.add("rake", delay_ms=3_600_000)).is_new
+            assert [(await tasks.add("mow", key="k")).is_new for _ in range(2)] == [True, False]
+            assert "nothing was added" not in caplog.text
+            await tasks.done(await _claimed(tasks), **_LONG)
+            for _ in range(2):
+                again = await tasks.add("mow", key="k")
+                assert (again.is_new, again.state) == (False, "done")
+            assert caplog.text.count("nothing was added") == 1
+
+    asyncio.run(scene())
+
+
 def test_task_is_added_through_a_node_that_refuses_reads_while_it_joins(tmp_path: Path) -> None:
     async def joining(*_: Any, **__: Any) -> None:
         raise not_caught_up()

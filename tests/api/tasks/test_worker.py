@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Closed, InvalidValue, Memory, SyncMemory, Task, connect
-from crdtmem.api.tasks.worker import stop_flag
+from crdtmem.api.working import stop_flag
 from tests.support.memories import fresh_url, with_memory
 from tests.support.processes import NodeProcess
 from tests.support.waiting import PATIENCE_S, eventually

@@ -6,6 +6,7 @@ but one that dies stays in its group, with its buckets, until a later step uses 
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from time import monotonic
@@ -275,3 +276,34 @@ def reject_event(step: Step) -> None:
     )
     told = [copy.headers[name] for name in ("dot", "error", "attempts")]
     step.expect(told, [poison.dot, "ValueError: no address", 2])
+
+
+@rule
+def run_group_worker(step: Step) -> None:
+    """Let a worker at another node handle its group's events; its handler fails at first."""
+    _publish_some(step)
+    held, stop, handled = step.model.streams[step.labels], threading.Event(), []
+    unread = _unread(step, step.labels, "workers")
+
+    def handler(event: Any) -> None:
+        handled.append(event)
+        if len(handled) == 1:
+            raise TimeoutError
+        if len(handled) > len(unread):
+            stop.set()
+
+    step.region = step.one_of(*sorted(step.cluster.nodes))
+    options = {
+        "retry_ms": 0,
+        "lease_ms": HOUR_MS,
+        "grace_ms": int(PATIENCE_S * 1_000),
+        "stop": stop,
+    }
+    step.write(step.authored.stream(STREAM).work("workers", handler, **options))
+    held.groups.setdefault("workers", set()).update(one.dot for one in unread)
+    step.expect(sorted(one.dot for one in handled[1:]), sorted(one.dot for one in unread))
+    for key in filter(None, _KEYS):
+        step.expect(
+            *[[one.dot for one in some if one.key == key] for some in (handled[1:], unread)]
+        )
+    check_groups(step, step.labels)
