@@ -302,7 +302,7 @@ FAULTS: list[tuple[str, str, Plant]] = [
     ("per_user", "2 facts", lambda run: run.hold(unmoved=2)),
     ("packing", "no table", lambda run: run.held.packing.update(packed_tables=0)),
     ("packing", "no table", lambda run: run.held.packing.update(shelf_bytes=0)),
-    ("packing", "exceed", lambda run: run.held.packing.update(unpacked_bytes=10**6)),
+    ("packing", "exceed", lambda run: run.held.packing.update(unpacked_bytes=3 * ALLOWANCE_BYTES)),
     ("events", "lost", lambda run: run.held.events.pop()),
     ("events", "never saw", lambda run: run.held.events.append(event(3, "call", "t9:1"))),
     ("events", "stand twice", lambda run: run.held.events.append(COPY)),
@@ -535,7 +535,9 @@ def test_packing_is_judged_by_the_packer_and_not_by_the_table_used_last(
             await space.set_policy(Policy(facts_per_user=True))
             for user in (GONE_USER, USER):
                 for number in range(40):
-                    await space.facts.of(user=user).add(f"{number} {'word ' * 600}")
+                    await space.facts.of(user=user).add(
+                        f"{number} {'word ' * (ALLOWANCE_BYTES // 80)}"
+                    )
             before = NodeContents("eu", packing=await metrics())
             assert ["exceed" in found for found in packing(Ledger(), before)] == [True]
             if not packs:

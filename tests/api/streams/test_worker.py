@@ -41,7 +41,7 @@ def test_handlers_of_several_buckets_run_at_once_and_keep_the_order_of_each_key(
         async def handle(event: Any) -> None:
             running.add(event.dot)
             most.append(len(running))
-            await asyncio.sleep(0.001)
+            await memory.space("shop").put("last", event.value)
             handled.setdefault(event.key, []).append(event.value)
             running.remove(event.dot)
 
@@ -96,7 +96,8 @@ def test_worker_that_ends_commits_only_what_it_has_finished(is_cancelled: bool) 
 
         async def handle(event: Any) -> None:
             begun.append(event.value)
-            await asyncio.sleep(3_600 * (event.value == 4))
+            if event.value == 4:
+                await asyncio.Event().wait()
 
         work = orders.work("g", handle, max_attempts=1, grace_ms=0, stop=stop, **HOURS)
         working = asyncio.create_task(work)
