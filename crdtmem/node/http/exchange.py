@@ -7,7 +7,7 @@ bytes of JSON.
 Request headers: ``X-Context`` (joined before the request is handled), ``X-Timeout-Ms`` (the limit
 of all waiting, also for durability), ``X-Author``, ``X-Trust``, ``X-Durability``, and
 ``Idempotency-Key`` (the replicated operation id: a retried write counts once, at any node).
-Response header: ``X-Context``.
+Response header: ``X-Context``, which covers what the answer shows, and the request's own.
 
 Invariants: reading a body is bounded in size and time; the body of a write is parsed only if the
 API key may write now; undeclared input is refused, not ignored; values are returned as they were
@@ -27,7 +27,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import copy
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -101,6 +101,12 @@ _OPERATION_ID_BYTES: Final = 64
 _FAULTS_SHOWN: Final = 10
 _UNKNOWN_CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 """Refused: the API has no entity tags, and a write must not proceed without its condition."""
+
+_API_PATHS: Final = ("/v1/", "/mem0", "/streams/")
+"""The paths whose answers have a context; the others are pages and descriptions."""
+
+_STATES_SHOWN: Final = frozenset({404, 409, 410})
+"""The statuses of errors that tell something of the memory's state, and so have a context."""
 
 _QUICKLY_READ_BYTES: Final = 32 * 1024
 """Bodies up to this size are validated in a few milliseconds, on the event loop."""
@@ -594,14 +600,47 @@ class HttpExchange:
         await self.ask(verb, body, take)
         return found
 
-    async def wait_for_context(self) -> str:
-        """Wait for ``X-Context``, if it was sent; return the token of the joined context."""
+    async def join_context(self) -> None:
+        """Wait for ``X-Context``, if it was sent."""
         # Parse both headers in any case: invalid ones are refused.
         at_least, timeout_ms = self.at_least(), self.timeout_ms()
         if at_least is not None:
             await self.ask("wait", (encode_context(at_least), timeout_ms))
+
+    async def wait_for_context(self) -> str:
+        """Wait for ``X-Context``, if it was sent; return the token of the joined context."""
+        await self.join_context()
         found = await self.ask("context", ())
         return str(found if isinstance(found, Context) else decode_context(found))
+
+    async def add_context(self, answer: web.StreamResponse) -> None:
+        """Complete the ``X-Context`` of an answer whose head is not sent yet.
+
+        If the handler has named none, it is the context after the handler's last read or write.
+        """
+        token = answer.headers.get(CONTEXT)
+        if token is None:
+            shows_state = answer.status < 400 or answer.status in _STATES_SHOWN
+            if not shows_state or not self.route.path.startswith(_API_PATHS):
+                return
+            token = str(await self._present_context())
+        answer.headers[CONTEXT] = self.with_sent_context(token)
+
+    async def _present_context(self) -> Context:
+        """Return a context that covers all that the request has read and written."""
+        return self.face.node.memory.engine.replica.context
+
+    def with_sent_context(self, token: str) -> str:
+        """Return a context that also covers the request's, since a client keeps only the latest.
+
+        That of another shard, of the past or of a route that does not wait may lack parts of it.
+        """
+        sent = self.request.headers.get(CONTEXT, token)
+        if sent != token:
+            # Only a route that does not wait for the header gets here with an invalid one.
+            with suppress(InvalidToken):
+                return str(Context.parse(token).merge(Context.parse(sent)))
+        return token
 
     @property
     def msgpack(self) -> bool:

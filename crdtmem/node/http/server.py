@@ -44,7 +44,13 @@ from crdtmem.node.access.tokens import KEY_PREFIX
 from crdtmem.node.handlers.request import Handler
 from crdtmem.node.http.connection import HttpConnection, HttpConnections
 from crdtmem.node.http.consumers import HttpConsumers
-from crdtmem.node.http.exchange import HEADERS, PARTLY_WRITTEN, HttpExchange, IdempotencyKeys
+from crdtmem.node.http.exchange import (
+    CONTEXT,
+    HEADERS,
+    PARTLY_WRITTEN,
+    HttpExchange,
+    IdempotencyKeys,
+)
 from crdtmem.node.http.negotiation import encode
 from crdtmem.node.http.origins import Origins
 from crdtmem.node.http.pages.parts import page_headers, render
@@ -326,9 +332,16 @@ class HttpFace:
         if found.query and found.route.query is None:
             exchange.refuse_unexpected_query()
         exchange.refuse_unexpected_body()
-        if key is None:
-            return await found.route.handler(exchange)
-        return await self._run_while_key_is_valid(key, exchange)
+        try:
+            if key is None:
+                answer = await found.route.handler(exchange)
+            else:
+                answer = await self._run_while_key_is_valid(key, exchange)
+        except (Refusal, CrdtmemError) as error:
+            answer = await self._refused(request, error)
+        if not answer.prepared and (CONTEXT in request.headers or CONTEXT not in answer.headers):
+            await exchange.add_context(answer)
+        return answer
 
     def _sharded_exchange(
         self, shard: Shard, *given: *tuple[HttpFace, web.BaseRequest, RouteMatch, Credential | None]

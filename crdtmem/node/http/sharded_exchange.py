@@ -10,11 +10,11 @@ is followed; a forwarded space is not named in this shard's audit log.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final
-
-from aiohttp import web
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.shards.tenants import concerned_shards, concerning
@@ -41,15 +41,24 @@ _OF_SHARD_IN_PATH: Final = frozenset({"members", "stranded", "reclaim"})
 _NEWER_THAN_SHARDS: Final = frozenset({"fact_scopes", "stream_attributes"})
 """The verbs that a shard of 0.4.0 lacks; its own HTTP port still answers their routes."""
 
+_CONTEXT_S: Final = 2.0
+"""How long a finished answer waits for the contexts of other shards."""
+
+_NOTHING: Final = Context()
+_log = logging.getLogger("crdtmem.http")
+
 
 class ShardedExchange(HttpExchange):
     """A request whose verbs reach all shards, with the rights of its caller."""
 
-    __slots__ = ("_caller", "_forwarding")
+    __slots__ = ("_caller", "_forwarding", "_reached", "_written")
 
     def __init__(self, forwarding: Forwarding, caller: Caller, *given: Any) -> None:
         super().__init__(*given)
         self._forwarding, self._caller = forwarding, caller
+        # The spaces whose shards were asked; the empty one stands for all.
+        self._reached: frozenset[SpaceName] = frozenset()
+        self._written = _NOTHING
 
     @property
     def _shard(self) -> Shard:
@@ -156,6 +165,7 @@ class ShardedExchange(HttpExchange):
         shard = self._shard
         to = shard.map.placement.owner(space) if space else None
         self.release_admission()
+        self._note_reached(space)
         return self._forwarding.client_of(self._caller, shard.number, to, len(self._data))
 
     async def _forward(self, verb: str, body: Any, on_part: OnPart | None) -> Any:
@@ -171,19 +181,46 @@ class ShardedExchange(HttpExchange):
             with self._client(space) as client:
                 if space and space not in HIDDEN_SPACES and "X-Timeout-Ms" in self.request.headers:
                     await client.reach(space, self.timeout_ms())
-                return await client.forward(verb, body, on_part)
+                answer = await client.forward(verb, body, on_part)
         except CrdtmemError as error:
             if space and verb in _NEWER_THAN_SHARDS and is_unknown_verb(error):
                 raise self._shard.wrong_shard(space) from error
             raise
+        if verb == "commit":
+            self._written = self._written.merge(answer.context)
+        return answer
 
-    def _respond(
-        self, body: bytes | bytearray, status: int, context: str | None, msgpack: bool
-    ) -> web.Response:
-        # A client keeps only the latest context, which must not lose what it saw at other shards.
-        if context is not None and (seen := self.at_least()) is not None:
-            context = str(Context.parse(context).merge(seen))
-        return super()._respond(body, status, context, msgpack)
+    # ------------------------------------------------------------------ the context of the answer
+
+    def _note_reached(self, space: SpaceName | None) -> None:
+        """Note that the request reaches the shard of a space, or all that concern the caller."""
+        if space in HIDDEN_SPACES:
+            # Such as the policy of a space that the request reaches anyway.
+            return
+        if space:
+            self._reached |= {space}
+        else:
+            placement = self._shard.map.placement
+            numbers = concerned_shards(placement)
+            self._reached |= {*map(placement.some_space_of, numbers)} if numbers else {()}
+
+    async def _present_context(self) -> Context:
+        own = (await super()._present_context()).merge(self._written)
+        reached = self._reached
+        if self.route.path.startswith("/v1/spaces/{space}"):
+            # Not by the verbs of this exchange: a consumer reads by that of its first request.
+            reached = frozenset([() if self.space in HIDDEN_SPACES else self.space])
+        far = [space for space in reached if not (space and self._is_here(space))]
+        if not far:
+            return own
+        try:
+            async with asyncio.timeout(_CONTEXT_S):
+                with concerning(far if all(far) else ()):
+                    return own.merge(await self._forward("context", (), None))
+        except (TimeoutError, CrdtmemError) as error:
+            # The request is done, so it must not fail for a shard that has gone away since.
+            _log.info("the context of an answer covers only its writes at other shards: %r", error)
+            return own
 
 
 class _Parts:

@@ -66,7 +66,7 @@ class TaskRequest:
 async def session_of(exchange: HttpExchange) -> Session:
     """Return a session that may commit several times, once ``X-Context`` has been joined."""
     options = replace(exchange.write_options(), operation_id=None)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     return Session(RequestBackend(exchange), options)
 
 

@@ -12,6 +12,7 @@ from crdtmem.node.access.grant import KINDS
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, Labels
 from crdtmem.node.http.models.responses import ApiKeys, AuditLog, NewApiKey, RevokedApiKey
+from crdtmem.node.http.routes.values import READING
 from crdtmem.node.http.routing import Route
 
 _REFUSALS: Final = frozenset({404, 409, 412, 413, 429, 507})
@@ -72,6 +73,7 @@ class AuditQuery(BaseModel):
 
 async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     """List the API keys."""
+    await exchange.join_context()
     return exchange.reply({"keys": await exchange.ask("api_keys", ())})
 
 
@@ -97,7 +99,7 @@ async def _audit(exchange: HttpExchange) -> web.StreamResponse:
 ROUTES: Final = (
     Route(
         "GET", "/v1/admin/keys", "api_keys", "List the API keys, without their secrets.",
-        _list_keys, tag="access", answer=ApiKeys,
+        _list_keys, tag="access", answer=ApiKeys, **READING,
     ),
     Route(
         "POST", "/v1/admin/keys", "create_api_key", "Create an API key.", _create_key,

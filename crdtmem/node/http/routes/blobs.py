@@ -71,10 +71,11 @@ def _blob(exchange: HttpExchange, options: WriteOptions | None = None) -> Blob:
 
 async def _read(exchange: HttpExchange) -> web.StreamResponse:
     """Send a blob, or a section of it."""
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     stored = await read_stored(_blob(exchange))
     if stored is None:
         raise UnknownName(f"there is no blob {exchange.key!r:.60} here", hint="write it with PUT")
+    context = exchange.with_sent_context(await exchange.wait_for_context())
     size, tag = sum(map(len, stored.parts)), _tag_of(stored)
     headers = {
         **HEADERS, CONTEXT: context, "Content-Type": OCTETS, "X-Content-Type-Options": "nosniff",

@@ -216,6 +216,12 @@ def _space(text: str | None) -> SpaceName | None:
     return None if text is None else space_of(text)
 
 
+async def _join(exchange: HttpExchange, space: SpaceName | None, *, below: bool = False) -> None:
+    """Wait for ``X-Context`` at the shards of a space, by default at all."""
+    with concerning(filter(None, [space]), below=below):
+        await exchange.join_context()
+
+
 async def _context_of(
     exchange: HttpExchange, *spaces: SpaceName | None, below: bool = False
 ) -> str:
@@ -231,7 +237,7 @@ async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
     """List the spaces that hold anything."""
     query = exchange.query()
     memory, prefix = RequestBackend(exchange), _space(query.prefix)
-    context = await _context_of(exchange, prefix, below=True)
+    await _join(exchange, prefix, below=True)
     if prefix is None:
         names = await memory.spaces(system=query.system)
     else:
@@ -239,6 +245,7 @@ async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
         if query.system:
             held = await system_spaces(memory)
             names = sorted([*names, *[name for name in held if name[: len(prefix)] == prefix]])
+    context = await _context_of(exchange, prefix, below=True)
     return exchange.reply({"spaces": names}, context=context)
 
 
@@ -246,7 +253,7 @@ async def _list_all_keys(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of the keys of a space, with their datatypes."""
     page = exchange.query()
     after = position_of(page.cursor, str)
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     # One key more than the limit shows whether there is another page.
     held = await keys_by_datatype(
         RequestBackend(exchange),
@@ -259,7 +266,7 @@ async def _list_all_keys(exchange: HttpExchange) -> web.StreamResponse:
     rows = [{"key": key, "datatypes": names} for key, names in held.items()]
     shown = rows[: page.limit]
     cursor = cursor_of(shown[-1]["key"]) if len(shown) < len(rows) else None
-    return exchange.reply({"keys": shown, "cursor": cursor}, context=context, safe=True)
+    return exchange.reply({"keys": shown, "cursor": cursor}, safe=True)
 
 
 async def _read_policy(exchange: HttpExchange) -> web.StreamResponse:
@@ -345,7 +352,7 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
             raise InvalidToken(
                 "the cursor belongs to another list", hint="pass it unchanged"
             ) from error
-    context = await _context_of(exchange, _space(page.space))
+    await _join(exchange, _space(page.space))
     rows: list[dict[str, Any]] = []
 
     async def take(part: list[Any]) -> None:
@@ -353,6 +360,7 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
 
     last = await exchange.ask("conflicts", (_space(page.space), after, page.limit), take)
     cursor = None if last is None else cursor_of(last)
+    context = await _context_of(exchange, _space(page.space))
     return exchange.reply({"conflicts": rows, "cursor": cursor}, context=context)
 
 
@@ -401,8 +409,9 @@ async def _select(exchange: HttpExchange) -> web.StreamResponse:
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of items, once ``X-Context`` has been joined."""
     body: Count = await exchange.body()
-    context = await _context_of(exchange, tuple(body.prefix), below=True)
+    await _join(exchange, tuple(body.prefix), below=True)
     count, _ = await exchange.ask("count", _query(exchange, body))
+    context = await _context_of(exchange, tuple(body.prefix), below=True)
     return exchange.reply({"count": count}, context=context)
 
 
@@ -416,7 +425,7 @@ async def _export(exchange: HttpExchange) -> web.StreamResponse:
     """
     asked: ExportQuery = exchange.query()
     body = VERBS["export"].pack(_space(asked.space), asked.about, asked.history)
-    context = await _context_of(exchange, _space(asked.space))
+    context = exchange.with_sent_context(await _context_of(exchange, _space(asked.space)))
     named = {**HEADERS, "Content-Type": NDJSON, CONTEXT: context, **exchange.cors_headers}
     answer = web.StreamResponse(headers=named)
 

@@ -176,7 +176,7 @@ class _DurableStream:
         Of the attributes of producers, only that of ``producer`` is read.
         """
         if self.exchange.at_least() is not None:
-            await self.exchange.wait_for_context()
+            await self.exchange.join_context()
         wanted = _ATTRIBUTES if producer is None else (*_ATTRIBUTES, producer.attribute)
         return await self._read_attributes(self.place[1], wanted)
 

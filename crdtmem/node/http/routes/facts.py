@@ -115,12 +115,12 @@ async def _find(exchange: HttpExchange, asked: Any, where: dict[str, Any]) -> we
     moment = await exchange.moment(getattr(asked, "as_of", None))
     if moment is not None:
         return await _find_past(exchange, asked, wanted, moment)
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     found = await facts.get_all(
         where=wanted, after=after, limit=asked.limit, everybody=asked.everybody
     )
     shown = [_value_of(fact, wanted) for fact in found.facts]
-    return exchange.reply({"facts": shown, "cursor": cursor_after(found)}, context=context)
+    return exchange.reply({"facts": shown, "cursor": cursor_after(found)})
 
 
 async def _find_past(
@@ -128,7 +128,7 @@ async def _find_past(
 ) -> web.StreamResponse:
     """Return a page of the facts of a moment, which are computed anew for each page."""
     after = position_after(asked.cursor)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     past = await facts_of(exchange, asked).as_of(moment, where=wanted, everybody=asked.everybody)
     rest = [fact for fact in past if after is None or place_of(fact) < after]
     shown = rest[: asked.limit]
@@ -177,35 +177,35 @@ def _value_of(fact: Fact, where: dict[str, Any]) -> dict[str, Any]:
 async def _nearest(exchange: HttpExchange) -> web.StreamResponse:
     """Return the facts that the fact in the path may repeat, replace or contradict."""
     query: NearestQuery = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     found = await facts_of(exchange, query).nearest(exchange.key, count=query.count)
     answer = {"facts": [fact.as_value() for fact in found], "cursor": None}
-    return exchange.reply(answer, context=context)
+    return exchange.reply(answer)
 
 
 async def _verdict(exchange: HttpExchange) -> web.StreamResponse:
     """Return the verdict that holds between the fact in the path and another one."""
     query: PairQuery = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     found = await facts_of(exchange, query).verdict(exchange.key, query.other)
-    return exchange.reply({"verdict": found and found.as_value()}, context=context)
+    return exchange.reply({"verdict": found and found.as_value()})
 
 
 async def _drift(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of the facts that were derived under older instructions."""
     query: ScopedPageQuery = exchange.query()
-    await exchange.wait_for_context()
+    await exchange.join_context()
     return await _find(exchange, query, await facts_of(exchange).drift_filter())
 
 
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of facts that match a filter."""
     query: CountFactsQuery = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     scopes = scopes_of(query)
     wanted = FactQuery(None if query.everybody and not scopes else scopes, _filter_of(query.where))
     count = await exchange.ask("count_facts", encode_fact_query(exchange.space, wanted))
-    return exchange.reply({"count": count}, context=context)
+    return exchange.reply({"count": count})
 
 
 async def _get(exchange: HttpExchange) -> web.StreamResponse:
@@ -288,7 +288,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     query: ScopesQuery = exchange.query()
     body: AddFact = await exchange.body()
     options = exchange.write_options()
-    await exchange.wait_for_context()
+    await exchange.join_context()
     facts, said = facts_of(exchange, query, options), body.said(exchange.plain)
     if not body.only:
         added = await facts.add(key=body.key, nearest=body.nearest, **said)
@@ -314,7 +314,7 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     body: UpdateFact = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
     expect = None if body.expect is None else Observed.parse(body.expect)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     facts = facts_of(exchange, query, options)
     work = facts.update(identity, expect=expect, **body.said(exchange.plain))
     return await _outcome_response(
@@ -339,7 +339,7 @@ async def _delete_one(exchange: HttpExchange, identity: str, **named: str) -> we
     query: DeleteFactQuery = exchange.query()
     options = exchange.write_options()
     expect = None if query.expect is None else Observed.parse(query.expect)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     work = facts_of(exchange, query, options).delete(**named, expect=expect)
     return await _outcome_response(
         exchange,
@@ -352,7 +352,7 @@ async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
     query: DeleteFactsQuery = exchange.query()
     # Each fact is a transaction of its own. A retry skips deleted facts, so it needs no id.
     options = replace(exchange.write_options(), operation_id=None)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     with exchange.reporting_partial_writes():
         done = await facts_of(exchange, query, options).delete_all(
             where=_filter_of(query.where),
@@ -362,7 +362,7 @@ async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
         )
     cursor = None if done.after is None else cursor_of(encode_position(done.after))
     answer = {**done.as_value(), "cursor": cursor}
-    return exchange.reply(answer, context=await exchange.wait_for_context(), safe=True)
+    return exchange.reply(answer, safe=True)
 
 
 async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
@@ -371,7 +371,7 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     body: ResolveFact = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
     observed = None if body.observed is None else Observed.parse(body.observed)
-    await exchange.wait_for_context()
+    await exchange.join_context()
     facts = facts_of(exchange, query, options)
     work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(
@@ -387,7 +387,7 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
     query: ScopesQuery = exchange.query()
     body: RelateFacts = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
-    await exchange.wait_for_context()
+    await exchange.join_context()
     work = facts_of(exchange, query, options).relate(
         identity, body.relation, body.other, judge=body.judge, version=body.version
     )
@@ -403,10 +403,10 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
 async def _history(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of a fact's versions."""
     query: FactHistoryQuery = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     facts = facts_of(exchange, query)
     page = await facts.history(exchange.key, after=query.cursor, limit=query.limit)
-    return exchange.reply(page.as_value(), context=context)
+    return exchange.reply(page.as_value())
 
 
 async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
@@ -442,41 +442,41 @@ async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _instructions(exchange: HttpExchange) -> web.StreamResponse:
     """Return the names of a space's instructions."""
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     names = await facts_of(exchange).instructions.names()
-    return exchange.reply({"names": names}, context=context)
+    return exchange.reply({"names": names})
 
 
 async def _instruction(exchange: HttpExchange) -> web.StreamResponse:
     """Return the current version of an instruction."""
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     current = await facts_of(exchange).instructions.require(exchange.key)
-    return exchange.reply(asdict(current), context=context)
+    return exchange.reply(asdict(current))
 
 
 async def _versions(exchange: HttpExchange) -> web.StreamResponse:
     """Return all versions of an instruction."""
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     versions = await facts_of(exchange).instructions.versions(exchange.key)
-    return exchange.reply({"versions": [asdict(one) for one in versions]}, context=context)
+    return exchange.reply({"versions": [asdict(one) for one in versions]})
 
 
 async def _write_instruction(exchange: HttpExchange) -> web.StreamResponse:
     """Make a text the current version of an instruction."""
     body: WriteInstruction = await exchange.body()
     options = exchange.write_options()
-    await exchange.wait_for_context()
+    await exchange.join_context()
     instructions = facts_of(exchange, None, options).instructions
     written = await instructions.write(exchange.key, body.text)
     # After a retry, a newer version may be current: return the version that this text has.
-    context, versions = await exchange.wait_for_context(), await instructions.versions(exchange.key)
+    versions = await instructions.versions(exchange.key)
     found = [one for one in versions if one.version == written.version]
     if not found:
         raise ConditionFailed(
             "nothing was written: another write had this Idempotency-Key",
             hint="use a new key for each write, and the same key only for its retries",
         )
-    return exchange.reply(asdict(found[-1]), context=context)
+    return exchange.reply(asdict(found[-1]))
 
 
 # ------------------------------------------------------------------ the table

@@ -180,22 +180,24 @@ def _options(exchange: HttpExchange) -> WriteOptions:
 async def _list_groups(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of groups."""
     query: GroupsQuery = exchange.query()
-    context, stream = await exchange.wait_for_context(), _stream(exchange, WriteOptions())
+    await exchange.join_context()
+    stream = _stream(exchange, WriteOptions())
     groups = await stream.list_groups(after=query.after, limit=query.limit)
     listed = [
         {**one.as_value(), "behind": lag} async for one, lag in groups_with_lag(stream, groups)
     ]
-    return await exchange.reply_long({"groups": listed}, context=context)
+    return await exchange.reply_long({"groups": listed})
 
 
 async def _read_group(exchange: HttpExchange) -> web.StreamResponse:
     """Return one group."""
-    context, stream = await exchange.wait_for_context(), _stream(exchange, WriteOptions())
+    await exchange.join_context()
+    stream = _stream(exchange, WriteOptions())
     name = text_of(exchange.target.variables[2])
     group = await stream.group(name)
     if group is None:
         raise UnknownName(f"the stream has no group {name!r:.60}", hint="list its groups")
-    return exchange.reply({**group.as_value(), "behind": await stream.lag(group)}, context=context)
+    return exchange.reply({**group.as_value(), "behind": await stream.lag(group)})
 
 
 async def _take(exchange: HttpExchange) -> web.StreamResponse:
@@ -204,7 +206,7 @@ async def _take(exchange: HttpExchange) -> web.StreamResponse:
     options, wait_ms = _options(exchange), body.wait_ms
     if "X-Timeout-Ms" in exchange.request.headers:
         wait_ms = min(wait_ms, exchange.timeout_ms())
-    await exchange.wait_for_context()
+    await exchange.join_context()
     exchange.release_admission()
     async with exchange.face.consumers.use(_name(exchange)) as consumer:
         subscription = await _subscription(exchange, consumer, body, options)

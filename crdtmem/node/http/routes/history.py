@@ -61,10 +61,10 @@ class MomentQuery(QueryModel):
 async def _read_history(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of a key's versions, once ``X-Context`` has been joined."""
     page = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     body = (exchange.space, exchange.datatype, exchange.key, page.cursor, page.limit)
     history: KeyHistory = await exchange.ask("history", body)
-    return exchange.reply(history.as_value(), context=context)
+    return exchange.reply(history.as_value())
 
 
 async def _find_moment(exchange: HttpExchange) -> web.StreamResponse:

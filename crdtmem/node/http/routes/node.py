@@ -49,6 +49,7 @@ from crdtmem.node.http.models.responses import (
     Usage,
 )
 from crdtmem.node.http.problems import Refusal
+from crdtmem.node.http.routes.values import READING
 from crdtmem.node.http.routing import Route
 
 _ADMIN_REFUSALS: Final = frozenset({404, 409, 412, 429, 507})
@@ -166,9 +167,13 @@ def _route_for(verb: Verb) -> Route:
     method, path = verb.route.split()
     answer, field = _ANSWERS.get(verb.name, (Open, ""))
     query = _query_model_for(verb) if method == "GET" else None
+    is_of_space = "{space}" in path
 
     async def handle(exchange: HttpExchange) -> web.StreamResponse:
-        values: list[Any] = [exchange.space] if "{space}" in path else []
+        values: list[Any] = []
+        if is_of_space:
+            await exchange.join_context()
+            values = [exchange.space]
         if method == "POST":
             body = await exchange.body()
             values = [_value(part.form, getattr(body, part.name)) for part in verb.parts]
@@ -179,7 +184,8 @@ def _route_for(verb: Verb) -> Route:
         return exchange.reply({field: found, **more} if field else found)
 
     if method == "GET":
-        return replace(_inspect(path, verb.name, verb.about, handle, answer), query=query)
+        route = _inspect(path, verb.name, verb.about, handle, answer)
+        return replace(route, query=query, **(READING if is_of_space else {}))
     return _admin(path, verb.name, verb.about, handle, _body_model_for(verb), answer)
 
 

@@ -80,10 +80,10 @@ class EventsPage(AnswerModel):
 async def _read_events(exchange: HttpExchange) -> web.StreamResponse:
     """Return the next events of a stream, once ``X-Context`` has been joined."""
     query = exchange.query()
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     memory, place = RequestBackend(exchange), (exchange.space, exchange.key)
     read = await memory.read_events(*place, **query.model_dump())
-    return await exchange.reply_long(read.as_value(), context=context)
+    return await exchange.reply_long(read.as_value())
 
 
 ROUTES: Final = (

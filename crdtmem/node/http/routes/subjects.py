@@ -7,13 +7,14 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body
 from crdtmem.node.http.models.responses import AnswerModel, DotText, Open
-from crdtmem.node.http.routes.values import READ_REFUSALS
+from crdtmem.node.http.routes.values import READ_HEADERS, READING
 from crdtmem.node.http.routing import Route
 from crdtmem.replica.subjects.mentions import Mention
 
@@ -158,6 +159,8 @@ class Erasures(AnswerModel):
 async def _find(exchange: HttpExchange) -> web.StreamResponse:
     """Return the entries that match."""
     body: FindMentions = await exchange.body()
+    with concerning([tuple(body.space)] if body.space else ()):
+        await exchange.join_context()
     found = await RequestBackend(exchange).mentions(
         body.words, about=body.about, author=body.author, since=body.since_us, space=body.space
     )
@@ -189,18 +192,20 @@ def _mention(place: ErasedPlace) -> Mention:
 async def _receipt(exchange: HttpExchange) -> web.StreamResponse:
     """Return the receipt of an erasure."""
     body: ReceiptOf = await exchange.body()
+    await exchange.join_context()
     return exchange.reply(await RequestBackend(exchange).receipt(body.id, subject=body.subject))
 
 
 async def _list(exchange: HttpExchange) -> web.StreamResponse:
     """Return the erasures and their progress."""
+    await exchange.join_context()
     return exchange.reply({"erasures": await RequestBackend(exchange).erasures()})
 
 
 ROUTES: Final = (
     Route(
         "POST", "/v1/mentions", "find_mentions", "Find entries by person, author or text.", _find,
-        tag="many", answer=Mentions, body=FindMentions, body_required=True, refusals=READ_REFUSALS,
+        tag="many", answer=Mentions, body=FindMentions, body_required=True, **READING,
     ),
     Route(
         "POST", "/v1/admin/erase", "erase", "Erase the data of a person.", _erase,
@@ -212,10 +217,10 @@ ROUTES: Final = (
     Route(
         "POST", "/v1/admin/receipt", "receipt", "Return the signed receipt of an erasure.",
         _receipt, description="`crdtmem receipt` checks it.", tag="admin", answer=Open,
-        body=ReceiptOf, body_required=True, refusals=_ADMIN_REFUSALS,
+        body=ReceiptOf, body_required=True, headers=READ_HEADERS, refusals=_ADMIN_REFUSALS,
     ),
     Route(
         "GET", "/v1/admin/erasures", "erasures", "List erasures, and their progress.", _list,
-        tag="node", answer=Erasures,
+        tag="node", answer=Erasures, **READING,
     ),
 )  # fmt: skip

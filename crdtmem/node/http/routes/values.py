@@ -191,7 +191,7 @@ async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of keys."""
     page = exchange.query()
     after = position_of(page.cursor, str)
-    context = await exchange.wait_for_context()
+    await exchange.join_context()
     # One key more than the limit shows whether there is another page.
     asked = (
         exchange.space,
@@ -205,7 +205,7 @@ async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     more = len(keys) > page.limit
     keys = keys[: page.limit]
     cursor = cursor_of(keys[-1]) if more else None
-    return exchange.reply({"keys": keys, "cursor": cursor}, context=context, safe=True)
+    return exchange.reply({"keys": keys, "cursor": cursor}, safe=True)
 
 
 async def _read_log(exchange: HttpExchange) -> web.StreamResponse:
