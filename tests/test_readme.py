@@ -24,6 +24,7 @@ PAGES = sorted(DOCS.glob("*.md"))
 # The page of an integration runs in the environment of its tests: see tests/integrations.
 RUN_ELSEWHERE = {
     *ENVIRONMENT_FOLDERS, "kafka-bridge", "claude-memory-tool", "claude-agent-sdk", "tutorial",
+    "typescript",
 }  # fmt: skip
 PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
@@ -324,6 +325,7 @@ def test_background_command_that_exits_early_is_reported(tmp_path: Path) -> None
         ("```python notebook\nawait 1\n```", "TypeError"),
         ("```python\nprint('a')\n```\n```text output\nb\n```", "printed\na"),
         ("```bash\necho 1\n```\n```text output\n1\n```", "output of no program"),
+        ("```typescript\n1\n```", "no file"),
         ("```bash\ntrue\n", "never closed"),
     ],
 )

@@ -102,6 +102,7 @@ nav:
           - pydantic-ai.md
           - adk.md
           - mem0.md
+          - typescript.md
       - Connect other systems:
           - bridges.md
           - postgres.md

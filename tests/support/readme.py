@@ -18,7 +18,7 @@ after the fence say what a block is:
                              tests of that integration
 ```` ```text output ````     what the program before this block prints; compared
                              like the output of a command
-```` ```toml file=NAME ````  a file, written as shown (any of toml, json, text, python)
+```` ```toml file=NAME ````  a file, written as shown (also json, text, python, typescript)
 ```` ```text ````            not run; also ``json`` and ``toml`` without a mark
 ===========================  ===================================================
 
@@ -57,11 +57,11 @@ SET_UP_LINES = (
 
 _SHOWN_ONLY = frozenset({"text", "json", "toml"})
 _COMMANDS = frozenset({"bash", "console"})
-_KINDS = _SHOWN_ONLY | _COMMANDS | {"python"}
+_KINDS = _SHOWN_ONLY | _COMMANDS | {"python", "typescript"}
 _MARKS = {
     "background": _COMMANDS,
     "extra=": frozenset({"python"}),
-    "file=": _SHOWN_ONLY | {"python"},
+    "file=": _SHOWN_ONLY | {"python", "typescript"},
     "notebook": frozenset({"python"}),
     "output": frozenset({"text", "json"}),
 }
@@ -281,6 +281,8 @@ def _check_marks(block: Block, *, follows_program: bool) -> None:
         name, equals, _ = mark.partition("=")
         if block.language not in _MARKS.get(name + equals, ()):
             raise ReadmeFailure(f"line {block.line}: block marked {' '.join(block.marks)!r}")
+    if block.language == "typescript" and not block.marks:
+        raise ReadmeFailure(f"line {block.line}: TypeScript that is no file cannot be compiled")
     if "output" in block.marks and not follows_program:
         raise ReadmeFailure(f"line {block.line}: output of no program")
 

@@ -47,6 +47,11 @@ _SCHEMA_REGISTRY: Final = "2.3.1.Final"
 _AXE: Final = "4.14.1"
 _KAFKAJS: Final = "2.2.4"
 _MCP_MEMORY: Final = "2026.8.31"
+_TYPESCRIPT: Final = (
+    "@mem0/vercel-ai-provider@3.0.2", "@msgpack/msgpack@3.1.2", "@types/node@20.19.43",
+    "ai@6.0.347", "eventsource-parser@3.1.2", "mem0ai@3.3.1", "openapi-fetch@0.17.0",
+    "openapi-typescript@7.13.0", "tsx@4.23.16", "typescript@5.9.3",
+)  # fmt: skip
 _START_S: Final = 150
 JAVA: Final = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """A server of a test ends before Java's optimising compiler has repaid its processor time."""
@@ -153,6 +158,20 @@ def mcp_memory_script() -> Path:
 def kafkajs() -> Path:
     """Return the folder of the package KafkaJS."""
     return _from_npm("kafkajs", "kafkajs", _KAFKAJS)
+
+
+def typescript_packages() -> Path:
+    """Return the ``node_modules`` with all that the manual's page on TypeScript uses."""
+    needs("npm")
+    digest = hashlib.sha256(" ".join(_TYPESCRIPT).encode())
+
+    def install(home: Path) -> None:
+        home.mkdir()
+        # The peers of mem0ai are databases for its local class, some of which need a compiler.
+        lean = "--legacy-peer-deps", "--ignore-scripts", "--no-audit"
+        _run("npm", "install", "--prefix", home, *lean, *_TYPESCRIPT)
+
+    return cached(f"typescript-{digest.hexdigest()[:12]}", install) / "node_modules"
 
 
 def go_kafka_clients() -> Path:
@@ -375,5 +394,5 @@ if __name__ == "__main__":
     if sys.argv[1:] != ["short"]:
         print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
         print(schema_registry_jar(), kafka_streams_jars(), installed("docker-compose"), sep="\n")
-        print(go_kafka_clients(), kafkajs(), sep="\n")
+        print(go_kafka_clients(), kafkajs(), typescript_packages(), sep="\n")
         print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")

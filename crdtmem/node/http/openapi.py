@@ -5,12 +5,17 @@ pydantic models that validate requests, so the description cannot drift from the
 openapi-pydantic validates the document. ``statuses_of`` gives the errors that each operation may
 return.
 
+Generators of clients read more into a description than JSON Schema says. They take a field with a
+``default`` for one that is always there, and the body of every 2xx for the result. So defaults of
+fields are stated in words, and the problem with the status 202 is the ``default`` response.
+
 Invariants: every served operation is described, and no other; a test provokes every described
-status, and accepts no other.
+status, and accepts no other; no 2xx is described as a problem.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from http import HTTPStatus
 from typing import Any, Final, Literal
@@ -42,7 +47,8 @@ The API is stable: within `/v1`, fields and operations are only added."""
 _ALWAYS: Final = frozenset({400, 401, 403, 421, 429, 500, 503})
 _WITH_BODY: Final = frozenset({408, 413, 415})
 _ACCEPTED_TEXT: Final = (
-    "Durable on this node, but not yet as widely as requested; it still spreads."
+    "Status 202, only with `X-Durability`: the write is durable on this node, but not yet as "
+    "widely as requested; it still spreads."
 )
 _REFS: Final = "#/components/schemas/{model}"
 
@@ -76,7 +82,7 @@ _HEADERS: Final[Mapping[str, tuple[str, dict[str, Any]]]] = {
     ),
 }
 _STREAMED: Final[Mapping[str, dict[str, Any]]] = {
-    JSON: {"type": "object"},
+    JSON: {"type": "object", "additionalProperties": True},
     OCTETS: {},
     # For this media type, OpenAPI describes one event.
     EVENT_STREAM: {
@@ -91,8 +97,18 @@ _STREAMED: Final[Mapping[str, dict[str, Any]]] = {
 }
 _VARIABLES: Final[Mapping[str, tuple[str, dict[str, Any]]]] = {
     "space": (
-        "Labels joined by commas.",
-        {"type": "string", "minLength": 1, "pattern": "^[^,]+(,[^,]+){0,7}$"},
+        "Labels joined by commas. In a generated client: one label, or a list of labels.",
+        {
+            "anyOf": [
+                {"type": "string", "minLength": 1, "pattern": "^[^,]+(,[^,]+){0,7}$"},
+                {
+                    "type": "array",
+                    "items": {"type": "string", "minLength": 1},
+                    "minItems": 1,
+                    "maxItems": 8,
+                },
+            ]
+        },
     ),
     "key": ("The key.", {"type": "string", "minLength": 1}),
     "id": ("The fact's id.", {"type": "string", "minLength": 1}),
@@ -115,6 +131,8 @@ def statuses_of(route: Route) -> list[int]:
 
 def _success_statuses(route: Route) -> set[int]:
     """Return the statuses of a successful request."""
+    if route.media == OCTETS:
+        return {route.status, 206}
     return {route.status, 201} if route.creates else {route.status}
 
 
@@ -156,16 +174,19 @@ class _Schemas:
         for route in routes:
             parts = {"body": route.body, "query": route.query, "answer": route.answer}
             models |= {(kind, route.name): model for kind, model in parts.items() if model}
+            models |= {("event", f"{route.name}.{name}"): model for name, model in route.events}
         self._made, rest = TypeAdapter.json_schemas(
             [(key, _mode(key[0]), TypeAdapter(model)) for key, model in models.items()],
             ref_template=_REFS,
         )
         self._all: dict[str, Any] = rest.get("$defs", {})
         queries = {route.query.__name__ for route in routes if route.query is not None}
-        self.shared = {name: schema for name, schema in self._all.items() if name not in queries}
+        self.shared = {
+            name: _for_generators(one) for name, one in self._all.items() if name not in queries
+        }
 
     def of(self, kind: str, name: str) -> dict[str, Any]:
-        """Return the schema of a body or an answer."""
+        """Return the schema of a body, an answer or an event."""
         return self._made[(kind, name), _mode(kind)]
 
     def query(self, name: str) -> dict[str, Any]:
@@ -176,7 +197,27 @@ class _Schemas:
 
 
 def _mode(kind: str) -> Literal["validation", "serialization"]:
-    return "serialization" if kind == "answer" else "validation"
+    return "serialization" if kind in ("answer", "event") else "validation"
+
+
+def _for_generators(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return an equivalent schema of a model, from which generators make exact types."""
+    if not schema.get("properties"):
+        return schema
+    fields = {name: _with_default_in_words(field) for name, field in schema["properties"].items()}
+    found = {**schema, "properties": fields}
+    if found.get("additionalProperties") is True:
+        # Further fields are allowed anyway. Said aloud, it lets a mistyped name compile.
+        del found["additionalProperties"]
+    return found
+
+
+def _with_default_in_words(field: Mapping[str, Any]) -> dict[str, Any]:
+    found = dict(field)
+    if (default := found.pop("default", None)) is not None:
+        words = f"{found.get('description', '')} If absent: `{json.dumps(default)}`."
+        found["description"] = words.lstrip()
+    return found
 
 
 def _operation(route: Route, schemas: _Schemas) -> dict[str, Any]:
@@ -206,7 +247,10 @@ def _operation(route: Route, schemas: _Schemas) -> dict[str, Any]:
         "summary": route.summary,
         "tags": [route.tag],
         "parameters": parameters,
-        "responses": {str(code): _response(route, code, schemas) for code in statuses_of(route)},
+        "responses": {
+            "default" if code == 202 else str(code): _response(route, code, schemas)
+            for code in statuses_of(route)
+        },
     }
     if route.description:
         operation["description"] = route.description
@@ -252,16 +296,27 @@ def _problem(code: int, schemas: _Schemas) -> dict[str, Any]:
     return {"description": about, "content": {MEDIA_TYPE: problem}}
 
 
+def _event(route: Route, name: str, schemas: _Schemas) -> dict[str, Any]:
+    """Return the schema that says what the data of one kind of event holds."""
+    data = {"contentMediaType": JSON, "contentSchema": schemas.of("event", f"{route.name}.{name}")}
+    return {
+        "if": {"properties": {"event": {"const": name}}},
+        "then": {"properties": {"data": data}},
+    }
+
+
 def _response(route: Route, code: int, schemas: _Schemas) -> dict[str, Any]:
     if code not in _success_statuses(route):
         return {"$ref": f"#/components/responses/Problem{code}"}
     response: dict[str, Any] = {"description": HTTPStatus(code).phrase}
     if route.answer is not None:
         response["content"] = _in_both_formats(schemas.of("answer", route.name))
-    elif route.media and code == 200:
+    elif route.media and code in (200, 206):
         schema = _STREAMED.get(route.media, {"type": "string"})
+        if route.events:
+            schema = {**schema, "allOf": [_event(route, name, schemas) for name, _ in route.events]}
         response["content"] = {route.media: {"schema": schema}}
-    if "X-Context" in route.headers:
+    if "X-Context" in route.headers or route.answer is not None:
         token = {"description": "The context of the answer.", "schema": _TOKEN}
         response["headers"] = {"X-Context": token}
     return response

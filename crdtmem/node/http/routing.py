@@ -58,6 +58,7 @@ class Route:
     - ``takes_bytes``: whether its body is bytes of any type, which the handler reads in pieces.
     - ``writes``: whether it always writes to spaces; so does each one that takes ``X-Author`` or a
       form. The role and the rate of an API key are then checked before the body is parsed.
+    - ``events``: kinds of its Server-Sent Events, each with the model of its data.
     - ``sliced``: the field of the body that is a long list, validated in slices (``negotiation``).
     """
 
@@ -82,6 +83,7 @@ class Route:
     sliced: str = ""
     takes_bytes: bool = False
     writes: bool = False
+    events: tuple[tuple[str, Any], ...] = ()
     reader: TypeAdapter[Any] | None = field(init=False, default=None)
     """The compiled validator of the body."""
 

@@ -40,6 +40,7 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.models.responses import AnswerModel, DotText, Problem
 from crdtmem.node.http.negotiation import encode, write_json
 from crdtmem.node.http.problems import problem_of
 from crdtmem.node.http.routing import Route, space_of
@@ -81,6 +82,26 @@ class FeedQuery(QueryModel):
 
 class MemberQuery(QueryModel):
     """The stream of member changes has no parameters."""
+
+
+class FeedChange(AnswerModel):
+    """One write or removal: its place and its author, without the value."""
+
+    space: list[str]
+    datatype: str
+    key: str
+    dot: DotText
+    removed: bool
+    author: str
+    region: str
+    time_us: int
+
+
+class FeedPart(AnswerModel):
+    """The data of the event ``changes``."""
+
+    cursor: str | None = Field(description="Where to continue; null within a very large batch.")
+    changes: list[FeedChange]
 
 
 class EventWriter:
@@ -227,7 +248,7 @@ ROUTES: Final = (
     Route(
         "GET", "/v1/changes", "changes", "Stream changes.", _changes, description=_ABOUT,
         tag="feeds", query=FeedQuery, media=EVENT_STREAM, headers=("Last-Event-ID",),
-        refusals=frozenset({410, 429}),
+        refusals=frozenset({410, 429}), events=(("changes", FeedPart), ("problem", Problem)),
     ),
     Route(
         "GET", "/v1/members/changes", "member_changes", "Stream changes of members.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 from typing import Any
 
@@ -18,10 +19,27 @@ def api_description() -> dict[str, Any]:
     return describe(ROUTES)
 
 
+def for_fuzzing(description: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy without the two forms that are there for generators, and mislead a fuzzer.
+
+    The response ``default`` would allow every status, so it becomes 202. A space is only a text,
+    since a list with wrong items is a valid text once it stands in a path.
+    """
+    found = copy.deepcopy(description)
+    for item in found["paths"].values():
+        for operation in item.values():
+            if "default" in operation["responses"]:
+                operation["responses"]["202"] = operation["responses"].pop("default")
+            for parameter in operation["parameters"]:
+                if (parameter["name"], parameter["in"]) == ("space", "path"):
+                    parameter["schema"], _ = parameter["schema"]["anyOf"]
+    return found
+
+
 def fits_description(name: str, answer: Answer, method: str, path: str) -> None:
     """Hold an answer against the description."""
     operation = api_description()["paths"][path][method.lower()]
-    declared = operation["responses"][str(answer.status)]
+    declared = operation["responses"]["default" if answer.status == 202 else str(answer.status)]
     if "$ref" in declared:
         declared = api_description()["components"]["responses"][declared["$ref"].rpartition("/")[2]]
     schema = declared["content"][answer.headers["content-type"]]["schema"]

@@ -15,9 +15,10 @@ from openapi_pydantic import OpenAPI
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.node.http.openapi import statuses_of
 from crdtmem.node.http.pages.docs import page_of
-from crdtmem.node.http.problems import STATUSES
+from crdtmem.node.http.problems import MEDIA_TYPE, STATUSES
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routing import Router
+from crdtmem.replica.changes import Change
 from tests.node.http.description import api_description, fits_description
 from tests.support.serving import Served, run
 
@@ -69,6 +70,39 @@ def test_every_route_is_described_once() -> None:
 def test_every_error_status_is_described() -> None:
     described = {status for route in ROUTES for status in statuses_of(route)}
     assert set(STATUSES.values()) <= described
+
+
+def test_no_success_is_described_as_a_problem() -> None:
+    accepted = {"$ref": "#/components/responses/Problem202"}
+    for route in ROUTES:
+        responses = api_description()["paths"][route.path][route.method.lower()]["responses"]
+        for code, response in responses.items():
+            if code.startswith("2"):
+                assert "$ref" not in response, (route.name, code)
+                assert MEDIA_TYPE not in response.get("content", ()), (route.name, code)
+        assert responses.get("default") == (accepted if 202 in route.refusals else None)
+
+
+def test_defaults_of_fields_are_stated_in_words() -> None:
+    schemas = api_description()["components"]["schemas"]
+    fields = [field for one in schemas.values() for field in one.get("properties", {}).values()]
+    assert [field for field in fields if "default" in field] == []
+    assert schemas["AddTask"]["properties"]["max_claims"]["description"].endswith("If absent: `3`.")
+    assert "required" not in schemas["AddTask"]
+
+
+def test_only_answers_without_fields_declare_further_ones() -> None:
+    schemas = api_description()["components"]["schemas"]
+    declaring = [one for one in schemas.values() if one.get("additionalProperties") is True]
+    assert schemas["Open"] in declaring
+    assert [one["title"] for one in declaring if one.get("properties")] == []
+
+
+def test_change_of_the_feed_is_described_with_all_its_fields() -> None:
+    described = api_description()["components"]["schemas"]["FeedChange"]
+    change = Change(("team",), "register", "city", "00c5aa17e3b04d21:7", False, "ada", "eu", 1)
+    jsonschema_rs.validate(described, change.as_value())
+    assert described["required"] == list(change.as_value())
 
 
 def test_two_routes_with_one_name_are_refused() -> None:

@@ -36,6 +36,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routing import Route
+from tests.node.http.description import for_fuzzing
 from tests.support.depth import HUNTING
 from tests.support.processes import NodeProcess
 from tests.support.waiting import Scenario
@@ -101,7 +102,8 @@ class Fuzzed:
         self.node = node
         self.base = node.ready["http"]
         self.session = requests.Session()
-        self.description = self.session.get(f"{self.base}/openapi.json", timeout=20).json()
+        served = self.session.get(f"{self.base}/openapi.json", timeout=20).json()
+        self.description = for_fuzzing(served)
         self.read()
         self.statuses: Counter[tuple[str, int]] = Counter()
         self.tokens: dict[str, str] = {}
@@ -353,9 +355,18 @@ def test_bounds_of_every_field_match_description(fuzzed: Fuzzed, tmp_path: Path)
     ]
     alike = [route.name for route in ROUTES if _is_like_others(route)]
     left_out = (*_ENDING, *_STREAMS, "backup", *alike)
+    (tmp_path / "openapi.json").write_text(json.dumps(fuzzed.description), encoding="utf-8")
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "schemathesis.cli", "run", f"{fuzzed.base}/openapi.json"),
+            *(
+                sys.executable,
+                "-m",
+                "schemathesis.cli",
+                "run",
+                "openapi.json",
+                "--url",
+                fuzzed.base,
+            ),
             *("--phases", "coverage", "--request-timeout", "20", "--checks", ",".join(checks)),
             *(f"--exclude-operation-id={name}" for name in left_out),
             *([] if HUNTING else ["--seed=1"]),
@@ -368,8 +379,7 @@ def test_bounds_of_every_field_match_description(fuzzed: Fuzzed, tmp_path: Path)
     )
     assert done.returncode == 0, done.stdout[-8_000:]
     (tested,) = re.findall(r"Tested: ([0-9]+)", done.stdout)
-    # The description is not asked for itself.
-    assert int(tested) == len(ROUTES) - len(left_out) - 1
+    assert int(tested) == len(ROUTES) - len(left_out)
 
 
 # ------------------------------------------------------------------ what ends the node

@@ -242,6 +242,7 @@ class Keyring(AnswerModel):
     removed: list[Open] = Field(
         [], description="Removed keys, which still open connections until `until_us`."
     )
+    key: str | None = Field(None, description="After a change: the id of the key concerned.")
 
 
 class ApiKey(AnswerModel):
