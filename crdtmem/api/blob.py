@@ -248,12 +248,12 @@ class Blob:
         await self._commit(steps, locally=True)
 
 
-async def read_stored(blob: Blob) -> StoredBlob | None:
+async def read_stored(blob: Blob, as_of: AnyContext | None = None) -> StoredBlob | None:
     """Return the bytes of a blob in parts, ``None`` if there is none.
 
     In the process of the memory these are the stored parts themselves: nothing is copied.
     """
-    return await blob._stored(None, None)
+    return await blob._stored(None, as_of)
 
 
 async def write_expiring(blob: Blob, data: bytes, ttl_ms: int | None) -> Committed:

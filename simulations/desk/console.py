@@ -37,6 +37,8 @@ async def open_page(address: str, key: str, path: str, posted: object = None) ->
                     if not answer.ok:
                         problem = await answer.json(content_type=None)
                         break
+                    if path.startswith("/v1/") and "X-Context" not in answer.headers:
+                        raise AssertionError(f"the answer to {path} has no context")
                     if "Refresh" not in answer.headers:
                         return await answer.text()
                 # The page is unfinished, and a browser would reload it.

@@ -82,8 +82,10 @@ class Shards:
         self._key = await self._regions.create_key("branch", "admin", REGIONS[0])
 
         async def by_http() -> None:
-            path = f"/v1/spaces/{_FORWARDED.replace('/', ',')}/counter/n"
-            await open_page(address, self._key, path, {"operation": "increment"})
+            space = f"/v1/spaces/{_FORWARDED.replace('/', ',')}"
+            # For this answer the node has to fetch the context of the other shard.
+            await open_page(address, self._key, f"{space}/tasks/counts")
+            await open_page(address, self._key, f"{space}/counter/n", {"operation": "increment"})
 
         async with connect(node.url) as memory:
             await asyncio.gather(

@@ -30,6 +30,7 @@ from mcp.server.transport_security import TransportSecuritySettings
 from mcp.shared.exceptions import MCPError
 from pydantic import ValidationError
 
+from crdtmem.api.export import to_json
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
@@ -166,7 +167,10 @@ class MemoryServer:
         )
 
     async def _run(self, ctx: Any, spec: ToolSpec, arguments: Mapping[str, Any]) -> Any:
-        """Run a tool for the client that calls it; raises ``CrdtmemError``, ``ValidationError``."""
+        """Run a tool for the client that calls it; raises ``CrdtmemError``, ``ValidationError``.
+
+        Programs store values that JSON lacks, such as bytes. They get the form of an export.
+        """
         given = spec.arguments.model_validate(arguments)
         memory, served = await self._opened(), self._served
         own = memory.options.author or served.author or _client_name(ctx)
@@ -178,7 +182,7 @@ class MemoryServer:
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
         stream = session.space(*served.memories).stream("/".join(["events", *scopes]))
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), served.tasks)
-        return await spec.run(ToolContext(memory, graph, own_facts, stream, tasks), given)
+        return to_json(await spec.run(ToolContext(memory, graph, own_facts, stream, tasks), given))
 
     # ------------------------------------------------------------------ resources
 

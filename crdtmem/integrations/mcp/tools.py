@@ -423,7 +423,10 @@ async def _events(caller: ToolContext, given: Any) -> Any:
 async def _add_task(caller: ToolContext, given: Any) -> Any:
     options = {"kind": given.kind, "priority": given.priority, "key": given.key}
     task = await caller.tasks.own.add(given.task, delay_ms=given.delay_minutes * 60_000, **options)
-    return {"id": task.id}
+    if task.is_new:
+        return {"id": task.id, "added": True}
+    reason = f"nothing was added: a task with this key exists, and is {task.state}"
+    return {"id": task.id, "added": False, "state": task.state, "reason": reason}
 
 
 async def _task_status(caller: ToolContext, given: Any) -> Any:
@@ -460,7 +463,8 @@ async def _claim_task(caller: ToolContext, given: Any) -> Any:
     if task is None:
         return {"task": None}
     failed = {"failed_before": task.error} if task.error else {}
-    return {"task": task.value, "claim": str(task), **failed}
+    # The claim comes first, since a client may cut a long answer.
+    return {"claim": str(task), **failed, "task": task.value}
 
 
 async def _finish_task(caller: ToolContext, given: Any) -> Any:

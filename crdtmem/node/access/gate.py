@@ -116,11 +116,12 @@ class Credential:
                 (verb, _with_access_check(answer, _access_check_for(grant, verb, reads)))
                 for verb, answer in quick.items()
             )
-            return
-        # Without quick verbs, each request reaches a handler, and is counted there.
-        self.handlers.update(
-            (verb, _with_request_limit(handler, rate)) for verb, handler in self._checked.items()
-        )
+        elif self.handlers is not self._checked:
+            # Without quick verbs, each request reaches a handler, and is counted there; but not by
+            # the result of ``for_request``.
+            self.handlers.update(
+                (verb, _with_request_limit(one, rate)) for verb, one in self._checked.items()
+            )
 
     @property
     def uncounted(self) -> Mapping[str, Handler]:

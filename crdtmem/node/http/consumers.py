@@ -4,7 +4,8 @@ A consumer has state between its requests: its buckets, its lease, and the event
 The node holds that state, and renews the lease, for as long as the consumer keeps calling.
 
 Invariants: the requests of one consumer run one at a time; an API key reaches only its own
-consumers; the number of consumers is bounded, and one that stays silent is removed as dead.
+consumers; the number of consumers is bounded, and one that stays silent is removed as dead; a
+consumer ends with its API key.
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.errors import CrdtmemError, Overloaded
 
 if TYPE_CHECKING:
     from crdtmem.api.streams.shared import SharedSubscription
+    from crdtmem.node.access.gate import Credential, Gate
 
 MOST_CONSUMERS: Final = 256
 """Each holds a page of about 1 MiB of events."""
@@ -61,7 +64,8 @@ class HttpConsumer:
 class HttpConsumers:
     """The consumers at one node."""
 
-    def __init__(self) -> None:
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
         self._by_name: dict[ConsumerName, HttpConsumer] = {}
         self._leaving: set[asyncio.Task[None]] = set()
 
@@ -69,9 +73,11 @@ class HttpConsumers:
         return len(self._by_name)
 
     @asynccontextmanager
-    async def use(self, name: ConsumerName) -> AsyncIterator[HttpConsumer]:
+    async def use(
+        self, name: ConsumerName, credential: Credential | None
+    ) -> AsyncIterator[HttpConsumer]:
         """Yield a consumer to one request at a time; raises ``Overloaded`` for one too many."""
-        consumer = self._by_name.get(name) or self._add(name)
+        consumer = self._by_name.get(name) or self._add(name, credential)
         consumer.requests += 1
         if consumer.expiry is not None:
             consumer.expiry.cancel()
@@ -83,7 +89,7 @@ class HttpConsumers:
             if not consumer.requests:
                 self._await_next_request(name, consumer)
 
-    def _add(self, name: ConsumerName) -> HttpConsumer:
+    def _add(self, name: ConsumerName, credential: Credential | None) -> HttpConsumer:
         of_key = sum(one.key_id == name.key_id for one in self._by_name) if name.key_id else 0
         if len(self) >= MOST_CONSUMERS or of_key >= MOST_CONSUMERS_PER_KEY:
             raise Overloaded(
@@ -92,6 +98,9 @@ class HttpConsumers:
                 hint="let unused consumers leave, reuse their names, or use another node",
             )
         consumer = self._by_name[name] = HttpConsumer()
+        if credential is not None:
+            # Its events have not failed, so the end of its key is no attempt at them.
+            self._gate.watch_key(consumer, credential, partial(self._remove, name, died=False))
         return consumer
 
     def _await_next_request(self, name: ConsumerName, consumer: HttpConsumer) -> None:
@@ -100,12 +109,14 @@ class HttpConsumers:
             self._end(consumer, died=False)
         elif consumer.subscription is None:
             del self._by_name[name]
+            self._gate.unwatch_key(consumer)
         else:
             silent_s = consumer.terms["max_handling_ms"] / 1_000
-            consumer.expiry = asyncio.get_running_loop().call_later(silent_s, self._expire, name)
+            expire = partial(self._remove, name, died=True)
+            consumer.expiry = asyncio.get_running_loop().call_later(silent_s, expire)
 
-    def _expire(self, name: ConsumerName) -> None:
-        self._end(self._by_name.pop(name), died=True)
+    def _remove(self, name: ConsumerName, *, died: bool) -> None:
+        self._end(self._by_name.pop(name), died=died)
 
     async def leave(self, name: ConsumerName) -> bool:
         """Let a consumer leave its group; return whether this node had it."""
@@ -121,6 +132,7 @@ class HttpConsumers:
         await asyncio.gather(*self._leaving)
 
     def _end(self, consumer: HttpConsumer, *, died: bool) -> asyncio.Task[None]:
+        self._gate.unwatch_key(consumer)
         if consumer.expiry is not None:
             consumer.expiry.cancel()
         task = asyncio.create_task(end_subscription(consumer.subscription, died=died))

@@ -242,6 +242,13 @@ class HttpExchange:
         except ValidationError as error:
             raise _validation_error("query", error) from error
 
+    def added_query(self) -> Any:
+        """Return the query of a route that took none in a release, with that release's refusal."""
+        try:
+            return self.query()
+        except InvalidValue as error:
+            raise Refusal("malformed_query", error.message, hint="see /openapi.json") from error
+
     def refuse_unexpected_query(self) -> None:
         """Raise ``Refusal`` if the request has a query and the route takes none."""
         if self.target.query and self.route.query is None:
@@ -450,6 +457,11 @@ class HttpExchange:
         return (
             _USUAL_WAIT_MS if text is None else _number(text, "X-Timeout-Ms", 0, _LONGEST_WAIT_MS)
         )
+
+    def limited_ms(self, wait_ms: int) -> int:
+        """Return a wait that the body asks for, at most ``X-Timeout-Ms`` if that was sent."""
+        is_limited = "X-Timeout-Ms" in self.request.headers
+        return min(wait_ms, self.timeout_ms()) if is_limited else wait_ms
 
     def about(self) -> tuple[str, ...]:
         """Return the subjects (persons) listed in the ``X-About`` header."""
@@ -726,11 +738,25 @@ def _options_of(
     author: str, trust: int, durability: str, timeout_ms: int, about: str
 ) -> WriteOptions:
     """Return the options of a write. They rarely differ from one request to the next."""
-    return WriteOptions(author, trust, durability, timeout_ms, about=_parse_about_header(about))
+    persons = _parse_about_header(about)
+    return WriteOptions(header_text(author), trust, durability, timeout_ms, about=persons)
+
+
+def header_text(value: str) -> str:
+    """Return the text of a header's value: its bytes as UTF-8 if they are that, else as Latin-1.
+
+    curl sends UTF-8, while ``fetch`` and Python's ``http.client`` send Latin-1. aiohttp keeps the
+    bytes that are no UTF-8 as surrogates.
+    """
+    sent = value.encode("utf-8", "surrogateescape")
+    try:
+        return sent.decode()
+    except UnicodeDecodeError:
+        return sent.decode("latin-1")
 
 
 def _parse_about_header(header: str) -> list[str]:
-    return [unquote(name.strip()) for name in header.split(",") if name]
+    return [unquote(name.strip()) for name in header_text(header).split(",") if name]
 
 
 def _fields_of(text: str, what: str) -> dict[str, str]:

@@ -117,7 +117,7 @@ class HttpFace:
         self.latest_context: tuple[Mapping[int, int] | None, str] = (None, str(Context()))
         # A lock per place, for requests that check a place and then write to it.
         self.write_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
-        self.consumers = HttpConsumers()
+        self.consumers = HttpConsumers(node.gate)
         self.slow_reads = SlowReads()
         self.closing = asyncio.Event()
         self.streams: set[asyncio.Task[Any]] = set()

@@ -32,7 +32,7 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.wire.values import encode_context
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context
@@ -77,6 +77,10 @@ class FeedQuery(QueryModel):
     )
     limit_batches: int = Field(
         _USUAL_BATCHES, ge=1, le=_MOST_BATCHES, description="Most batches that wait for the reader."
+    )
+    prolonged: bool = Field(False, description="Also report keys of which only the expiry moved.")
+    redacted: bool = Field(
+        False, description="Continue past an erasure, without the erased changes."
     )
 
 
@@ -150,7 +154,8 @@ async def _changes(exchange: HttpExchange) -> web.StreamResponse:
     token = exchange.request.headers.get("Last-Event-ID") or query.after
     after = None if token is None else Context.parse(token)
     space = None if query.space is None else space_of(query.space)
-    body = (space, query.limit_batches, encode_context(after))
+    terms = query.prolonged, query.redacted, 0
+    body = VERBS["subscribe"].pack(space, query.limit_batches, after, *terms)
     events = EventWriter(exchange)
 
     async def write(part: Any) -> None:

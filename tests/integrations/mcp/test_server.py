@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
 import subprocess
 import sys
@@ -15,6 +16,8 @@ import pytest
 from aiohttp import ClientSession
 from mcp import Client
 
+from crdtmem import attach
+from crdtmem.api.export import from_json
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
 from tests.integrations.mcp.serving import connected, result_of, run, text_of
@@ -142,12 +145,31 @@ def test_task_is_done_by_one_agent(tmp_path: Path) -> None:
                 assert (status["state"], status["result"]) == ("done", "see report.md")
                 later = {"task": "Proofread.", "delay_minutes": 60, "priority": 1, "key": "proof"}
                 added = await result_of(ada, "add_task", **later)
-                assert await result_of(bob, "add_task", **later) == added
+                assert added.pop("added") is True
+                same = await result_of(bob, "add_task", **later)
+                assert same.items() >= {**added, "added": False, "state": "waiting"}.items()
                 assert (await result_of(bob, "task_status"))["delayed"] == 1
                 await result_of(ada, "cancel_task", **added)
                 assert await result_of(bob, "task_status", **added) == {"state": "cancelled"}
                 await result_of(ada, "retry_task", **added)
                 assert await result_of(bob, "task_status", **added) == {"state": "waiting"}
+
+    run(body)
+
+
+def test_task_and_result_with_values_that_json_lacks_are_shown(tmp_path: Path) -> None:
+    store = f"sqlite:///{tmp_path}/agents.db"
+    value = {"picture": b"\x89PNG", "scores": [float("inf")], "text": {"$bytes": "not base64"}}
+
+    async def body() -> None:
+        async with attach(store) as memory, connected("--node", store) as agent:
+            tasks = memory.space("memory").tasks
+            await tasks.add(value)
+            taken = await result_of(agent, "claim_task")
+            assert from_json(taken["task"]) == value
+            await tasks.done(taken["claim"], value)
+            status = await agent.call_tool("task_status", {"id": taken["claim"]})
+            assert from_json(json.loads(text_of(status))["result"]) == value
 
     run(body)
 

@@ -206,7 +206,24 @@ def _names(door, parts):
     return in_json(door.send(parts, "GET", "instructions")["names"])
 
 
-# ------------------------------------------------------------------ groups
+# ------------------------------------------------------------------ budgets, events, groups
+
+
+def _operation(door, parts, datatype, **body):
+    said = door.send(parts, "POST", f"{datatype}/{parts.key}", {"operation": parts.method, **body})
+    return in_json({**said, "dot": said["first"]})
+
+
+@ROUTES.of("handle.consume")
+def _consume(door, parts, amount, **waiting):
+    return _operation(door, parts, "bounded_counter", amount=amount, **waiting)
+
+
+@ROUTES.of("stream.publish")
+def _publish(door, parts, value, basis=None, **said):
+    if hasattr(basis, "hits"):
+        basis = {"context": basis.context, "facts": [hit.fact.id for hit in basis.hits]}
+    return _operation(door, parts, "stream", value=value, basis=basis, **said)
 
 
 def _group(said):

@@ -85,7 +85,9 @@ def add_keyed_task(step: Step) -> None:
     step.key = None
     for region in sorted(step.cluster.nodes):
         step.region = region
-        step.expect(step.write(step.marked.tasks.add("again", key=key))["id"], name)
+        again = step.write(step.marked.tasks.add("again", key=key))
+        # The answers of HTTP and MCP say whether they have added it.
+        step.expect((again["id"], again.get("added", False)), (name, False))
     check_tasks(step, step.labels)
 
 

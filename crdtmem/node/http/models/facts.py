@@ -39,6 +39,9 @@ Limit: TypeAlias = Annotated[
 Everybody: TypeAlias = Annotated[
     bool, Field(description="Confirms a request without a scope: it covers the facts of all users.")
 ]
+Ended: TypeAlias = Annotated[
+    bool, Field(description="Include facts whose lifetime has passed, while they are stored.")
+]
 Words: TypeAlias = Annotated[
     str | None, Field(description="Only facts that contain all these words, in any case.")
 ]
@@ -176,8 +179,8 @@ class DeleteFactQuery(ScopesQuery):
     )
 
 
-class CountFactsQuery(ScopesQuery):
-    """The facts to count."""
+class FilterQuery(ScopesQuery):
+    """The scopes and the filter."""
 
     everybody: Everybody = False
     where: str | None = Field(
@@ -185,7 +188,13 @@ class CountFactsQuery(ScopesQuery):
     )
 
 
-class DeleteFactsQuery(CountFactsQuery):
+class CountFactsQuery(FilterQuery):
+    """The facts to count."""
+
+    ended: Ended = False
+
+
+class DeleteFactsQuery(FilterQuery):
     """The facts to delete."""
 
     cursor: Cursor = None
@@ -208,6 +217,7 @@ class FactsQuery(ScopedPageQuery):
         None, description='A filter as JSON, such as {"predicate": "lives_in"}.'
     )
     as_of: AsOf = None
+    ended: Ended = False
 
 
 class DisagreementsQuery(ScopesQuery):
@@ -244,6 +254,7 @@ class SearchFacts(Body):
     cursor: Cursor = None
     limit: Limit = _USUAL_FACTS
     as_of: AsOf = None
+    ended: Ended = False
 
 
 class NearestQuery(ScopesQuery):

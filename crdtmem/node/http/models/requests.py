@@ -23,7 +23,7 @@ from crdtmem.api.moments import parse_duration
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.timestamps import as_text
-from crdtmem.crdt.version_vector import dots_of_token
+from crdtmem.crdt.version_vector import Context, dots_of_token
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Operation, Options
 from crdtmem.wall_clock import now_us
@@ -230,6 +230,68 @@ class Transfer(OperationBody):
         return (self.amount, int(self.to_replica, 16))
 
 
+class Consume(OperationBody):
+    """Spend rights that the node holds."""
+
+    operation: Literal["consume"]
+    amount: Amount = 1
+    timeout_ms: int = Field(
+        0,
+        ge=0,
+        le=86_400_000,
+        description="How long to ask other members for the rights that the node lacks. "
+        "`X-Timeout-Ms`, if sent, limits that. A step of a transaction cannot wait.",
+    )
+
+    def arguments(self, plain: Plain) -> tuple[Any, ...]:
+        """Return the amount."""
+        return (self.amount,)
+
+
+class Basis(Body):
+    """What a decision relied on, from the answer of `recall` or `assemble`."""
+
+    context: str = Field(description="The `context` of that answer.", examples=["c1.kA"])
+    facts: Annotated[list[str], Field(strict=False)] = Field(
+        [], description="The ids of its facts, also of the `quoted` ones."
+    )
+    events: Annotated[list[DotText], Field(strict=False)] = Field(
+        [], description="The dots of its events."
+    )
+
+    def header(self) -> dict[str, Any]:
+        """Return the header that ``Stream.publish`` makes; raises ``InvalidToken``."""
+        events = {"events": self.events} if self.events else {}
+        return {"context": str(Context.parse(self.context)), "facts": self.facts, **events}
+
+
+class Publish(OperationBody):
+    """Publish one event."""
+
+    operation: Literal["publish"]
+    value: Value
+    kind: str = ""
+    key: str = ""
+    headers: dict[str, Value] = Field({})
+    answers: str = Field("", description="The dot of the event that this one answers.")
+    undoes: str = Field("", description="The dot of the event that this one takes back.")
+    basis: Basis | str | None = Field(
+        None,
+        description="What a decision relied on: a context, or a context with facts. An audit shows "
+        "these facts as they were.",
+    )
+
+    def arguments(self, plain: Plain) -> tuple[Any, ...]:
+        """Return the parts of the event; ``undoes`` and ``basis`` become headers."""
+        headers = plain(self.headers)
+        basis = Basis(context=self.basis) if isinstance(self.basis, str) else self.basis
+        added = {"undoes": self.undoes, "basis": basis and basis.header()}
+        # ``{"$bytes": …}`` is no dict any more, and the datatype refuses it.
+        if type(headers) is dict:
+            headers = headers | {name: one for name, one in added.items() if one}
+        return plain(self.value), self.kind, self.key, headers, self.answers
+
+
 class UpdateMembers(OperationBody):
     """Write a plain value under each name; other members stay."""
 
@@ -364,7 +426,7 @@ OPERATIONS: Final[Mapping[str, tuple[type[OperationBody], ...]]] = {
             "mint", "Raise the bound: create rights, which the called node holds.", amount=_AMOUNT
         ),
         _operation("burn", "Lower the bound: destroy rights that the node holds.", amount=_AMOUNT),
-        _operation("consume", "Spend rights that the node holds.", amount=_ONE),
+        Consume,
         _operation("release", "Return rights that the node has spent.", amount=_ONE),
         Transfer,
         _DELETE,
@@ -382,15 +444,7 @@ OPERATIONS: Final[Mapping[str, tuple[type[OperationBody], ...]]] = {
         _DELETE,
     ),
     "stream": (
-        _operation(
-            "publish",
-            "Publish one event.",
-            value=_ANY,
-            kind=(str, ""),
-            key=(str, ""),
-            headers=(dict[str, Value], {}),
-            answers=(str, Field("", description="The dot of the event that this one answers.")),
-        ),
+        Publish,
         _operation(
             "commit",
             "Commit the position of a group.",
@@ -458,8 +512,13 @@ class StepBody(Body):
     do: Any
 
     def operation(self, plain: Plain) -> Operation:
-        """Return the operation."""
+        """Return the operation; raises ``InvalidValue`` for one that would wait."""
         change: OperationBody = self.do
+        if type(change) is Consume and change.timeout_ms:
+            raise InvalidValue(
+                "a step of a transaction cannot wait for rights",
+                hint="leave timeout_ms out, or post the consume to the budget's own path",
+            )
         return change.at(tuple(self.space), self.datatype, self.key, plain)
 
 

@@ -290,10 +290,16 @@ class RevokedApiKey(ApiKey):
     )
 
 
+class ListedApiKey(ApiKey):
+    """An API key in the list."""
+
+    used_us: int | None = Field(None, description="With `used`: its last use; null if unknown.")
+
+
 class ApiKeys(AnswerModel):
     """All API keys, the oldest first."""
 
-    keys: list[ApiKey]
+    keys: list[ListedApiKey]
 
 
 class AuditLog(AnswerModel):

@@ -7,10 +7,11 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import BaseModel, ConfigDict, Field
 
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.node.access.audit import MOST_LISTED
 from crdtmem.node.access.grant import KINDS
 from crdtmem.node.http.exchange import HttpExchange
-from crdtmem.node.http.models.requests import Body, Labels
+from crdtmem.node.http.models.requests import Body, Labels, QueryModel
 from crdtmem.node.http.models.responses import ApiKeys, AuditLog, NewApiKey, RevokedApiKey
 from crdtmem.node.http.routes.values import READING
 from crdtmem.node.http.routing import Route
@@ -62,6 +63,12 @@ class RevokeKey(Body):
     )
 
 
+class ApiKeysQuery(QueryModel):
+    """What to show of each key."""
+
+    used: bool = Field(False, description="Also show when each key was last used.")
+
+
 class AuditQuery(BaseModel):
     """The number of records to return."""
 
@@ -73,8 +80,10 @@ class AuditQuery(BaseModel):
 
 async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     """List the API keys."""
+    query: ApiKeysQuery = exchange.added_query()
     await exchange.join_context()
-    return exchange.reply({"keys": await exchange.ask("api_keys", ())})
+    keys = await exchange.ask("api_keys", VERBS["api_keys"].pack(query.used))
+    return exchange.reply({"keys": keys})
 
 
 async def _create_key(exchange: HttpExchange) -> web.StreamResponse:
@@ -99,7 +108,7 @@ async def _audit(exchange: HttpExchange) -> web.StreamResponse:
 ROUTES: Final = (
     Route(
         "GET", "/v1/admin/keys", "api_keys", "List the API keys, without their secrets.",
-        _list_keys, tag="access", answer=ApiKeys, **READING,
+        _list_keys, tag="access", answer=ApiKeys, query=ApiKeysQuery, **READING,
     ),
     Route(
         "POST", "/v1/admin/keys", "create_api_key", "Create an API key.", _create_key,

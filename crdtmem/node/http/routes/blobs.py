@@ -25,9 +25,11 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import InvalidValue, Overloaded, UnknownName
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import CONTEXT, HEADERS, HttpExchange
+from crdtmem.node.http.models.facts import AsOf
+from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.models.responses import BlobWritten
 from crdtmem.node.http.problems import Refusal
-from crdtmem.node.http.routes.values import READ_HEADERS, READ_REFUSALS, WRITE_REFUSALS
+from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITE_REFUSALS
 from crdtmem.node.http.routing import OCTETS, Route
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from crdtmem.wall_clock import elapsed_us
@@ -38,6 +40,12 @@ BLOB_HELD_BYTES: Final = 4 * 1024 * 1024
 _PIECE_BYTES: Final = 512 * 1024
 _RANGE: Final = re.compile(r"bytes=(\d{0,15})-(\d{0,15})", re.ASCII)
 _WRITE_HEADERS: Final = (*READ_HEADERS, "X-Author", "X-Trust", "X-About", "X-Durability")
+
+
+class BlobQuery(QueryModel):
+    """The version of a blob."""
+
+    as_of: AsOf = None
 
 
 def is_blob_path(path: str) -> bool:
@@ -71,8 +79,9 @@ def _blob(exchange: HttpExchange, options: WriteOptions | None = None) -> Blob:
 
 async def _read(exchange: HttpExchange) -> web.StreamResponse:
     """Send a blob, or a section of it."""
+    query: BlobQuery = exchange.added_query()
     await exchange.join_context()
-    stored = await read_stored(_blob(exchange))
+    stored = await read_stored(_blob(exchange), await exchange.moment(query.as_of))
     if stored is None:
         raise UnknownName(f"there is no blob {exchange.key!r:.60} here", hint="write it with PUT")
     context = exchange.with_sent_context(await exchange.wait_for_context())
@@ -191,7 +200,8 @@ ROUTES: Final = (
     Route(
         "GET", _PATH, "read_blob", "Read a blob.", _read, tag="blob", media=OCTETS,
         description="`Range` asks for a section of the bytes, `If-Range` for one of the version "
-        "with that `ETag`.", headers=READ_HEADERS, refusals=READ_REFUSALS | {206, 416},
+        "with that `ETag`.", query=BlobQuery, headers=READ_HEADERS,
+        refusals=PAST_REFUSALS | {206, 416},
     ),
     Route(
         "PUT", _PATH, "write_blob", "Write a blob.", _write, tag="blob", takes_bytes=True,

@@ -67,7 +67,7 @@ from crdtmem.errors import (
 )
 from crdtmem.node.containers import check_json
 from crdtmem.node.http.backend import RequestBackend
-from crdtmem.node.http.exchange import CONTEXT, HEADERS, HttpExchange
+from crdtmem.node.http.exchange import CONTEXT, HEADERS, HttpExchange, header_text
 from crdtmem.node.http.negotiation import JSON
 from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import OCTETS, Route, text_of
@@ -674,6 +674,7 @@ async def _append(exchange: HttpExchange) -> web.StreamResponse:
                 "an append without messages is not possible", hint="send at least one"
             )
         if (sequence := given.get("Stream-Seq")) is not None:
+            sequence = header_text(sequence)
             if sequence <= held.get("sequence", ""):
                 raise _conflict(f"Stream-Seq {sequence!r:.60} does not follow the last one")
             steps.append(("set", "sequence", sequence))
@@ -850,7 +851,7 @@ def _parse_producer_headers(given: Mapping[str, str]) -> _Producer | None:
             "the headers of the producer are incomplete or invalid",
             hint=f"send {', '.join(names)}: a name and two whole numbers",
         )
-    return _Producer(name, *valid)
+    return _Producer(header_text(name), *valid)
 
 
 def _repeated_sequence(producer: _Producer, held: Mapping[str, Any]) -> int | None:

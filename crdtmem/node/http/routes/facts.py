@@ -113,11 +113,14 @@ async def _find(exchange: HttpExchange, asked: Any, where: dict[str, Any]) -> we
     wanted = where if words is None else containing(words, where)
     facts = facts_of(exchange, asked)
     moment = await exchange.moment(getattr(asked, "as_of", None))
+    ended = getattr(asked, "ended", False)
     if moment is not None:
+        if ended:
+            raise InvalidValue("both as_of and ended are given", hint="give one of them")
         return await _find_past(exchange, asked, wanted, moment)
     await exchange.join_context()
     found = await facts.get_all(
-        where=wanted, after=after, limit=asked.limit, everybody=asked.everybody
+        where=wanted, after=after, limit=asked.limit, everybody=asked.everybody, ended=ended
     )
     shown = [_value_of(fact, wanted) for fact in found.facts]
     return exchange.reply({"facts": shown, "cursor": cursor_after(found)})
@@ -202,8 +205,8 @@ async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of facts that match a filter."""
     query: CountFactsQuery = exchange.query()
     await exchange.join_context()
-    scopes = scopes_of(query)
-    wanted = FactQuery(None if query.everybody and not scopes else scopes, _filter_of(query.where))
+    scopes, where = scopes_of(query), _filter_of(query.where)
+    wanted = FactQuery(None if query.everybody and not scopes else scopes, where, ended=query.ended)
     count = await exchange.ask("count_facts", encode_fact_query(exchange.space, wanted))
     return exchange.reply({"count": count})
 

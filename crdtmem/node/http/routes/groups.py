@@ -18,6 +18,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.streams.lags import groups_with_lag
 from crdtmem.api.streams.shared import SharedSubscription
 from crdtmem.api.streams.stream import Stream
+from crdtmem.crdt.streams.groups import LEASE_MS
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.consumers import ConsumerName, HttpConsumer, end_subscription
@@ -71,6 +72,19 @@ class TakeEvents(Body):
         ge=1,
         description="How often an event may fail before it is copied to the stream "
         "`KEY.rejected` and skipped. By default it comes again without end.",
+    )
+    lease_ms: int = Field(
+        10_000,
+        ge=LEASE_MS[0],
+        le=60_000,
+        description="The node renews the consumer's lease. If the node fails, others get the "
+        "buckets after this time.",
+    )
+    max_lag: int | None = Field(
+        None,
+        ge=1,
+        le=1_000,
+        description="A consumer that is more events behind skips to the last so many.",
     )
     after: str | None = Field(
         None, description="The cursor at which a new group begins; by default the first event."
@@ -136,6 +150,9 @@ class TakenEvents(AnswerModel):
     batch: str | None = Field(description="Names these events to `commit` them; null without any.")
     events: list[EventAnswer]
     buckets: Buckets
+    skipped: ContextToken | None = Field(
+        None, description="The cursor from which this request has skipped ahead, by `max_lag`."
+    )
 
 
 class CommittedBatch(AnswerModel):
@@ -203,12 +220,10 @@ async def _read_group(exchange: HttpExchange) -> web.StreamResponse:
 async def _take(exchange: HttpExchange) -> web.StreamResponse:
     """Return a consumer's next events; it joins its group first if need be."""
     body: TakeEvents = await exchange.body()
-    options, wait_ms = _options(exchange), body.wait_ms
-    if "X-Timeout-Ms" in exchange.request.headers:
-        wait_ms = min(wait_ms, exchange.timeout_ms())
+    options, wait_ms = _options(exchange), exchange.limited_ms(body.wait_ms)
     await exchange.join_context()
     exchange.release_admission()
-    async with exchange.face.consumers.use(_name(exchange)) as consumer:
+    async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         subscription = await _subscription(exchange, consumer, body, options)
         if body.seek is not None:
             subscription.seek(body.seek)
@@ -222,6 +237,8 @@ async def _take(exchange: HttpExchange) -> web.StreamResponse:
         consumer.dots = [event.dot for event in events]
         consumer.batch = secrets.token_hex(8) if events else ""
         answer = {"batch": consumer.batch or None, "buckets": list(subscription.buckets)}
+        if subscription.skipped is not None:
+            answer["skipped"], subscription.skipped = str(subscription.skipped), None
     return await exchange.reply_long({**answer, "events": [event.as_value() for event in events]})
 
 
@@ -229,7 +246,7 @@ async def _subscription(
     exchange: HttpExchange, consumer: HttpConsumer, body: TakeEvents, options: WriteOptions
 ) -> SharedSubscription:
     """Return a consumer's subscription: a new one if its last batch is open or its terms differ."""
-    terms = body.model_dump(include={"max_attempts", "max_handling_ms"})
+    terms = body.model_dump(include={"max_attempts", "max_handling_ms", "lease_ms", "max_lag"})
     former = consumer.subscription
     if former is not None and terms == consumer.terms and not (consumer.batch and consumer.held()):
         return former
@@ -265,7 +282,7 @@ async def _commit(exchange: HttpExchange) -> web.StreamResponse:
 
     batch, writes = await exchange.read(make)
     session = Session(RequestBackend(exchange), _options(exchange))
-    async with exchange.face.consumers.use(_name(exchange)) as consumer:
+    async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         if consumer.committed == batch:
             return exchange.reply({"repeated": True})
         subscription = _holder_of(consumer, batch)
@@ -281,7 +298,7 @@ async def _commit(exchange: HttpExchange) -> web.StreamResponse:
 async def _fail(exchange: HttpExchange) -> web.StreamResponse:
     """Count a failed attempt at an event."""
     body: FailEvent = await exchange.body()
-    async with exchange.face.consumers.use(_name(exchange)) as consumer:
+    async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         subscription = _holder_of(consumer, body.batch)
         rejected = await subscription.fail(body.dot, body.error, retry_ms=body.retry_ms)
         return exchange.reply({"rejected": rejected, "held": consumer.held()})

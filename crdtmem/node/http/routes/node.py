@@ -32,7 +32,6 @@ from crdtmem.api.wire.verbs import (
     Form,
     Verb,
 )
-from crdtmem.errors import InvalidValue
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, DotText, Labels, QueryModel, ReplicaText
 from crdtmem.node.http.models.responses import (
@@ -48,7 +47,6 @@ from crdtmem.node.http.models.responses import (
     Peers,
     Usage,
 )
-from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routes.values import READING
 from crdtmem.node.http.routing import Route
 
@@ -147,14 +145,6 @@ def _query_model_for(verb: Verb) -> type[QueryModel] | None:
     return create_model(name, __base__=QueryModel, **fields) if fields else None
 
 
-def _query_values(exchange: HttpExchange) -> list[Any]:
-    """Return the arguments in a verb's query; a wrong one is refused as by a verb without any."""
-    try:
-        return list(exchange.query().model_dump().values())
-    except InvalidValue as error:
-        raise Refusal("malformed_query", error.message, hint="see /openapi.json") from error
-
-
 def _value(form: Form, value: Any) -> Any:
     """Return the value of a field as the verb takes it."""
     if form in (REPLICA, REPLICA_OR_NIL) and value is not None:
@@ -178,7 +168,7 @@ def _route_for(verb: Verb) -> Route:
             body = await exchange.body()
             values = [_value(part.form, getattr(body, part.name)) for part in verb.parts]
         elif query is not None:
-            values += _query_values(exchange)
+            values += exchange.added_query().model_dump().values()
         more = await _loss_by_eviction(exchange, values[0]) if answer is Eviction else {}
         found = await exchange.ask(verb.name, verb.pack(*values))
         return exchange.reply({field: found, **more} if field else found)

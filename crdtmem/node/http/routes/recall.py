@@ -9,11 +9,14 @@ from pydantic import Field
 
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
 from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.errors import InvalidValue
+from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.facts import AsOf, Everybody, FactAnswer, Text
 from crdtmem.node.http.models.requests import Body, Value
 from crdtmem.node.http.models.responses import AnswerModel, ContextToken, DotText
 from crdtmem.node.http.routes.facts import facts_of
+from crdtmem.node.http.routes.streams import EventAnswer
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
 
@@ -24,6 +27,9 @@ ScorePart: TypeAlias = Literal[
 ]
 Count: TypeAlias = Annotated[
     int, Field(ge=1, le=HITS_AT_MOST, description="The most facts to return.")
+]
+FoldTurns: TypeAlias = Annotated[
+    bool, Field(description="Return a turn within the fact that was learned from it.")
 ]
 
 
@@ -52,6 +58,7 @@ class RecallFacts(Body):
         True, description="Include facts whose instruction has changed since."
     )
     as_of: AsOf = None
+    fold_turns: FoldTurns = True
 
     async def arguments(self, exchange: HttpExchange) -> dict[str, Any]:
         """Return the keyword arguments of ``facts.recall``."""
@@ -62,9 +69,18 @@ class RecallFacts(Body):
             "min_score": self.min_score,
             "weights": dict(self.weights),
             "include_drifted": self.include_drifted,
+            "fold_turns": self.fold_turns,
             "as_of": await exchange.moment(self.as_of),
             "at_least": exchange.at_least(),
         }
+
+
+class LastEvents(Body):
+    """The latest events of a stream of the same space."""
+
+    stream: Text
+    key: str = Field("", description="Only events with this key.")
+    last: int = Field(20, ge=1, le=1_000, description="The most events.")
 
 
 class AssembleFacts(RecallFacts):
@@ -77,6 +93,10 @@ class AssembleFacts(RecallFacts):
         examples=[500],
     )
     count: Count = HITS_FOR_PROMPTS
+    fold_turns: FoldTurns = False
+    events: LastEvents | None = Field(
+        None, description="Events that follow the facts: the latest that fit half of the budget."
+    )
 
 
 class VerifyIndex(Body):
@@ -142,6 +162,7 @@ class AssembledAnswer(AnswerModel):
     context: ContextToken | None
     skipped: int = Field(0, description="The number of answers beyond the budget.")
     cut: bool = Field(False, description="Whether the best answer was cut to fit.")
+    events: list[EventAnswer] = Field([], description="The events in the text, the oldest first.")
     quoted: list[FactAnswer] = Field([], description="The facts in the line of another fact.")
     left_out: list[LeftOutAnswer] = Field([], description="The hits that the text lacks.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
@@ -192,11 +213,20 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
     """Return the answers to a question as one text for a prompt."""
     body: AssembleFacts = await exchange.body()
     arguments = await body.arguments(exchange)
+    if (wanted := body.events) is not None:
+        if body.as_of:
+            raise InvalidValue("both as_of and events are given", hint="give one of them")
+        await exchange.join_context()
+        page = await RequestBackend(exchange).read_events(
+            exchange.space, wanted.stream, key=wanted.key, last=wanted.last, limit=wanted.last
+        )
+        arguments["events"] = page.events
     made = await facts_of(exchange, body).assemble(
         body.question, budget_tokens=body.budget_tokens, **arguments
     )
     answer = made.as_value()
-    return exchange.reply(answer, context=answer["context"])
+    # The context of the index need not cover the events.
+    return exchange.reply(answer, context=None if made.events else answer["context"])
 
 
 async def _indexes(exchange: HttpExchange) -> web.StreamResponse:

@@ -21,6 +21,18 @@ from crdtmem.replica.subjects.mentions import Mention
 _ADMIN_REFUSALS: Final = frozenset({404, 409, 412, 429, 507})
 
 
+class ErasedPlace(Body):
+    """An entry that holds data of the person but is not marked as being about that person.
+
+    Copy the fields from a mention in the answer of `/v1/mentions`.
+    """
+
+    space: list[str] = Field(min_length=1)
+    datatype: str
+    key: str
+    dot: str
+
+
 class FindMentions(Body):
     """The conditions of a search; an entry must meet all that are given."""
 
@@ -35,6 +47,12 @@ class FindMentions(Body):
         description="Only entries written at or after this time, in microseconds since 1970.",
     )
     space: list[str] | None = Field(None, description="The space to search; null for all spaces.")
+    based_on: list[ErasedPlace] = Field(
+        [],
+        strict=False,
+        max_length=10_000,
+        description="Only entries that name one of these earlier mentions as their evidence.",
+    )
 
 
 class MentionAnswer(AnswerModel):
@@ -59,18 +77,6 @@ class Mentions(AnswerModel):
     """The entries, sorted by space and key."""
 
     mentions: list[MentionAnswer]
-
-
-class ErasedPlace(Body):
-    """An entry that holds data of the person but is not marked as being about that person.
-
-    Copy the fields from a mention in the answer of `/v1/mentions`.
-    """
-
-    space: list[str] = Field(min_length=1)
-    datatype: str
-    key: str
-    dot: str
 
 
 class EraseSubject(Body):
@@ -162,7 +168,12 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
     with concerning([tuple(body.space)] if body.space else ()):
         await exchange.join_context()
     found = await RequestBackend(exchange).mentions(
-        body.words, about=body.about, author=body.author, since=body.since_us, space=body.space
+        body.words,
+        about=body.about,
+        author=body.author,
+        since=body.since_us,
+        based_on=[_mention(place) for place in body.based_on],
+        space=body.space,
     )
     return exchange.reply({"mentions": [mention.as_value() for mention in found]})
 

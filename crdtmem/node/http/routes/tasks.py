@@ -15,15 +15,20 @@ from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, QueryModel, ReplicaText, Value
 from crdtmem.node.http.models.responses import AnswerModel
-from crdtmem.node.http.routes.values import READ_HEADERS, READ_REFUSALS, READING, WRITE_REFUSALS
+from crdtmem.node.http.routes.values import (
+    READ_HEADERS,
+    READ_REFUSALS,
+    READING,
+    WRITE_HEADERS,
+    WRITE_REFUSALS,
+)
 from crdtmem.node.http.routing import Route
 from crdtmem.node.http.task_retries import session_of, task_request
 
 _PATH: Final = "/v1/spaces/{space}/tasks"
-_WRITING: Final[dict[str, Any]] = {
-    "headers": (*READ_HEADERS, "X-Author", "X-Trust", "X-About", "Idempotency-Key"),
-    "refusals": WRITE_REFUSALS | {503},
-}  # fmt: skip
+_WRITING: Final[dict[str, Any]] = {"headers": WRITE_HEADERS, "refusals": WRITE_REFUSALS | {503}}
+_EXISTED: Final = ":existed"
+"""Follows the id in the outcome of an add that added nothing; ``Tasks.get`` ignores it."""
 
 State = Literal["waiting", "claimed", "failed", "done", "cancelled"]
 Lease = Annotated[
@@ -77,6 +82,7 @@ class ClaimTask(Body):
 
     kinds: list[str] = Field([], description="Only tasks of these kinds; by default of any.")
     for_ms: Lease = 300_000
+    worker: str = Field("", description="The name to show in the task; by default the author.")
 
 
 class ChangeTask(Body):
@@ -141,6 +147,14 @@ class TaskAnswer(AnswerModel):
     holder: str = Field(description="The author whose API keys may change the claim.")
 
 
+class AddedTask(TaskAnswer):
+    """The new task, or the one that has its key."""
+
+    added: bool = Field(
+        description="False if a task with this `key` existed, in any state: nothing was added."
+    )
+
+
 class TaskCountsAnswer(AnswerModel):
     """The number of tasks in each state, as this node knows them."""
 
@@ -190,7 +204,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
         elif body.key:
             # In a transaction, a concurrent request with the same ``key`` would be refused.
             task = await request.tasks.add(**given)
-            await request.remember(task.id)
+            await request.remember(task.id if task.is_new else task.id + _EXISTED)
         else:
             async with request.session.transaction() as transaction:
                 task = await transaction.space(*exchange.space).tasks.add(**given)
@@ -200,7 +214,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
             "the task that was added with this Idempotency-Key has been removed",
             hint="to add it again, use a new key",
         )
-    return exchange.reply(task.as_value(), status=201)
+    added = not str(request.outcome).endswith(_EXISTED) if request.is_repeated else task.is_new
+    return exchange.reply({**task.as_value(), "added": added}, status=201)
 
 
 async def _claim(exchange: HttpExchange) -> web.StreamResponse:
@@ -214,7 +229,7 @@ async def _claim(exchange: HttpExchange) -> web.StreamResponse:
             if task is not None and (str(task), task.state) != (request.outcome, "claimed"):
                 task = None
         else:
-            task = await tasks.claim(kinds=body.kinds, for_ms=body.for_ms, timeout_ms=wait_ms)
+            task = await tasks.claim(**body.model_dump(), timeout_ms=wait_ms)
             if task is not None:
                 await request.remember(str(task))
     return exchange.reply({"task": None if task is None else task.as_value()})
@@ -274,7 +289,7 @@ ROUTES: Final = (
         query=TasksQuery, headers=READ_HEADERS, refusals=READ_REFUSALS,
     ),
     Route(
-        "POST", _PATH, "tasks_add", "Add a task.", _add, tag="tasks", answer=TaskAnswer,
+        "POST", _PATH, "tasks_add", "Add a task.", _add, tag="tasks", answer=AddedTask,
         body=AddTask, status=201, **_WRITING,
     ),
     Route(

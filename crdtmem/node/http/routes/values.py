@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +15,7 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.export import member_from_text
+from crdtmem.api.handles import BoundedCounter
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.datatypes import DATATYPES
@@ -22,9 +23,11 @@ from crdtmem.crdt.datatypes.codes import REGISTERS
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.errors import InvalidToken, MalformedFrame
+from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import (
     BODIES,
+    Consume,
     OperationBody,
     PutValue,
     QueryModel,
@@ -315,6 +318,31 @@ async def _write_key(exchange: HttpExchange) -> web.StreamResponse:
     return await commit_prepared(exchange, await exchange.read(make))
 
 
+async def _change_budget(exchange: HttpExchange) -> web.StreamResponse:
+    """Perform one operation on a bounded counter; a ``consume`` may wait for rights."""
+    body: OperationBody = await exchange.body()
+    wanted = body.at(exchange.space, exchange.route.datatype, exchange.key, exchange.plain)
+    if not isinstance(body, Consume) or not body.timeout_ms:
+        return await commit(exchange, [wanted])
+    # The Idempotency-Key and the durability belong to the spending, not to the requests for rights.
+    asking = replace(exchange.write_options(), operation_id=None, durability="local")
+
+    def write(operation: Operation) -> Awaitable[Any]:
+        if operation.datatype == wanted.datatype:
+            return commit(exchange, [wanted])
+        exchange.release_admission()
+        request = asking.transaction(None)
+        request.add(operation)
+        return exchange.commit(request, asking)
+
+    place = exchange.space, exchange.key
+    budget = BoundedCounter(RequestBackend(exchange), *place, write, wanted.datatype)
+    answer: web.StreamResponse = await budget.consume(
+        body.amount, timeout_ms=exchange.limited_ms(body.timeout_ms)
+    )
+    return answer
+
+
 async def _delete_key(exchange: HttpExchange) -> web.StreamResponse:
     """Remove the entries of one key."""
     query = exchange.query()
@@ -353,6 +381,8 @@ def _routes_of(datatype: str) -> list[Route]:
     ]  # fmt: skip
     if datatype == "log":
         routes[1] = replace(routes[1], handler=_read_log, answer=LogAnswer, query=LogQuery)
+    if datatype == "bounded_counter":
+        routes[2] = replace(routes[2], handler=_change_budget)
     if datatype in ("map", "set", "set_remove_wins"):
         routes[1] = replace(routes[1], handler=_read_member, query=PartQuery)
     if datatype in ("register", "multi_value"):

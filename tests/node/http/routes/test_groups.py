@@ -187,6 +187,38 @@ def test_api_key_needs_the_role_write_and_reaches_only_its_own_consumers(tmp_pat
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
+def test_consumer_of_a_revoked_key_leaves_its_buckets_without_an_attempt(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await published(served, 2)
+        wanted = {"name": "old", "author": "old", "role": "write", "spaces": [["shop"]]}
+        made = await served.good("POST", "/v1/admin/keys", {**wanted, "rate": 1_000})
+        terms = {"max_attempts": 2, "lease_ms": 60_000}
+        assert (await Caller(served, "old", made["key"], **terms).take())[1] == [0, 1]
+        await served.good("POST", "/v1/admin/keys/revoke", {"id": made["id"]})
+        # After a death the events would come one by one.
+        assert (await Caller(served, "new", **terms).take(wait_ms=40_000))[1] == [0, 1]
+        (only,) = (await served.good("GET", f"{_GROUPS}/billing"))["consumers"]
+        assert (only["name"], only["lease_ms"], len(served.face.consumers)) == ("new", 60_000, 1)
+
+    run(tmp_path, scene)
+
+
+def test_consumer_with_max_lag_skips_ahead_and_is_told_once(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await published(served, 5)
+        one = Caller(served)
+        taken = (await one.ask("take", max_lag=2)).value
+        assert ([event["value"] for event in taken["events"]], taken["skipped"]) == (
+            [3, 4],
+            "c1.kA",
+        )
+        await one.ask("commit", batch=taken["batch"])
+        assert "skipped" not in (await one.ask("take", max_lag=2)).value
+
+    run(tmp_path, scene)
+
+
 def test_node_bounds_its_consumers_and_lets_them_leave_as_it_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

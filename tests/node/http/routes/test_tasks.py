@@ -9,7 +9,8 @@ from typing import Any
 
 from crdtmem import Task, connect
 from crdtmem.api.tasks.tasks import TaskCounts
-from crdtmem.node.http.routes.tasks import TaskAnswer, TaskCountsAnswer
+from crdtmem.node.http.routes.tasks import AddedTask, TaskAnswer, TaskCountsAnswer
+from tests.node.http.description import fits_description
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 
@@ -17,9 +18,9 @@ _TASKS = "/v1/spaces/team/tasks"
 
 
 def test_task_model_has_every_field_of_tasks() -> None:
-    assert set(TaskAnswer.model_fields) == {
-        "claim", *(field.name for field in dataclasses.fields(Task))
-    }  # fmt: skip
+    fields = {field.name for field in dataclasses.fields(Task)}
+    assert set(TaskAnswer.model_fields) == {"claim", *fields} - {"is_new"}
+    assert set(AddedTask.model_fields) == {"added", *TaskAnswer.model_fields}
     assert list(TaskCountsAnswer.model_fields) == [
         one.name for one in dataclasses.fields(TaskCounts)
     ]
@@ -51,7 +52,8 @@ def test_task_is_scheduled_cancelled_retried_and_removed_over_http(tmp_path: Pat
         options = {"priority": 5, "retry_ms": 10, "longest_retry_ms": 20, "key": "k"}
         added = await served.good("POST", _TASKS, {"due_us": "2034-01-01T00:00Z", **options})
         assert added.items() >= {"due_us": 2_019_686_400_000_000, **options}.items()
-        assert (await served.good("POST", _TASKS, {"key": "k"}))["id"] == added["id"]
+        assert added.pop("added") is True
+        assert await served.good("POST", _TASKS, {"key": "k"}) == {**added, "added": False}
         await served.good("POST", _TASKS, {"delay_ms": 3_600_000})
         counts = await served.good("GET", f"{_TASKS}/counts")
         assert (counts["waiting"], counts["delayed"], counts["oldest_ms"]) == (2, 2, 0)
@@ -93,6 +95,24 @@ def test_repeated_task_requests_count_once_with_an_idempotency_key(tmp_path: Pat
         removed = await served.ask("POST", _TASKS, {"value": 1}, {"Idempotency-Key": "a"})
         assert removed.code == "condition_failed"
         assert [task.value for task in await tasks.list()] == [2]
+
+    run(tmp_path, scene)
+
+
+def test_add_under_the_key_of_a_finished_task_says_so_also_in_its_retries(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        async def add(idempotency_key: str) -> tuple[int, bool, str]:
+            headers = {"Idempotency-Key": idempotency_key}
+            answer = await served.ask("POST", _TASKS, {"key": "report"}, headers)
+            fits_description("add", answer, "POST", "/v1/spaces/{space}/tasks")
+            return answer.status, answer.value["added"], answer.value["state"]
+
+        assert await add("a") == (201, True, "waiting")
+        task = (await served.good("POST", f"{_TASKS}/claim", {"worker": "box-1"}))["task"]
+        assert task["worker"] == "box-1"
+        await served.good("POST", f"{_TASKS}/{task['claim']}", {"do": "done"})
+        assert [await add("b"), await add("b")] == [(201, False, "done")] * 2
+        assert await add("a") == (201, True, "done")
 
     run(tmp_path, scene)
 

@@ -51,6 +51,8 @@ def test_operation_has_as_many_arguments_as_its_mutator(datatype: str) -> None:
         own = set(model.model_fields) - {
             *("operation", "observed", "expect", "expires_at_us", "ttl_ms", "metadata"),
             "arguments_",
+            # A handle, not the mutator, waits for rights and makes these headers of an event.
+            *("timeout_ms", "undoes", "basis"),
         }
         assert len(own) == len(named), f"{datatype}: {model.__name__} and {method}"
 
