@@ -81,6 +81,16 @@ class TaskQueues:
                     if kind in queues:
                         yield queues[kind][0]
 
+    def by_kind(self, space: SpaceName) -> dict[str, tuple[int, int]]:
+        """Return for each kind the number of its tasks, and since when its next one waits."""
+        found: dict[str, tuple[int, int]] = {}
+        for audience in (_NOBODY, _SOMEBODY):
+            for queues in self._queues.get((space, audience), {}).values():
+                for kind, queue in queues.items():
+                    count, since_us = found.get(kind, (0, queue[0].since_us))
+                    found[kind] = count + len(queue), min(since_us, queue[0].since_us)
+        return found
+
 
 def _audiences(task: Waiting) -> tuple[str, ...]:
     return (_SOMEBODY, *task.persons) if task.persons else (_NOBODY,)

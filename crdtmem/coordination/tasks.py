@@ -43,6 +43,7 @@ from crdtmem.coordination.decisions import (
 from crdtmem.coordination.task_homes import members_by_age
 from crdtmem.coordination.task_index import waiting_since_us
 from crdtmem.coordination.task_queues import Deadlines, TaskQueues, Waiting
+from crdtmem.coordination.task_workers import ClaimKeys
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import Frozen
 from crdtmem.crdt.entries import Entry
@@ -120,6 +121,8 @@ class TaskHome(Decider):
     def _clear(self) -> None:
         super()._clear()
         self._waiting = TaskQueues()
+        self.claims = ClaimKeys()
+        """The claims of all replicas' workers, whichever replica has to answer them."""
         # The ends of leases, and the times at which tasks come due.
         self._deadlines = Deadlines()
         self._requests: dict[SpaceKey, dict[str, Any]] = {}
@@ -152,6 +155,10 @@ class TaskHome(Decider):
             # No more than ``MAX_REQUESTS`` claims wait, so the oldest was refused or never written.
             del self._clients[next(iter(self._clients))]
         self._clients[place] = has_left
+
+    def due_by_kind(self, space: SpaceName) -> dict[str, tuple[int, int]]:
+        """Return for each kind the number of due tasks at all homes, and since when one waits."""
+        return self._waiting.by_kind(space)
 
     def _values(self, state: State, place: SpaceKey) -> list[Any]:
         if not place[1].startswith(REQUEST_PREFIX):
@@ -312,6 +319,7 @@ class TaskHome(Decider):
     def _handle_request_change(self, state: State, place: SpaceKey) -> None:
         """Track a changed request if it is unanswered and this replica must answer or route it."""
         request = latest_request(self._values(state, place))
+        self.claims.note(place, request)
         if place in self._granted:
             self._changed[self._granted.pop(place)] = None
         self._requests.pop(place, None)
@@ -356,7 +364,7 @@ class TaskHome(Decider):
         if request["do"] != "claim":
             if is_home:
                 yield from self._change(state, place, request)
-        elif self._is_abandoned(place, request):
+        elif self.is_abandoned(place, request):
             if is_home or place not in self._sent:
                 del self._requests[place]
                 yield self._prepare_decision(state, {place: {**request, "round": CANCELLED}})
@@ -366,7 +374,7 @@ class TaskHome(Decider):
         elif is_home or place not in self._sent:
             yield from self._claim(state, place, request)
 
-    def _is_abandoned(self, place: SpaceKey, request: dict[str, Any]) -> bool:
+    def is_abandoned(self, place: SpaceKey, request: Record) -> bool:
         """Return whether no worker waits for the answer to a claim any more."""
         is_own, key = request["from"] == self._own, request.get("key")
         if type(key) is str and self.has_ended(key, is_own):
@@ -412,7 +420,7 @@ class TaskHome(Decider):
         All entries of a decision name the same persons. So tasks about persons are not combined:
         erasing the person of one task would also erase the other.
         """
-        if request["from"] != self._own or self._is_abandoned(place, request):
+        if request["from"] != self._own or self.is_abandoned(place, request):
             return None
         first = self._first_waiting(state, place[0], request, everywhere=True)
         if first is None:

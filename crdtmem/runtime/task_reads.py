@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable
+from itertools import islice
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import live_entries
 from crdtmem.coordination.task_homes import members_by_age
+from crdtmem.coordination.task_workers import MOST_READ, live_workers, workers_report
+from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -80,6 +83,36 @@ class LocalTaskReads:
                 found[space[:-1]] = counts
             await asyncio.sleep(0)
         return found
+
+    @property
+    def _home(self) -> TaskHome:
+        home = self._runtime.engine.deciders[TaskHome.label]
+        assert isinstance(home, TaskHome)
+        return home
+
+    def awaited_queues(self) -> list[SpaceName]:
+        """Return the spaces of the queues at which a claim is open."""
+        return list(self._home.claims.open)
+
+    async def workers(self, space: SpaceName) -> dict[str, Any]:
+        """Return the live workers of a queue, and its kinds: see ``workers_report``."""
+        self._runtime.check_alive()
+        return await self._turns.run(self._workers(self._runtime.engine.replica.names.space(space)))
+
+    def _workers(self, space: SpaceName) -> Generator[None, None, dict[str, Any]]:
+        engine, home, now_us = self._runtime.engine, self._home, self._runtime.now_us()
+        index = engine.task_index
+        claimed = yield from index.keys(engine.state, space, "claimed", "", MOST_READ, now_us)
+        waiting = list(islice(home.claims.open.get(space, ()), MOST_READ))
+        workers = yield from live_workers(
+            lambda key: live_entries(engine.state, (space, key), engine.replica.erased, now_us),
+            lambda key, request: home.is_abandoned((space, key), request),
+            list(dict.fromkeys([*waiting, *home.claims.ended.get(space, {}).values()])),
+            claimed,
+            now_us,
+        )
+        is_whole = max(len(waiting), len(claimed)) < MOST_READ
+        return workers_report(workers, home.due_by_kind(space), now_us, is_whole=is_whole)
 
     async def page(self, space: SpaceName, state: str, after: str, limit: int) -> TaskPage:
         """Return at most ``limit`` tasks behind the key ``after``, in a ``state`` or in any."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import re
+from contextlib import suppress
 from typing import Final
 
 import aiohttp
 
-from crdtmem.errors import CrdtmemError, Unreachable, error_from_code
+from crdtmem.errors import CrdtmemError, UnknownName, Unreachable, error_from_code
 from simulations.desk.app import SPACE
 
 OF_CUSTOMERS: Final = (
@@ -16,14 +18,27 @@ OF_CUSTOMERS: Final = (
 )  # fmt: skip
 """The pages that name customers without being asked for one."""
 
+DONE_TASKS: Final = f"/tasks/{SPACE}?state=done"
+"""The list from which the operator goes on to a task."""
+
 PAGES: Final = (
     *OF_CUSTOMERS, "/", "/cluster", "/work", "/budgets", "/access", "/access/audit", "/persons",
+    "/spaces", DONE_TASKS,
     f"/spaces/{SPACE}", f"/values/{SPACE}", f"/runs/{SPACE}?key={{user}}",
     f"/recall/{SPACE}?user={{user}}&words=budget",
 )  # fmt: skip
 """What the operator opens; ``{user}`` stands for a customer."""
 
 _TIMEOUT_S: Final = 30
+
+
+async def open_listed_task(address: str, key: str, listed: str) -> str:
+    """Return the page of the last task on the page ``listed``; an empty text if there is none."""
+    # The task may have been removed or erased since.
+    with suppress(UnknownName):
+        for path in re.findall(rf'href="(/tasks/{SPACE}/[^"?]+)"', listed)[-1:]:
+            return await open_page(address, key, path)
+    return ""
 
 
 async def open_page(address: str, key: str, path: str, posted: object = None) -> str:

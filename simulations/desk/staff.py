@@ -20,7 +20,7 @@ from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
 from simulations.desk.chats import chat
-from simulations.desk.console import PAGES, open_page
+from simulations.desk.console import DONE_TASKS, PAGES, open_listed_task, open_page
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
 from simulations.desk.regions import Regions
@@ -179,7 +179,11 @@ class Staff:
 
     async def _look(self, desk: Desk, _: Shift) -> None:
         user = user_of(self._chance.choice(self.customers))
-        await self.open_page(desk, next(self._pages).format(user=user))
+        path = next(self._pages).format(user=user)
+        text = await self.open_page(desk, path)
+        if path == DONE_TASKS:
+            address = self._regions.address(desk.memory.region)
+            await desk.track("page", open_listed_task(address, self._keys["operator"], text))
         await asyncio.sleep(_LOOK_S)
 
     async def open_page(self, desk: Desk, path: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ import pytest
 from yarl import URL
 
 from crdtmem import Memory, attach
+from crdtmem.node.http.console_server import serving_console
 from tests.node.http.pages.crawler import crawl, searches
 from tests.node.http.pages.furnished import furnish
 from tests.support.serving import Served, run
@@ -94,6 +96,48 @@ def test_console_changes_a_store_that_another_program_hosts(short_folder: Path) 
             async with _console(short_folder, "agents.db") as browser:
                 await _retry_failed_task(browser, memory)
                 assert "This store has no node" in await (await browser.get("/access")).text()
+
+    asyncio.run(scene())
+
+
+@pytest.mark.slow
+def test_browser_gets_the_secret_only_for_a_path_that_no_other_server_knows(
+    short_folder: Path,
+) -> None:
+    async def scene() -> None:
+        jar, headers = aiohttp.CookieJar(unsafe=True), {"Accept": "text/html"}
+        async with (
+            attach(short_folder / "agents.db") as memory,
+            serving_console(memory, 0) as address,
+            aiohttp.ClientSession(cookie_jar=jar, headers=headers) as browser,
+        ):
+            await furnish(memory, "alice", "team")
+            first = (await browser.get(address)).url
+            origin, base = str(first.origin()), first.path.removesuffix("/")
+            assert not jar.filter_cookies(first.with_port(1).with_path("/any/page"))
+            refused = await browser.get(origin + "/work")
+            assert (refused.status, base in await refused.text()) == (403, False)
+            async with aiohttp.request("GET", first) as without_cookie:
+                assert without_cookie.status == 403
+
+            async def fetch(path: str) -> bytes:
+                while True:
+                    answer = await browser.get(URL(origin + base + path, encoded=True))
+                    data = await answer.read()
+                    assert (answer.status, answer.headers["Referrer-Policy"]) == (
+                        200,
+                        "same-origin",
+                    )
+                    if "Refresh" not in answer.headers:
+                        paths = re.findall(r'(?<!value)="(/[^"]*)', data.decode())
+                        assert [one for one in paths if not one.startswith(f"{base}/")] == []
+                        return data.replace(base.encode(), b"")
+
+            await crawl(fetch, "/", *searches("alice", "team"))
+            (task,) = await memory.space("team").tasks.list("failed")
+            url = f"{origin}{base}/tasks/team/{task.id}"
+            sent = await browser.post(url, data={"do": "retry"}, headers={"Origin": origin})
+            assert (sent.status, str(sent.url)) == (200, url)
 
     asyncio.run(scene())
 

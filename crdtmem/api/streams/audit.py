@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.instructions import Instructions
@@ -21,7 +23,11 @@ from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
 
+T = TypeVar("T")
+R = TypeVar("R")
+
 _FACTS_AT_ONCE: Final = 128
+_READS_AT_ONCE: Final = 32
 
 
 class _PastFacts(FactsRead):
@@ -54,25 +60,28 @@ async def audit(
     for stream in streams:
         # An answer without a key is found by the event that it answers.
         keys = [correlation]
-        for key in keys:
-            after, ended = None, False
-            while not ended:
-                page = await backend.read_events(space, stream, key=key, after=after, last=last)
-                if page.lacking:
-                    raise NotCaughtUp("this node still fetches older events", hint="retry later")
-                after, ended = page.cursor, page.ended or last is not None
-                keys += [event.dot for event in page.events]
-                found += [(stream, event) for event in page.events]
+        while keys:
+            pages = await _each(partial(_events_with_key, backend, space, stream, last), keys)
+            found += [(stream, event) for page in pages for event in page]
+            keys = [event.dot for page in pages for event in page]
     told: dict[str, dict[str, Any]] = {}
     latest = sorted(found, key=lambda one: order_key(one[1]))[-(last or 0) :]
     facts = await _facts_of_bases(backend, space, [event for _, event in latest])
-    for (stream, event), known in zip(latest, facts, strict=True):
-        said = _said(await _with_text_of_turn(backend, space, event))
-        basis = event.headers.get("basis")
-        dots = _listed(basis, "events")
-        texts = {dot: told[dot]["said"] for dot in dots if dot in told}
+    places = {event.dot: at for at, (_, event) in enumerate(latest)}
+
+    async def read_texts(event: Event) -> tuple[str, dict[str, str]]:
+        """Return an event as a line, and the events of its basis that are not told before it."""
+        at, texts = places[event.dot], dict[str, str]()
+        dots = _listed(event.headers.get("basis"), "events")
+        untold = {dot for dot in dots if places.get(dot, at) >= at}
         for name in streams:
-            texts |= await _events(backend, space, name, {*dots} - texts.keys(), event)
+            texts |= await _events(backend, space, name, untold - texts.keys(), event)
+        return _said(await _with_text_of_turn(backend, space, event)), texts
+
+    read = await _each(read_texts, [event for _, event in latest])
+    for (stream, event), known, (said, earlier) in zip(latest, facts, read, strict=True):
+        dots = _listed(event.headers.get("basis"), "events")
+        texts = earlier | {dot: told[dot]["said"] for dot in dots if dot in told}
         known += [texts.get(dot, f"the event {dot}") for dot in dots]
         links: dict[str, Any] = {"known": known, "answered_by": [], "undone_by": []}
         told[event.dot] = {"stream": stream, "said": said, **links, **event.as_value()}
@@ -81,6 +90,28 @@ async def audit(
         for dot in by.keys() & told.keys():
             told[dot][by[dot]].append(said)
     return list(told.values())
+
+
+async def _each(read: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+    """Return the result of a read for each item. A busy store is slow, so many run at once."""
+    results: list[R] = []
+    for start in range(0, len(items), _READS_AT_ONCE):
+        results += await asyncio.gather(*map(read, items[start : start + _READS_AT_ONCE]))
+    return results
+
+
+async def _events_with_key(
+    backend: InternalBackend, space: SpaceName, stream: str, last: int | None, key: str
+) -> list[Event]:
+    """Return the events of a stream that have a key, or the ``last`` so many of them."""
+    events, after, ended = list[Event](), None, False
+    while not ended:
+        page = await backend.read_events(space, stream, key=key, after=after, last=last)
+        if page.lacking:
+            raise NotCaughtUp("this node still fetches older events", hint="retry later")
+        after, ended = page.cursor, page.ended or last is not None
+        events += page.events
+    return events
 
 
 async def _facts_of_bases(

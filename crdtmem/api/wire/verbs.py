@@ -453,8 +453,8 @@ _DECLARED: Final = (
     Verb("contents", Access.SPACE, Routing.SPACE, _SPACE,
          answer="a map: the number of keys of each datatype", no_route=_CONSOLE),
     Verb("queues", Access.LISTING, Merge.QUEUES, _ALL,
-         answer="[[[space, counts], …] of the task queues that need attention most, the number "
-         "of all queues]", no_route=_CONSOLE),
+         answer="[[[space, counts with `workers`], …] of the task queues that need attention most, "
+         "the number of all queues]", no_route=_CONSOLE),
     Verb("activity", Access.LISTING, Routing.SPACE_OR_NODE, _ALL, Arg("before", NUMBER),
          Arg("until_us", NUMBER),
          answer="a map: `rows` of what authors did, `older` with the next page's arguments or nil, "

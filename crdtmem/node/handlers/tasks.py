@@ -51,7 +51,15 @@ class _TaskVerbs:
             return space in (None, queue[:-1]) and (shown is None or shown(queue))
 
         counts = await self._reads.all_counts(is_wanted)
-        return [(name, counts[name]) for name in most_urgent(counts)], len(counts)
+        # A worker may wait at a space without tasks, such as one whose name is mistyped.
+        for queue in filter(is_wanted, self._reads.awaited_queues()):
+            if queue[:-1] not in counts:
+                counts[queue[:-1]] = await self._reads.counts(queue)
+        rows = [
+            (name, {**counts[name], "workers": await self._reads.workers((*name, SPACE_LABEL))})
+            for name in most_urgent(counts)
+        ]
+        return rows, len(counts)
 
     def task_home(self, _: VerbRequest, space: SpaceName) -> Work:
         return self._with_context(self._reads.oldest_home, space)

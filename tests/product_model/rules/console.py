@@ -13,7 +13,7 @@ from tests.product_model.calls import MEMORY
 from tests.product_model.doors.http import Http
 from tests.product_model.doors.mcp import STREAM
 from tests.product_model.rules.facts import add_fact
-from tests.product_model.rules.work import add, check_tasks
+from tests.product_model.rules.work import add, check_tasks, claim
 from tests.product_model.step import Step, rule
 from tests.support.waiting import wait_until
 
@@ -21,11 +21,13 @@ from tests.support.waiting import wait_until
 def open_page(step: Step, path: str, **form: str) -> Page:
     """Open a page of the step's node, or send its form; no page may show erased data."""
     base = step.product.door(Http, step.region).http
-    sent = urlencode(form).encode() if form else None
+    request = Request(base + path, urlencode(form).encode() if form else None, {"Origin": base})
 
     def fetch() -> bytes:
-        # No form leads to a page that can be unfinished.
-        with urlopen(Request(base + path, sent, {"Origin": base}), timeout=60) as answer:
+        nonlocal request
+        with urlopen(request, timeout=60) as answer:
+            # A browser reloads the page to which a form has led, and sends the form once.
+            request = Request(answer.url)
             return b"" if "Refresh" in answer.headers else answer.read()
 
     data = wait_until(fetch, f"finished page {path}")
@@ -53,9 +55,9 @@ def read_console(step: Step) -> None:
     facts = _listed(step, path_to("facts", space, user=step.user), "Older facts")
     for texts in held.values():
         assert any(text[:40] in facts for text in texts) or " lives_in " in texts[0], (texts, facts)
-    summary = open_page(step, path_to("spaces", space)).text
+    summary, overview = open_page(step, path_to("spaces", space)).text, open_page(step, "/")
     # The facts of the model are in English, with names and tags; all nodes are alike.
-    assert "Note:" not in summary + open_page(step, "/").text
+    assert "Note:" not in summary + overview.text
     counted = step.read(step.space.facts.count(everybody=True))
     scopes = step.read(MEMORY.call("fact_scopes", (space, 1_000)))
     assert [row[2] for row in scopes if tuple(row[:2]) == ("user", step.user)] >= [len(held)], (
@@ -69,7 +71,10 @@ def read_console(step: Step) -> None:
     )
     for name in ("values", "files", "events", "runs", "tasks", "budgets"):
         open_page(step, path_to(name, space))
-    for path in ("/", "/conflicts", "/work", "/budgets", "/access", "/access/audit", "/persons"):
+    has_failed = any(task.state == "failed" for task in step.model.tasks[space].values())
+    is_listed = path_to("tasks", space, state="failed") in overview.hrefs
+    assert is_listed == has_failed or "Not checked: tasks" in overview.text, overview.text
+    for path in ("/conflicts", "/work", "/budgets", "/access", "/access/audit", "/persons"):
         open_page(step, path)
     _listed(step, "/activity", "Older activity")
     step.read(MEMORY.call("queues", (space,)), view=len)
@@ -79,12 +84,19 @@ def read_console(step: Step) -> None:
 
 @rule
 def change_task_in_console(step: Step) -> None:
-    """Cancel a new task by its page, and perhaps retry it; the audit log has each change."""
+    """Cancel a new task by its page, and perhaps retry it; the pages show its worker, if any."""
     step.key = None
     name = add(step)
-    task = step.model.tasks[step.labels][name]
+    task, attempts = step.model.tasks[step.labels][name], "No worker has claimed it."
+    if step.one_of(True, False):
+        claim(step, name)
+        step.cluster.settle()
+        workers = open_page(step, path_to("tasks", step.labels)).text
+        assert f"{task.kind} holds 1 task" in workers or "25 of " in workers, workers
+        attempts = f"1 cancelled {step.author}"
     for do in step.one_of(("cancel",), ("cancel", "retry")):
-        open_page(step, path_to("tasks", step.labels, name), do=do)
+        page = open_page(step, path_to("tasks", step.labels, name), do=do)
+        assert attempts in page.text, page.text
         step.cluster.settle()
         task.state, task.was_retried = ("waiting", True) if do == "retry" else ("cancelled", False)
         check_tasks(step, step.labels)

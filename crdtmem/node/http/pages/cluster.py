@@ -16,6 +16,7 @@ from crdtmem.api.history_text import history_rows, period_text, since_text
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.crdt.counted import growth_text
 from crdtmem.errors import NotCaughtUp, Unreachable
+from crdtmem.node.http.pages.attention import checked
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
     LAGGING_US,
@@ -26,6 +27,7 @@ from crdtmem.node.http.pages.cluster_map import (
     state_of,
 )
 from crdtmem.node.http.pages.conflicts import listed_conflicts
+from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.spaces import SpacesPageQuery, listed_spaces, spaces_page
 from crdtmem.node.http.pages.visit import Visit, page
 from crdtmem.wall_clock import now_us
@@ -46,9 +48,11 @@ async def _overview(visit: Visit) -> web.StreamResponse:
             raise
         away = error.message
     health, members = await visit.call("health"), await visit.if_allowed("members")
-    load = await visit.if_allowed("load")
+    load, checks = await visit.if_allowed("load"), await checked(visit)
     return await visit.reply(
         "overview", script="live", section="overview", spaces=spaces, away=away,
+        checks=[] if isinstance(checks, Unfinished) else checks,
+        unfinished=checks if isinstance(checks, Unfinished) else None,
         shards=await visit.if_allowed("shards", 0),
         language_notes=await visit.language_notes(None),
         charts=None if load is None else charts_of(load, now_us()),

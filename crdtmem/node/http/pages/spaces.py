@@ -1,7 +1,8 @@
-"""The list of spaces, and the page that sums up one space."""
+"""The tree of spaces, and the page that sums up one space."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import groupby, takewhile
 from typing import Final, NamedTuple
@@ -27,6 +28,9 @@ _MOST_UNGROUPED: Final = 20
 """If more spaces than this begin with the same label, as adapters write them, one link stands for
 all of them."""
 
+_MOST_UNFOLDED: Final = 4
+"""A branch with more spaces below it than this is folded."""
+
 _MOST_LABELS: Final = 8
 
 
@@ -38,23 +42,51 @@ class SpacesPageQuery(QueryModel):
     name: str = Field("", description="The beginning of the rest of their names, such as team/no.")
 
 
-class ListedSpaces(NamedTuple):
-    """Spaces, each with whether it stands for many below it, and the path of the next page."""
+class Branch(NamedTuple):
+    """A name in the tree of spaces. Labels that lead to one branch alone are joined with it."""
 
-    rows: dict[SpaceName, bool]
+    labels: SpaceName
+    depth: int
+    """How many of the labels the branches above have shown."""
+    is_space: bool = False
+    branches: Sequence[Branch] = ()
+    below: int | None = None
+    """The number of spaces below it; ``None`` if they are too many to be listed."""
+
+    @property
+    def is_folded(self) -> bool:
+        """Whether the spaces below it are shown only on request."""
+        return self.depth == 0 and (self.below or 0) > _MOST_UNFOLDED
+
+
+def _branch(spaces: Sequence[SpaceName], depth: int = 0) -> Branch:
+    """Return the tree of sorted spaces that share at least ``depth`` + 1 labels."""
+    shared = takewhile(lambda pair: pair[0] == pair[1], zip(spaces[0], spaces[-1], strict=False))
+    labels = tuple([label for label, _ in shared])
+    below = [space for space in spaces if space != labels]
+    groups = groupby(below, lambda space: space[len(labels)])
+    branches = [_branch(list(group), len(labels)) for _, group in groups]
+    return Branch(labels, depth, len(below) < len(spaces), branches, len(below))
+
+
+class ListedSpaces(NamedTuple):
+    """The branches of a page of spaces, and the path of the next page."""
+
+    rows: list[Branch]
     more: str
 
 
 async def listed_spaces(visit: Visit, query: SpacesPageQuery, limit: int) -> ListedSpaces:
-    """Return a page of the spaces that a query selects."""
+    """Return a page of at most ``limit`` branches of the spaces that a query selects."""
     *typed, begin = [unquote(label.strip()) for label in query.name.split("/")]
     below = (*(space_of(query.below) if query.below else ()), *filter(None, typed))
     first, depth = (*below, begin)[: len(below) + bool(begin)], len(below) + 1
-    rows: dict[SpaceName, bool] = {}
+    # By their first labels: the spaces of a branch, or more than ``_MOST_UNGROUPED`` of them.
+    rows: dict[SpaceName, list[SpaceName]] = {}
     if len(first) > _MOST_LABELS:
-        return ListedSpaces(rows, "")
+        return ListedSpaces([], "")
     if query.name.strip() and first and not query.after:
-        rows = dict.fromkeys(map(tuple, await visit.call("spaces", (first,))), False)
+        rows = {tuple(one): [tuple(one)] for one in await visit.call("spaces", (first,))}
 
     def fits(space: SpaceName) -> bool:
         return space[: len(below)] == below and space[len(below)].startswith(begin)
@@ -68,20 +100,23 @@ async def listed_spaces(visit: Visit, query: SpacesPageQuery, limit: int) -> Lis
             # The last group may continue in the next list, so read it again from its start.
             del groups[-1]
         for group in groups:
-            is_many = len(group) > _MOST_UNGROUPED
-            rows |= {group[0][:depth]: True} if is_many else dict.fromkeys(group, False)
-            after = _end_of(group[0][:depth] if is_many else group[-1], is_many=is_many)
-    shown = dict([*rows.items()][:limit])
+            rows.setdefault(group[0][:depth], []).extend(group)
+            after = _end_of(group, depth)
+    shown = [*rows.items()][:limit]
+    tree = [Branch(name, 0) if _is_many(group) else _branch(group) for name, group in shown]
     if len(rows) <= limit:
-        return ListedSpaces(shown, "")
-    last = next(reversed(shown))
-    end = space_in_url(_end_of(last, is_many=shown[last]))
-    return ListedSpaces(shown, path_to("spaces", below=query.below, name=query.name, after=end))
+        return ListedSpaces(tree, "")
+    end = space_in_url(_end_of(shown[-1][1], depth))
+    return ListedSpaces(tree, path_to("spaces", below=query.below, name=query.name, after=end))
 
 
-def _end_of(space: SpaceName, *, is_many: bool) -> SpaceName:
-    """Return the name after which a list continues behind a row."""
-    return (*space, LAST_CHARACTER) if is_many else space
+def _is_many(group: Sequence[SpaceName]) -> bool:
+    return len(group) > _MOST_UNGROUPED
+
+
+def _end_of(group: Sequence[SpaceName], depth: int) -> SpaceName:
+    """Return the name after which a list continues behind the spaces of a branch."""
+    return (*group[0][:depth], LAST_CHARACTER) if _is_many(group) else group[-1]
 
 
 async def spaces_page(visit: Visit) -> web.StreamResponse:

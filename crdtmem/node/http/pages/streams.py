@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+import asyncio
+from typing import Any, Final
 
 from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.streams.audit import audit
-from crdtmem.api.streams.groups import Group
 from crdtmem.api.streams.rejected import REJECTED_SUFFIX
 from crdtmem.crdt.streams.event import Event
-from crdtmem.errors import HistoryGap
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.backlogs import LAG_COUNTED, Backlog, backlog_of
 from crdtmem.node.http.pages.parts import payload_text
 from crdtmem.node.http.pages.visit import ROWS, Visit, page
 from crdtmem.node.http.routes.streams import EventsQuery
 
 _GROUPS: Final = 10
-_LAG_COUNTED: Final = 10_000
-"""``Stream.lag`` reads up to so many events. A page counts no further group after as many."""
+_FIRST_COUNTED: Final = 100
+"""The events of each group that are counted; beyond them a page counts ``LAG_COUNTED`` in all."""
 _SEARCHED: Final = 1_000
 """The events among which one page looks for a kind or words, which no index covers."""
 _STREAMS_OF_RUNS: Final = 10
@@ -52,23 +52,16 @@ class RunsQuery(QueryModel):
     last: int = Field(ROWS, ge=1, le=1_000, description="The number of its latest events to show.")
 
 
-class _GroupRow(NamedTuple):
-    """A group with the number of events that it has not committed, and the oldest of them."""
-
-    group: Group
-    lag: int | None
-    oldest: Event | None
-
-
 async def _streams(visit: Visit, query: EventsPageQuery) -> web.StreamResponse:
     """Return a page of a space's streams, each with its latest event and its first groups."""
     space, asked = visit.opened(), query.after or ""
     names = await space.keys("stream", prefix=query.prefix, after=asked, limit=ROWS + 1)
-    rows = []
-    for name in names[:ROWS]:
+
+    async def row(name: str) -> tuple[Any, ...]:
         stream = space.stream(name)
-        latest = (await stream.read(last=1)).events
-        rows.append((name, latest, await stream.list_groups(limit=4)))
+        return name, (await stream.read(last=1)).events, await stream.list_groups(limit=4)
+
+    rows = await asyncio.gather(*map(row, names[:ROWS]))
     more = len(names) > ROWS and visit.path_with(after=names[ROWS - 1])
     return await visit.reply("streams", tab="events", query=query, rows=rows, more=more)
 
@@ -95,26 +88,23 @@ async def _events(visit: Visit) -> web.StreamResponse:
         events=events[omitted:], omitted=omitted, searched=is_searched and len(read.events),
         groups=groups, more_groups=more_groups, rejected=has_rejected and rejected,
         later=visit.path_with(after=str(read.cursor), last=None, since=None, wait_ms=None),
-        path_with=visit.path_with, most_lag=_LAG_COUNTED,
+        path_with=visit.path_with, most_lag=LAG_COUNTED,
     )  # fmt: skip
 
 
-async def _groups(visit: Visit, query: EventsPageQuery) -> tuple[list[_GroupRow], str]:
+async def _groups(visit: Visit, query: EventsPageQuery) -> tuple[list[Backlog], str]:
     """Return a page of a stream's groups, and the address of the next one."""
     stream = visit.opened().stream(query.stream)
     if query.group:
         groups = list(filter(None, [await stream.group(query.group)]))
     else:
         groups = await stream.list_groups(after=query.groups_after, limit=_GROUPS + 1)
-    rows, counted = [], 0
-    for group in groups[:_GROUPS]:
-        lag = await stream.lag(group) if counted < _LAG_COUNTED else None
-        counted += lag or 0
-        try:
-            oldest = [] if lag == 0 else (await stream.read(after=group.cursor, limit=1)).events
-        except HistoryGap as gap:
-            oldest = (await stream.read(after=gap.details["resume"], limit=1)).events
-        rows.append(_GroupRow(group, lag, next(iter(oldest), None)))
+    reads = [backlog_of(stream, group, _FIRST_COUNTED) for group in groups[:_GROUPS]]
+    rows, counted = await asyncio.gather(*reads), 0
+    for at, row in enumerate(rows):
+        if not row.is_whole and counted < LAG_COUNTED:
+            lag = await stream.lag(row.group)
+            rows[at], counted = row._replace(lag=lag, is_whole=lag < LAG_COUNTED), counted + lag
     has_more = len(groups) > _GROUPS
     return rows, visit.path_with(groups_after=rows[-1].group.name) if has_more else ""
 
@@ -125,8 +115,9 @@ async def _runs(visit: Visit) -> web.StreamResponse:
     if query.key:
         return await _run(visit, query)
     space, latest = visit.opened(), dict[str, Event]()
-    for name in await space.keys("stream", limit=_STREAMS_OF_RUNS):
-        for event in (await space.stream(name).read(last=_EVENTS_OF_RUNS)).events:
+    streams = map(space.stream, await space.keys("stream", limit=_STREAMS_OF_RUNS))
+    for read in await asyncio.gather(*[stream.read(last=_EVENTS_OF_RUNS) for stream in streams]):
+        for event in read.events:
             if event.key and event.order >= latest.get(event.key, event).order:
                 latest[event.key] = event
     events = sorted(latest.values(), key=lambda event: event.order, reverse=True)[:ROWS]

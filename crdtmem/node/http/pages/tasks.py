@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from aiohttp import web
 from pydantic import Field
@@ -11,14 +11,19 @@ from pydantic import Field
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.errors import UnknownName
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.attempts import story_of
+from crdtmem.node.http.pages.attention import untaken_kinds, urgent_queues
+from crdtmem.node.http.pages.backlogs import groups_of_streams
 from crdtmem.node.http.pages.cluster_map import answers
 from crdtmem.node.http.pages.parts import path_to, value_text
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
-from crdtmem.node.task_counts import most_urgent
 
 _SEARCHED: Final = 500
 """The tasks among which one page looks for words, which no index covers."""
+_GROUPS: Final = 20
+_COUNTED_EVENTS: Final = 1_000
+"""The page of all work counts so many events for each of its first ``_GROUPS``."""
 _URGENT_STATES: Final = ("failed", "waiting", "claimed")
 _COUNTING: Final = "Counting the tasks"
 _PATH: Final = "/tasks/{space}/{id}"
@@ -59,20 +64,23 @@ class ChangeTaskForm(QueryModel):
 
 
 async def _work(visit: Visit) -> web.StreamResponse:
-    """Return the queues that need attention most, and a page of the streams of all spaces."""
+    """Return the most urgent queues with their workers, and a page of streams with their groups."""
     query: WorkQuery = visit.query()
-    counted = await visit.slow_read("work", partial(visit.call, "queues", None))
+    counted = await visit.slow_read("work", partial(urgent_queues, visit))
     if isinstance(counted, Unfinished):
         return await visit.reply_unfinished(counted, "Work", _COUNTING, "/", section="work")
-    rows, total = counted
-    # Each shard has sent its most urgent queues.
-    counts = {tuple(space): one for space, one in rows}
-    queues = [(space, counts[space]) for space in most_urgent(counts)]
+    queues, total = counted
     streams = await visit.memory.select(
         (), datatype="stream", after=query.after or None, limit=ROWS
     )
+    reports = [(space, one["workers"]) for space, one in queues if "workers" in one]
     return await visit.reply(
-        "work", section="work", queues=queues, total=total, streams=streams.items,
+        "work", section="work", queues=queues, total=total, reports=reports, rows=ROWS,
+        untaken=[(space, text) for space, report in reports for text in untaken_kinds(report)],
+        homes=await _homes(visit),
+        streams=await groups_of_streams(
+            visit, streams.items, groups=_GROUPS, events=_COUNTED_EVENTS
+        ),
         more=streams.after and visit.path_with(after=streams.after),
     )  # fmt: skip
 
@@ -87,11 +95,16 @@ async def _tasks(visit: Visit) -> web.StreamResponse:
     """Return a page of the tasks in one state, the oldest first."""
     query: TasksPageQuery = visit.query()
     tasks = visit.opened().tasks
+
+    async def count() -> tuple[dict[str, int], Any]:
+        counts, (rows, _) = await tasks.counts(), await visit.call("queues", visit.space)
+        return counts.as_value(), rows[0][1].get("workers") if rows else None
+
     # The first read of a queue builds its index.
-    counted = await visit.slow_read(("tasks", visit.space), tasks.counts)
+    counted = await visit.slow_read(("tasks", visit.space), count)
     if isinstance(counted, Unfinished):
         return await visit.reply_unfinished(counted, "Tasks", _COUNTING, "/", tab="tasks")
-    counts = counted.as_value()
+    counts, report = counted
     state = query.state or next(filter(counts.get, _URGENT_STATES), "all")
     limit = _SEARCHED if query.words.strip() else ROWS + 1
     read = await tasks.list("" if state == "all" else state, after=query.after, limit=limit)
@@ -100,17 +113,25 @@ async def _tasks(visit: Visit) -> web.StreamResponse:
     return await visit.reply(
         "tasks", tab="tasks", query=query, state=state, counts=counts, tasks=found[:ROWS],
         homes=await _homes(visit), searched=len(read),
+        report=report, untaken=list(untaken_kinds(report)),
         more=last and visit.path_with(state=state, after=last.id),
     )  # fmt: skip
 
 
 async def _task(visit: Visit) -> web.StreamResponse:
-    """Return one task, and on request the question whether to change it."""
+    """Return one task with its attempts, or on request with the question whether to change it."""
     task = await visit.opened().tasks.get(visit.key)
     if task is None:
         raise UnknownName(f"there is no task {visit.key!r:.60}", hint="see the list of tasks")
     homes, asked = await _homes(visit), visit.query().do
-    return await visit.reply("task", tab="tasks", task=task, homes=homes, asked=asked)
+    # The first read of the history may have to index the log. A question must not reload itself.
+    request = "task", visit.space, task.id, task.number, task.state
+    story = None if asked else await visit.slow_read(request, partial(story_of, visit, task))
+    return await visit.reply(
+        "task", tab="tasks", task=task, homes=homes, asked=asked, rows=ROWS,
+        story=None if isinstance(story, Unfinished) else story,
+        unfinished=story if isinstance(story, Unfinished) else None,
+    )  # fmt: skip
 
 
 async def _change(visit: Visit) -> web.StreamResponse:

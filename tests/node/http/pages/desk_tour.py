@@ -47,6 +47,7 @@ async def running_desk(folder: Path) -> AsyncIterator[RunningDesk]:
     ledger, regions = Ledger(), Regions(folder, seed=1)
     model, staff = RuleModel(ledger), Staff(regions, ledger, seed=1, rate=3)
     regions.judge.update(model.settings)
+    stop = asyncio.Event()
     async with model.running(), regions:
         await staff.start()
         try:
@@ -56,15 +57,23 @@ async def running_desk(folder: Path) -> AsyncIterator[RunningDesk]:
                 async def has_rejected() -> bool:
                     return bool(await desk.space.keys("stream", prefix="calls.rejected"))
 
+                # A worker with a mistyped kind.
+                invoices = desk.session.space("invoices").tasks
+                work = invoices.work(str, kinds=["remnid"], worker="mailer-3", stop=stop)
+                working = asyncio.create_task(work)
                 await eventually_answered(has_rejected, "rejected refund", timeout_s=180)
                 base = f"http://{regions.address(REGIONS[0])}"
-                yield RunningDesk(base, staff.key_of("admin"), desk)
+                try:
+                    yield RunningDesk(base, staff.key_of("admin"), desk)
+                finally:
+                    stop.set()
+                    await working
         finally:
             await staff.stop(at_once=True)
 
 
 async def _add_troubles(staff: Staff, desk: Desk) -> None:
-    """Add what a desk without accidents lacks: a conflict, an undone call and a failed task."""
+    """Add what a desk without accidents lacks: a conflict, an undone call and stuck tasks."""
     for name, region in zip(("crm", "helpline"), REGIONS, strict=False):
         await staff.create_key_for(name, at=region)
     async with staff.desk("crm", REGIONS[:1]) as one, staff.desk("helpline", REGIONS[1:2]) as other:
@@ -87,8 +96,14 @@ async def _add_troubles(staff: Staff, desk: Desk) -> None:
         back = {"claim": "4711", "tool": "charge", "cents": 12_000}
         await calls.publish(back, kind="call", key=RUN, undoes=call.dot)
     invoices = desk.session.space("invoices").tasks
-    await invoices.add({"invoice": 4711}, kind="send", max_claims=1)
-    await invoices.release(await invoices.claim(), "550 the mailbox is full")
+    task = await invoices.add({"invoice": 4711}, kind="send", max_claims=2)
+    await desk.session.space("invoices").stream("mails").publish("sending", key=task.id)
+    for worker, error in (("mailer-1", "timed out"), ("mailer-2", "550 the mailbox is full")):
+        await invoices.release(await invoices.claim(worker=worker), error)
+    await invoices.add({"invoice": 4712}, kind="remind")
+    async with desk.session.transaction() as draft:
+        for number in range(10):
+            draft.space("checkpoints", "threads", f"t{number}", "-").put("state", number)
 
 
 class Operator:
@@ -116,6 +131,7 @@ class Operator:
 async def overview(operator: Operator) -> None:
     """Is all well, and how busy is it?"""
     await operator.sees(re.compile("^All 3 members"), "from other nodes", "slowest member")
+    await operator.sees("1 failed task", "open conflict", "A group rejected an event")
     assert await operator.tab.get_by_role("img", name="Regions and links").is_visible()
     assert await operator.tab.locator(".chart polyline").count() == 4
 
@@ -155,9 +171,21 @@ async def conflicts(operator: Operator) -> None:
 
 async def tasks(operator: Operator) -> None:
     """Why is this work stuck: a queue?"""
+    await operator.use("1 failed task")
+    await operator.sees("550 the mailbox is full", "Retry…", "but one asks for “remnid”")
+
+
+async def task(operator: Operator) -> None:
+    """What has become of this task?"""
+    await operator.use("1 failed task")
+    await operator.use("send")
+    await operator.sees("mailer-1", "timed out", "mailer-2", "whose key is the task's id")
+
+
+async def work(operator: Operator) -> None:
+    """Who works, and how far behind are the groups?"""
     await operator.use("Work")
-    await operator.use("invoices")
-    await operator.sees("550 the mailbox is full", "Retry…")
+    await operator.sees("mailer-3", "all kinds", "auditors")
 
 
 async def groups(operator: Operator) -> None:
@@ -188,13 +216,27 @@ async def person(operator: Operator) -> None:
     await operator.sees("to the office", "Export", "Erase…")
 
 
-TOURS = (overview, space, recall, run, conflicts, tasks, groups, budgets, access, person)
+TOURS = (
+    overview,
+    space,
+    recall,
+    run,
+    conflicts,
+    tasks,
+    task,
+    work,
+    groups,
+    budgets,
+    access,
+    person,
+)
 
 
 async def take(tour: Any, tab: Any) -> Operator:
     """Take a tour from the first page; it may need three clicks."""
     operator = Operator(tab)
     await tab.goto("/")
+    await tab.get_by_text("This page reloads itself").wait_for(state="detached")
     await tour(operator)
     assert operator.clicks <= 3
     return operator
