@@ -102,6 +102,7 @@ crdtmem.integrations.bridge crdtmem.integrations.bridge.kafka schemas
 crdtmem.integrations.bridge crdtmem.integrations.bridge.postgres postgres_server=server
 crdtmem.integrations.bridge crdtmem.integrations.bridge.postgres postgres_source=source
 crdtmem.integrations.folder crdtmem.integrations.folder exchange=disk secrets=ignore
+crdtmem.integrations.langgraph crdtmem.api.checkpoints threads
 crdtmem.integrations.langgraph crdtmem.integrations reach
 crdtmem.integrations.langgraph crdtmem.integrations.langgraph names=batch
 crdtmem.membership crdtmem.coordination decisions rights tasks

@@ -123,6 +123,8 @@ class LocalReads:
         query: MentionQuery,
         space: SpaceName | None = None,
         among: Callable[[SpaceName], bool] | None = None,
+        *,
+        with_events: bool = True,
     ) -> list[Mention]:
         """Return the entries and events that match ``query``, as ``mentions`` does.
 
@@ -135,7 +137,9 @@ class LocalReads:
         self._runtime.check_alive()
         name = None if space is None else self._runtime.engine.replica.names.space(space)
         found = await find_mentions(self._runtime, self._turns, query, name, among)
-        return found + await find_events(self._runtime, query, name, among)
+        if with_events:
+            found += await find_events(self._runtime, query, name, among)
+        return found
 
     async def recall_plain(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000

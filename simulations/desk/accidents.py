@@ -22,7 +22,7 @@ from crdtmem import Committed, CrdtmemError, HistoryGap, InvalidValue, Unauthent
 from crdtmem.api.shards.answers import own_parts
 from crdtmem.cli.demo.cluster import REGIONS, until
 from simulations.desk.app import SPACE, TOPICS, Desk, user_of
-from simulations.desk.console import OF_CUSTOMERS
+from simulations.desk.console import OF_CUSTOMERS, UNKNOWN_USER
 from simulations.desk.holdings import answers_about, imported_rows
 from simulations.desk.ledger import ErasedCustomer, Ledger, PlantedWrites
 from simulations.desk.regions import PATIENCE_S, Regions
@@ -186,6 +186,8 @@ async def erase(scene: Scene, _: Awaitable[None]) -> None:
             text = await scene.staff.open_page(desk, path)
             if named := [name for name in (mail, erased.user) if name in text]:
                 erased.answers[path] = named[0]
+        if UNKNOWN_USER not in await scene.staff.open_page(desk, f"/users?name={erased.user}"):
+            erased.answers["/users"] = erased.user
 
 
 async def undo(scene: Scene, node_is_back: Awaitable[None]) -> None:

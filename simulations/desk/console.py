@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import html
 import re
 from contextlib import suppress
 from typing import Final
@@ -10,7 +11,7 @@ from typing import Final
 import aiohttp
 
 from crdtmem.errors import CrdtmemError, UnknownName, Unreachable, error_from_code
-from simulations.desk.app import SPACE
+from simulations.desk.app import CHATS, SPACE
 
 OF_CUSTOMERS: Final = (
     f"/facts/{SPACE}", f"/tasks/{SPACE}?state=all", f"/events/{SPACE}?stream=calls",
@@ -25,9 +26,11 @@ PAGES: Final = (
     *OF_CUSTOMERS, "/", "/cluster", "/work", "/budgets", "/access", "/access/audit", "/persons",
     "/spaces", DONE_TASKS,
     f"/spaces/{SPACE}", f"/values/{SPACE}", f"/runs/{SPACE}?key={{user}}",
-    f"/recall/{SPACE}?user={{user}}&words=budget",
+    f"/recall/{SPACE}?user={{user}}&words=budget", "/users?name={user}", f"/conversations/{CHATS}",
 )  # fmt: skip
 """What the operator opens; ``{user}`` stands for a customer."""
+
+UNKNOWN_USER: Final = "No facts, threads or values of this user are held"
 
 _TIMEOUT_S: Final = 30
 
@@ -39,6 +42,13 @@ async def open_listed_task(address: str, key: str, listed: str) -> str:
         for path in re.findall(rf'href="(/tasks/{SPACE}/[^"?]+)"', listed)[-1:]:
             return await open_page(address, key, path)
     return ""
+
+
+def next_page(path: str, text: str) -> str:
+    """Return where the operator goes on from a page: to a conversation, and on to a prompt."""
+    target = "conversations" if path == f"/conversations/{CHATS}" else "prompts"
+    found = re.search(rf'href="(/{target}/[^"#]*\?[^"#]*)', text)
+    return html.unescape(found[1]) if found else ""
 
 
 async def open_page(address: str, key: str, path: str, posted: object = None) -> str:

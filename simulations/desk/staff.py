@@ -20,7 +20,7 @@ from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
 from simulations.desk.chats import chat
-from simulations.desk.console import DONE_TASKS, PAGES, open_listed_task, open_page
+from simulations.desk.console import DONE_TASKS, PAGES, next_page, open_listed_task, open_page
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
 from simulations.desk.regions import Regions
@@ -184,6 +184,8 @@ class Staff:
         if path == DONE_TASKS:
             address = self._regions.address(desk.memory.region)
             await desk.track("page", open_listed_task(address, self._keys["operator"], text))
+        while path := next_page(path, text):
+            text = await self.open_page(desk, path)
         await asyncio.sleep(_LOOK_S)
 
     async def open_page(self, desk: Desk, path: str) -> str:

@@ -174,6 +174,22 @@ def assembled(
     )  # fmt: skip
 
 
+def reworded(facts: Sequence[Fact], events: Sequence[Event]) -> str:
+    """Return the text of a prompt from its ``facts``, followed by its ``quoted``, and its events.
+
+    No budget applies, so a line that was shortened to fit is whole.
+    """
+    hits = {fact.id: fact for fact in facts}
+    recent = _recent_event_lines(events, 0, lambda _: 0)
+    draft = _Draft([*hits], recent, 0, lambda _: 0)
+    for name, holder in _holders(hits).items():
+        if holder == name:
+            draft.offer(hits[name])
+        else:
+            draft.offer_as_former(hits[name], holder)
+    return "\n".join([*[line.text for line in draft.lines()], *recent])
+
+
 def places_in(prompt: Assembled) -> dict[str, str]:
     """Return for the id of each hit some words on how a prompt has it, or on why it does not."""
     return {

@@ -30,7 +30,7 @@ _FACTS_AT_ONCE: Final = 128
 _READS_AT_ONCE: Final = 32
 
 
-class _PastFacts(FactsRead):
+class PastFacts(FactsRead):
     """The facts of a space at one past moment. Those that verdicts name are read only once."""
 
     def __init__(self, backend: InternalBackend, space: SpaceName) -> None:
@@ -43,9 +43,9 @@ class _PastFacts(FactsRead):
         self._named = self._named or super()._stored(at_least, as_of)
         return self._named
 
-    def above(self) -> _PastFacts | None:
+    def above(self) -> PastFacts | None:
         """Return the facts of the space above, if there is one."""
-        return _PastFacts(self._backend, self._space[:-1]) if self._space[1:] else None
+        return PastFacts(self._backend, self._space[:-1]) if self._space[1:] else None
 
 
 async def audit(
@@ -72,7 +72,7 @@ async def audit(
     async def read_texts(event: Event) -> tuple[str, dict[str, str]]:
         """Return an event as a line, and the events of its basis that are not told before it."""
         at, texts = places[event.dot], dict[str, str]()
-        dots = _listed(event.headers.get("basis"), "events")
+        dots = listed_in(event.headers.get("basis"), "events")
         untold = {dot for dot in dots if places.get(dot, at) >= at}
         for name in streams:
             texts |= await _events(backend, space, name, untold - texts.keys(), event)
@@ -80,7 +80,7 @@ async def audit(
 
     read = await _each(read_texts, [event for _, event in latest])
     for (stream, event), known, (said, earlier) in zip(latest, facts, read, strict=True):
-        dots = _listed(event.headers.get("basis"), "events")
+        dots = listed_in(event.headers.get("basis"), "events")
         texts = earlier | {dot: told[dot]["said"] for dot in dots if dot in told}
         known += [texts.get(dot, f"the event {dot}") for dot in dots]
         links: dict[str, Any] = {"known": known, "answered_by": [], "undone_by": []}
@@ -124,11 +124,11 @@ async def _facts_of_bases(
     """
     # Any client may have written the header.
     bases: list[Any] = [event.headers.get("basis") for event in events]
-    facts = [_listed(basis, "facts") for basis in bases]
+    facts = [listed_in(basis, "facts") for basis in bases]
     waiting = (
         (known, at, past, str(basis.get("context")))
         for basis, known in zip(bases, facts, strict=True)
-        for past in [_PastFacts(backend, space)]
+        for past in [PastFacts(backend, space)]
         for at in range(len(known))
     )
 
@@ -161,25 +161,35 @@ def _said(event: Event) -> str:
 async def _events(
     backend: InternalBackend, space: SpaceName, stream: str, dots: set[str], based: Event
 ) -> dict[str, str]:
-    """Return by their dots those events of a basis that one page of a stream has.
+    """Return by their dots a line for those events of a basis that one page of a stream has."""
+    if not dots:
+        return {}
+    try:
+        context = based.headers["basis"].get("context")
+        found = await events_at(backend, space, stream, dots, context)
+    except CrdtmemError as error:
+        return dict.fromkeys(dots, f"an event that cannot be read: {error.message}")
+    return {event.dot: _said(event) for event in found if event.dot in dots}
 
-    The page begins just before the first of them, so a prompt's latest events are on it.
+
+async def events_at(
+    backend: InternalBackend, space: SpaceName, stream: str, dots: set[str], context: Any
+) -> list[Event]:
+    """Return the page of a stream that begins just before the first of some dots.
+
+    Of the other events that ``context`` covers, it has only later ones of the same writers.
     """
     parsed = [unpack_dot(dot) for dot in map(parse_dot, dots) if dot is not None]
     if not parsed:
-        return {}
-    try:
-        vector = Context.of(based.headers["basis"].get("context")).vector.copy()
-        for replica, sequence in parsed:
-            vector[replica] = min(vector.get(replica, 0), sequence - 1)
-        after = Context(VersionVector({one: last for one, last in vector.items() if last > 0}))
-        page = await backend.read_events(space, stream, after=after)
-    except CrdtmemError as error:
-        return dict.fromkeys(dots, f"an event that cannot be read: {error.message}")
-    return {event.dot: _said(event) for event in page.events if event.dot in dots}
+        return []
+    vector = Context.of(context).vector.copy()
+    for replica, sequence in parsed:
+        vector[replica] = min(vector.get(replica, 0), sequence - 1)
+    after = Context(VersionVector({one: last for one, last in vector.items() if last > 0}))
+    return list((await backend.read_events(space, stream, after=after)).events)
 
 
-def _listed(basis: Any, name: str) -> list[str]:
+def listed_in(basis: Any, name: str) -> list[str]:
     """Return a list of the header ``basis``; it is empty if the header has another form."""
     found = basis.get(name) if type(basis) is dict else None
     return [str(one) for one in found] if type(found) is list else []
@@ -192,7 +202,7 @@ async def _streams_to_read(backend: InternalBackend, space: SpaceName, key: str)
     )
 
 
-async def _fact(facts: _PastFacts, fact: str, context: str) -> str:
+async def _fact(facts: PastFacts, fact: str, context: str) -> str:
     """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
     try:
         found = await facts.get(fact, as_of=context)

@@ -5,10 +5,9 @@ one is made from, or an open memory.
 
 - ``store`` has ``CrdtStore``. ``batch`` carries out its operations, ``shown`` remembers what a task
   has read, ``large`` splits large items, and ``text_index`` embeds their texts.
-- ``saver`` has ``CrdtSaver``. ``threads`` reads its checkpoints, ``writing`` stores them, and
-  ``pruning`` deletes them. ``chains`` and ``differences`` store what values share only once,
-  ``transcripts`` has the lists of a ``TranscriptChannel``, and ``own_types`` finds the classes that
-  a checkpoint may hold.
+- ``saver`` has ``CrdtSaver``. ``api.checkpoints`` reads its checkpoints, ``writing`` stores them,
+  and ``pruning`` deletes them. ``transcripts`` has the lists of a ``TranscriptChannel``, and
+  ``own_types`` finds the classes that a checkpoint may hold.
 - ``events`` writes the runs of graphs as events of a stream. ``marks`` finds the users of a run,
   for its events and its checkpoints.
 - ``conformance`` has checks for any LangGraph store.

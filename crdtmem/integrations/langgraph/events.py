@@ -14,11 +14,11 @@ from langchain_core.runnables.config import var_child_runnable_config
 from langgraph.callbacks import GraphCallbackHandler
 from langgraph.errors import GraphInterrupt
 
+from crdtmem.api.checkpoints.threads import Namespace, Threads
 from crdtmem.errors import Forbidden
 from crdtmem.integrations.langgraph.marks import users_of
 from crdtmem.integrations.langgraph.own_types import graph_calls
 from crdtmem.integrations.langgraph.saver import CrdtSaver
-from crdtmem.integrations.langgraph.threads import Namespace, Threads
 from crdtmem.integrations.run_events import RunEvents
 
 _log = logging.getLogger("crdtmem.langgraph")

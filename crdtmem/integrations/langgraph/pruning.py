@@ -15,11 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.subjects import persons_of
-from crdtmem.errors import ConditionFailed, LimitExceeded
-from crdtmem.integrations.langgraph.chains import (
+from crdtmem.api.checkpoints.chains import (
     Tip,
     difference_in,
     plain_key,
@@ -27,7 +23,7 @@ from crdtmem.integrations.langgraph.chains import (
     tips_of,
     value_of,
 )
-from crdtmem.integrations.langgraph.threads import (
+from crdtmem.api.checkpoints.threads import (
     CHANNELS,
     DELTA_COUNTERS,
     HEADS,
@@ -41,6 +37,10 @@ from crdtmem.integrations.langgraph.threads import (
     Threads,
     places_of,
 )
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.replica.read_results import Reading
 
 _REMAINDERS: Final = "/remainders/"

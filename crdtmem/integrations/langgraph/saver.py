@@ -1,7 +1,7 @@
 """``CrdtSaver``: LangGraph's checkpoints, so that a graph may go on in another process or region.
 
-The saver serializes what ``threads`` stores. Its methods without ``await`` work on any thread that
-runs no event loop, the others on any loop.
+The saver serializes what ``api.checkpoints`` stores. Its methods without ``await`` work on any
+thread that runs no event loop, the others on any loop.
 
 Nothing in a region tells a new thread from one whose checkpoints are still on their way, and a
 graph that begins anew hides the interrupt that arrives later. So ``handover`` adds to a config the
@@ -42,6 +42,14 @@ from langgraph.checkpoint.serde.event_hooks import register_serde_event_listener
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import RESUME
 
+from crdtmem.api.checkpoints.threads import (
+    CHANNELS,
+    Namespace,
+    PendingWrite,
+    StoredCheckpoint,
+    Threads,
+    history_entries,
+)
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
 from crdtmem.bounded_dict import BoundedDict
@@ -54,14 +62,6 @@ from crdtmem.integrations.langgraph.own_types import (
     calling_graphs,
     graph_types,
     written_types,
-)
-from crdtmem.integrations.langgraph.threads import (
-    CHANNELS,
-    Namespace,
-    PendingWrite,
-    StoredCheckpoint,
-    Threads,
-    history_entries,
 )
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
 from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing

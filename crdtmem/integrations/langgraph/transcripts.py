@@ -1,9 +1,6 @@
 """Stores the lists of LangGraph's ``TranscriptChannel``: each checkpoint adds to their end.
 
-A checkpoint points at a transcript and a number of its entries. What it adds to the transcript is a
-*part*. The key of a part names the transcript, the numbers of entries before and after it and, if
-the transcript begins there as a fork, its origin with the number of entries that both share. So
-the keys alone tell which parts a list consists of.
+``api.checkpoints.transcript_parts`` describes the keys of what a checkpoint adds.
 
 Each transcript has one writer. Its readers are always told that it has later entries, which may be
 on their way from another region, and LangGraph then continues the list in a fork.
@@ -11,16 +8,14 @@ on their way from another region, and LangGraph then continues the list in a for
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 from langgraph.checkpoint.serde import types
 
-from crdtmem.crdt.codec import pack, unpack
-
-PARTS: Final = "//"
-"""The prefix of the keys of parts, among those of channels."""
+from crdtmem.api.checkpoints.transcript_parts import PARTS
+from crdtmem.crdt.codec import pack
 
 # Transcripts are in beta: without these types a graph has no transcripts.
 _WRITE: Final[Any] = getattr(types, "_TranscriptWrite", ())
@@ -72,65 +67,3 @@ def restored_transcript(
         for number, (message_id, data) in enumerate(entries, 1)
     ]
     return types._Transcript(pointer.transcript_id, found, has_later_entries=True)
-
-
-class TranscriptPart(NamedTuple):
-    """A stored slice of a transcript: the entries ``base + 1`` to ``end``, kept under ``key``.
-
-    The slice is empty if the part is needed only for its key, which records the origin of a fork.
-    """
-
-    key: str
-    base: int
-    end: int
-
-
-def entries_of(part: TranscriptPart, stored: bytes | None) -> Sequence[tuple[str, bytes]]:
-    """Return the entries of a part with their ids; none if it is not stored."""
-    entries: Sequence[tuple[str, bytes]] = () if stored is None else unpack(stored)
-    return entries[: part.end - part.base]
-
-
-class Transcripts:
-    """An index of the transcripts in a namespace, built from the storage keys of their parts."""
-
-    def __init__(self, keys: Iterable[str]) -> None:
-        self._parts: dict[str, dict[int, str]] = {}
-        self._origins: dict[str, tuple[str, str, int]] = {}
-        for key in keys:
-            name, base, end, *origin = map(unquote, key.removeprefix(PARTS).split("/"))
-            if base != end:
-                self._parts.setdefault(name, {})[int(base)] = key
-            if origin:
-                self._origins[name] = key, origin[0], int(origin[1])
-
-    def is_whole(self, transcript: str, head: int) -> bool:
-        """Return whether the first ``head`` entries of a transcript are all stored."""
-        stored = [
-            min(part.end, int(part.key.removeprefix(PARTS).split("/")[2])) - part.base
-            for part in self.parts(transcript, head)
-            if part.base < part.end
-        ]
-        return sum(stored) == head
-
-    def keys(self, pointers: Iterable[Sequence[Any]]) -> set[str]:
-        """Return the keys of the parts that some pointers need."""
-        return {part.key for one in {*map(tuple, pointers)} for part in self.parts(*one)}
-
-    def parts(self, transcript: str, head: int) -> list[TranscriptPart]:
-        """Return the parts that the first ``head`` entries of a transcript need, in order."""
-        found: list[TranscriptPart] = []
-        seen: set[str] = set()
-        while head > 0 and transcript not in seen:
-            seen.add(transcript)
-            held = self._parts.get(transcript, {})
-            for base in sorted(held, reverse=True):
-                if base < head:
-                    found.append(TranscriptPart(held[base], base, head))
-                    head = base
-            if transcript in self._origins:
-                key, transcript, shared = self._origins[transcript]
-                head = min(head, shared)
-                if not found or found[-1].key != key:
-                    found.append(TranscriptPart(key, head, head))
-        return found[::-1]

@@ -23,13 +23,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from crdtmem.bounded_dict import BoundedDict
-from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.subjects import persons_of
-from crdtmem.crdt.version_vector import Observed
-from crdtmem.errors import ConditionFailed
-from crdtmem.integrations.langgraph.chains import SHARED_BYTES, Tip, extended, plain_key, tips_of
-from crdtmem.integrations.langgraph.threads import (
+from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, plain_key, tips_of
+from crdtmem.api.checkpoints.threads import (
     CHANNELS,
     DELTA_COUNTERS,
     HISTORIES,
@@ -47,7 +42,12 @@ from crdtmem.integrations.langgraph.threads import (
     packed_writes,
     seeded,
 )
-from crdtmem.integrations.langgraph.transcripts import PARTS, Transcripts
+from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
+from crdtmem.bounded_dict import BoundedDict
+from crdtmem.crdt.codec import freeze, pack
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.errors import ConditionFailed
 
 _SHORT_BYTES: Final = 1_024
 _RECENT_BYTES: Final = 64 * 1024 * 1024

@@ -737,6 +737,7 @@ class _MemoryVerbs:
         words: str,
         since_us: int,
         sources: frozenset[str],
+        with_events: bool,
     ) -> int:
         # Imported here, as the next method does, so that nodes start faster.
         from crdtmem.api.wire.queries import encode_mention
@@ -744,9 +745,9 @@ class _MemoryVerbs:
 
         among = shown_spaces(self._memory, request.grant)
         query = MentionQuery(about, author, words, since_us, sources)
-        found = await kept_alive(
-            request, self._memory.local_reads.mentions_among(query, space, among)
-        )
+        reads = self._memory.local_reads
+        search = reads.mentions_among(query, space, among, with_events=with_events)
+        found = await kept_alive(request, search)
         for part in in_parts(map(encode_mention, found), _CONFLICTS_PER_EVENT):
             await request.emit(part)
         return len(found)

@@ -6,7 +6,7 @@ import re
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
 
-from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.parts import path_to, space_in_url
 from tests.node.http.pages.page_reader import Page
 from tests.product_model.answers import outline
 from tests.product_model.calls import MEMORY
@@ -55,6 +55,8 @@ def read_console(step: Step) -> None:
     facts = _listed(step, path_to("facts", space, user=step.user), "Older facts")
     for texts in held.values():
         assert any(text[:40] in facts for text in texts) or " lives_in " in texts[0], (texts, facts)
+    user = open_page(step, path_to("users", name=step.user, space=space_in_url(space))).text
+    assert "The console is open." in user, user
     summary, overview = open_page(step, path_to("spaces", space)).text, open_page(step, "/")
     # The facts of the model are in English, with names and tags; all nodes are alike.
     assert "Note:" not in summary + overview.text
@@ -69,7 +71,7 @@ def read_console(step: Step) -> None:
     assert re.search(rf"\b{counted} facts .* {len(step.model.tasks[space])} tasks", summary), (
         summary
     )
-    for name in ("values", "files", "events", "runs", "tasks", "budgets"):
+    for name in ("values", "files", "events", "runs", "conversations", "tasks", "budgets"):
         open_page(step, path_to(name, space))
     has_failed = any(task.state == "failed" for task in step.model.tasks[space].values())
     is_listed = path_to("tasks", space, state="failed") in overview.hrefs

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 
 from crdtmem import AgentMemory, ModelExtractor
+from crdtmem.node.http.pages.parts import path_to
 from tests.product_model.calls import MEMORY
 from tests.product_model.model import REMOVED
+from tests.product_model.rules.console import open_page
 from tests.product_model.rules.facts import check_facts, note_fact
 from tests.product_model.step import Step, rule
 from tests.product_model.stories import CHATS
@@ -47,6 +49,8 @@ def learn_from_a_turn(step: Step) -> None:
     step.author = "extractor"
     note_fact(step, hit.fact.id, learned)
     check_facts(step, CHATS, step.user)
+    turn = open_page(step, path_to("facts", CHATS, hit.fact.id)).links[told]
+    assert f"{told} Learned: {learned}" in open_page(step, turn).text
     if step.one_of(True, False):
         step.expect(step.write(facts.delete_all())["deleted"], 2)
         for fact in (hit.fact, *hit.turns):

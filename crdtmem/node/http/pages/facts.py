@@ -19,6 +19,7 @@ from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
+from crdtmem.node.http.pages.conversations import is_turn, turns_behind
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
@@ -136,6 +137,7 @@ async def _fact(visit: Visit) -> web.StreamResponse:
         # A resolver may choose a value that equals no claim, or none at all.
         shown=None if fact.rivals else content_of(fact.as_value()),
         verdicts=[(one, Observed(filter(None, dots))) for one, dots in pairs],
+        is_turn=is_turn(fact), turns=await turns_behind(visit, fact),
     )  # fmt: skip
 
 

@@ -23,6 +23,7 @@ from crdtmem.api.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.counted import counted, size_text
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.node.http.routing import DOT_SEGMENTS
 from crdtmem.wall_clock import now_us
 
@@ -93,7 +94,7 @@ def _environment() -> Environment:
     environment.filters |= {
         "counted": counted, "cut": cut, "duration": duration_text, "exact": as_text,
         "in_url": space_in_url, "named": " / ".join, "number": "{:,}".format, "size": size_text,
-        "payload": payload_text, "value": value_text,
+        "payload": payload_text, "speaker": _speaker_of, "value": value_text,
     }  # fmt: skip
     return environment
 
@@ -133,6 +134,10 @@ def value_text(value: Any, indent: int | None = None) -> str:
     if type(value) is str:
         return value
     return json.dumps(to_json(value), ensure_ascii=False, indent=indent)
+
+
+def _speaker_of(turn: Any) -> str:
+    return SPEAKERS.get(turn.source) or turn.author or "no author"
 
 
 def payload_text(value: Any) -> str:

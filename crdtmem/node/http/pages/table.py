@@ -10,16 +10,20 @@ from crdtmem.node.http.pages import (
     budgets,
     cluster,
     conflicts,
+    conversations,
     facts,
     spaces,
     streams,
     subjects,
     tasks,
+    threads,
+    users,
     values,
 )
 
 _TOPICS: Final = (
     cluster, spaces, facts, values, streams, tasks, budgets, conflicts, activity, access, subjects,
+    conversations, threads, users,
 )  # fmt: skip
 
 PAGE_ROUTES: Final = tuple([route for topic in _TOPICS for route in topic.ROUTES])

@@ -14,13 +14,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from crdtmem import AgentMemory
 from crdtmem.cli.demo.cluster import REGIONS
-from simulations.desk.app import SPACE, TOPICS, Desk, user_of
+from simulations.desk.app import CHATS, SPACE, TOPICS, Desk, user_of
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Ledger
 from simulations.desk.regions import Regions
 from simulations.desk.staff import Staff
 from tests.node.http.browser_tab import open_tab
+from tests.support.checkpoints import instance, message, put_checkpoint
 from tests.support.waiting import eventually_answered
 
 RUN = "refund-4711"
@@ -53,6 +55,7 @@ async def running_desk(folder: Path) -> AsyncIterator[RunningDesk]:
         try:
             async with staff.desk("admin", REGIONS[:1], 60_000) as desk:
                 await _add_troubles(staff, desk)
+                await _add_talks(desk)
 
                 async def has_rejected() -> bool:
                     return bool(await desk.space.keys("stream", prefix="calls.rejected"))
@@ -104,6 +107,26 @@ async def _add_troubles(staff: Staff, desk: Desk) -> None:
     async with desk.session.transaction() as draft:
         for number in range(10):
             draft.space("checkpoints", "threads", f"t{number}", "-").put("state", number)
+
+
+async def _add_talks(desk: Desk) -> None:
+    """Let the customer chat with an agent that learns, and with a graph that waits for approval."""
+    agent = AgentMemory(desk.session, space=CHATS, author="", learn=True, timeout_ms=60_000)
+    for name, town in (("first call", 12), ("second call", 47)):
+        talk = agent.of(_CUSTOMER, name)
+        memories = await talk.abefore(f"I moved to town {town}.")
+        await talk.aafter(f"Noted. Your parcels now go to town {town}.", memories)
+        assert await agent.await_learning()
+    said = [
+        message("human", "My parcel 4711 has not come. Can I have my money back?"),
+        message("ai", "Let me look.", tool_calls=[{"name": "track", "args": {"parcel": 4711}}]),
+        message("tool", '{"state": "lost", "cents": 12000}', name="track"),
+        message("ai", "I am sorry: the parcel is lost. I have asked for a refund of 120 euros."),
+    ]
+    state = {"refund": instance("desk", "Refund", {"cents": 12_000}), "branch:to:approve": None}
+    for step in range(1, 5):
+        session = desk.session.session(about=_CUSTOMER)
+        await put_checkpoint(session, "checkpoints", RUN, step, messages=said[:step], **state)
 
 
 class Operator:
@@ -216,6 +239,39 @@ async def person(operator: Operator) -> None:
     await operator.sees("to the office", "Export", "Erase…")
 
 
+async def user(operator: Operator) -> None:
+    """What do the agents know of this user, and what have they talked about?"""
+    await person(operator)
+    await operator.use("Facts, conversations and conflicts of this user")
+    await operator.sees("to the parcel locker", "lives in town 47", "second call", RUN, "Erase…")
+
+
+async def _from_user(operator: Operator, link: str) -> None:
+    """Begin at the page of the user, as a link from a ticket does."""
+    await operator.tab.goto(f"/users?name={_CUSTOMER}")
+    await operator.use(link)
+
+
+async def conversation(operator: Operator) -> None:
+    """Where has this fact come from?"""
+    await _from_user(operator, "The user lives in town 47.")
+    await operator.use("I moved to town 47.")
+    await operator.sees("Learned:", "Your parcels now go to town 47.")
+
+
+async def prompt(operator: Operator) -> None:
+    """What was this answer made from?"""
+    await _from_user(operator, "second call")
+    await operator.use("The prompt")
+    await operator.sees("It has the checksum of the original", "lives in town 12")
+
+
+async def thread(operator: Operator) -> None:
+    """What was said in this thread of LangGraph?"""
+    await _from_user(operator, RUN)
+    await operator.sees("Can I have my money back?", "Calls", "Next: approve")
+
+
 TOURS = (
     overview,
     space,
@@ -229,6 +285,10 @@ TOURS = (
     budgets,
     access,
     person,
+    user,
+    conversation,
+    prompt,
+    thread,
 )
 
 

@@ -13,6 +13,7 @@ from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.routing import Router
 from tests.node.http.pages.crawler import crawl, fetcher, searches
 from tests.node.http.pages.furnished import furnish
+from tests.support.checkpoints import message, put_checkpoint
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 
@@ -37,6 +38,9 @@ def test_links_reach_a_space_and_keys_that_are_named_by_dots(dots: str, tmp_path
 def test_stored_text_stays_text_on_every_page(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, _EVIL, _EVIL)
+        said = [message("ai", _EVIL, name=_EVIL, tool_calls=[{"name": _EVIL, "args": _EVIL}])]
+        state = {"messages": said, _EVIL: _EVIL, "odd": _EVIL.encode()}
+        await put_checkpoint(served.node.memory.session(about=_EVIL), _EVIL, _EVIL, 1, **state)
         await served.node.memory.erase("nobody", reason=_EVIL, requested_by=_EVIL)
         async with await connect(served.node.readiness()["control"]) as owner:
             await make_key(owner, "read", _EVIL, name=_EVIL, author=_EVIL)

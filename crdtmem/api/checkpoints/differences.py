@@ -8,7 +8,7 @@ each side, so that a search for a person's words finds a name even where a chang
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -27,6 +27,12 @@ _HEADER: Final = 13
 
 Step = bytes | Sequence[int]
 """New bytes, or the start and end of a range of the old value."""
+
+Spend = Callable[[int], None]
+"""Is told the cost of some work in bytes before that is done, and may raise to prevent it."""
+
+_STEP_BYTES: Final = 64
+"""What one step is taken to cost, beyond its bytes."""
 
 
 class Difference(NamedTuple):
@@ -96,7 +102,9 @@ def _common(
     return size
 
 
-def restored(whole: bytes, differences: Sequence[Sequence[Step]]) -> bytes:
+def restored(
+    whole: bytes, differences: Sequence[Sequence[Step]], spend: Spend | None = None
+) -> bytes:
     """Return the value after some differences, oldest first, without building those between."""
     parts: list[tuple[int, bytes]] = []
     # Ranges of the value at hand, each with its position in the result.
@@ -109,12 +117,16 @@ def restored(whole: bytes, differences: Sequence[Sequence[Step]]) -> bytes:
             while start < end and number < len(steps):
                 step, first = steps[number], start - starts[number]
                 size = min(end, starts[number + 1]) - start
+                if spend is not None:
+                    spend(_STEP_BYTES + (abs(size) if isinstance(step, bytes) else 0))
                 if isinstance(step, bytes):
                     parts.append((to, step[first : first + size]))
                 else:
                     earlier.append((to, step[0] + first, step[0] + first + size))
                 to, start, number = to + size, start + size, number + 1
         wanted = earlier
+    if spend is not None:
+        spend(sum([len(memoryview(whole)[start:end]) for _, start, end in wanted]))
     parts += [(to, whole[start:end]) for to, start, end in wanted]
     return b"".join([part for _, part in sorted(parts)])
 

@@ -6,10 +6,10 @@ is a register with its *record*, and its pending writes are a map of the same ke
 transcripts, which checkpoints share. Everything is written under a name of its own: regions never
 disagree. Values beyond ``_INLINE_BYTES`` are blobs, written before the transaction that names them.
 
-This module has the layout and the reads; ``writing`` stores checkpoints, and ``pruning`` deletes
-them. A checkpoint that lacks any of its content counts as deleted, and is never shown in part.
-That happens if one region deletes a thread while another continues it, or if an erasure takes
-single values.
+This module has the layout and the reads; the saver's ``writing`` stores checkpoints, and its
+``pruning`` deletes them. A checkpoint that lacks any of its content counts as deleted, and is never
+shown in part. That happens if one region deletes a thread while another continues it, or if an
+erasure takes single values.
 
 A checkpoint is about the user whom its run served, and about all persons of the checkpoint before,
 whose state it repeats.
@@ -24,9 +24,10 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgpack
-from langgraph.checkpoint.serde.types import INTERRUPT, TASKS
 
 from crdtmem.api.blob import write_expiring
+from crdtmem.api.checkpoints.chains import Tip, plain_key, tips_of, value_of
+from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
@@ -34,8 +35,6 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
-from crdtmem.integrations.langgraph.chains import Tip, plain_key, tips_of, value_of
-from crdtmem.integrations.langgraph.transcripts import PARTS, Transcripts, entries_of
 
 THREADS, CHANNELS = "threads", "channels"
 HEADS: Final = "/heads/"
@@ -59,12 +58,18 @@ NEWER_FORM: Final = b"a checkpoint with store_once, which needs crdtmem 0.5.0 or
 DELTA_COUNTERS: Final = "counters_since_delta_snapshot"
 """Metadata that names the channels of which a checkpoint may hold only the latest changes."""
 
+INTERRUPT, ERROR = "__interrupt__", "__error__"
+"""LangGraph's channels for the question of a task, and for its failure."""
+
+BRANCH, TASKS = "branch:to:", "__pregel_tasks"
+"""LangGraph's prefix of the channel that starts a node, and its channel of sent tasks."""
+
 KEYS_AT_ONCE: Final = 2_000
 PAGE: Final = 1_000
 _INLINE_BYTES: Final = 128 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
 _AT_ONCE: Final = 16
-_TRIGGERS: Final = ("branch:to:", TASKS)
+_TRIGGERS: Final = (BRANCH, TASKS)
 """How the names of channels begin that have a value while a task is due."""
 
 NO_HISTORY: Final = b"history\n"
@@ -362,9 +367,17 @@ class Threads:
         # Pruning may make a piece whole and delete the older ones while a chain is being read.
         for _ in range(2):
             pieces = await self.pieces(namespace, wanted)
-            found |= {tip: value_of(tip, [pieces[key] for key in tip.pieces()]) for tip in wanted}
+            for tip in wanted:
+                found[tip] = self._value_of(tip, [pieces[key] for key in tip.pieces()])
             wanted = [tip for tip in wanted if tip.length and found[tip] is None]
         return [found[tip] for tip in tips]
+
+    def _value_of(self, tip: Tip, pieces: Sequence[bytes | None]) -> bytes | None:
+        return value_of(tip, pieces)
+
+    async def _blob(self, namespace: Namespace, key: str) -> bytes | None:
+        data: bytes | None = await self.space(CHANNELS, namespace).blob(key).read()
+        return data
 
     async def pieces(self, namespace: Namespace, tips: Sequence[Tip]) -> dict[str, bytes | None]:
         """Return the pieces of some tips by their keys, in requests of about 2 MiB."""
@@ -382,24 +395,24 @@ class Threads:
         found: dict[str, bytes | None] = {}
         for request in filter(None, requests):
             for key, value in zip(request, await held.get_many(request), strict=True):
-                found[key] = await held.blob(key).read() if type(value) is dict else value
+                found[key] = await self._blob(namespace, key) if type(value) is dict else value
         return found
 
     async def pending(self, namespace: Namespace, checkpoint_id: str) -> list[PendingWrite]:
         """Return pending writes in the order in which a run applies them."""
         pending = await self.space(THREADS, namespace).map(checkpoint_id).get()
-        held, found = self.space(CHANNELS, namespace), []
+        found = []
         for task, members in (pending or {}).items():
             for index, (path, channel, data) in members.items():
                 if data is None:
-                    data = await held.blob(_write_key(checkpoint_id, task, int(index))).read()
+                    data = await self._blob(namespace, _write_key(checkpoint_id, task, int(index)))
                 found.append(PendingWrite(path, task, int(index), channel, data or b""))
         return sorted(found)
 
     async def namespaces(self, thread: str) -> list[Namespace]:
         """Return the namespaces of a thread that have checkpoints."""
         spaces = await self.memory.spaces(prefix=(self.root, THREADS, thread))
-        return [_namespace_of(space) for space in spaces]
+        return [namespace_of(space) for space in spaces]
 
     async def ids(self, thread: str, name: str | None, before: str) -> list[tuple[str, Namespace]]:
         """Return the ids of a thread's checkpoints, newest first, of one namespace or all."""
@@ -427,7 +440,7 @@ class Threads:
         """Return a page of the records of all threads that a filter selects, newest first."""
         prefix = (self.root, THREADS)
         page = await self.memory.select(prefix, where=where, newest=True, after=after)
-        return [(_namespace_of(item.space), item.key, item.value) for item in page], page.after
+        return [(namespace_of(item.space), item.key, item.value) for item in page], page.after
 
     # ------------------------------------------------------------------ copies
 
@@ -473,7 +486,8 @@ class Threads:
                         writing.map(key).set([task, index], member, ttl_ms=self.ttl_ms)
 
 
-def _namespace_of(space: SpaceName) -> Namespace:
+def namespace_of(space: SpaceName) -> Namespace:
+    """Return the namespace that one of its two spaces belongs to."""
     label = space[3]
     return Namespace(space[2], label[1:] if label[0] == "-" else label)
 

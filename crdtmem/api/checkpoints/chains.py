@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from crdtmem.api.checkpoints.differences import Difference, Spend, Step, difference, restored
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.integrations.langgraph.differences import Difference, Step, difference, restored
 
 SHARED_BYTES: Final = 1_024
 """A value that is shorter is always stored whole."""
@@ -89,14 +89,14 @@ def difference_in(piece: bytes) -> Difference | None:
     return Difference(*unpack(piece[1:])) if piece.startswith(_DIFFERENCE) else None
 
 
-def value_of(tip: Tip, pieces: Sequence[bytes | None]) -> bytes | None:
+def value_of(tip: Tip, pieces: Sequence[bytes | None], spend: Spend | None = None) -> bytes | None:
     """Return the value that the pieces of a tip make, or ``None`` if one that it needs is gone."""
     later: list[Sequence[Step]] = []
     for piece in reversed(pieces):
         if piece is None:
             break
         if (found := difference_in(piece)) is None:
-            value = restored(piece, later[::-1]) if later else piece
+            value = restored(piece, later[::-1], spend) if later else piece
             return value if not tip.length or crc32(value) == tip.checksum else None
         later.append(found.steps)
     return None

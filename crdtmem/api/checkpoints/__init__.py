@@ -1,0 +1,10 @@
+"""The stored form of LangGraph's checkpoints, for the saver and the console; it needs no LangGraph.
+
+- ``threads`` has the layout and the reads. ``chains`` and ``differences`` store what values share
+  only once, and ``transcript_parts`` finds the parts of a transcript.
+- ``plain_data`` decodes a value without running code, and ``view`` reads a checkpoint for people.
+"""
+
+from __future__ import annotations
+
+__all__: list[str] = []

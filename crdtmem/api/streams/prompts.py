@@ -1,0 +1,83 @@
+"""Builds the prompt on which an event was based again, from the header ``basis`` and the history.
+
+No text of a prompt is stored, so an erasure, or the end of the history, takes it with its facts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from crdtmem.api.backend import InternalBackend
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.prompt import reworded
+from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.api.streams.audit import PastFacts, events_at, listed_in
+from crdtmem.api.streams.checksum import checksum_of
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.streams.event import Event
+from crdtmem.errors import Forbidden, HistoryGap, InvalidToken, InvalidValue, LimitExceeded
+
+_FACTS_AT_ONCE: Final = 128
+_STREAMS: Final = 10
+"""The most streams in which the events of a prompt are looked for."""
+
+
+class RebuiltPrompt(NamedTuple):
+    """A prompt as the history gives it, with the facts that it has, each with its space."""
+
+    text: str
+    context: str
+    facts: list[tuple[SpaceName, Fact]]
+    lacking_facts: int
+    lacking_events: int
+    is_history_gone: bool
+    is_original: bool | None
+    """Whether it has the checksum of the original; ``None`` if the basis has none."""
+
+
+async def rebuilt_prompt(
+    backend: InternalBackend, space: SpaceName, stream: str, event: Event
+) -> RebuiltPrompt | None:
+    """Return the prompt of an event of a stream; ``None`` if the event has no basis."""
+    # Any client may have written the header.
+    basis: Any = event.headers.get("basis")
+    if type(basis) is not dict or type(context := basis.get("context")) is not str:
+        return None
+    names, dots = listed_in(basis, "facts"), listed_in(basis, "events")
+    past, facts, is_history_gone = PastFacts(backend, space), [], False
+    for some in sliced(names[:HITS_AT_MOST], _FACTS_AT_ONCE):
+        for one in await asyncio.gather(*[_fact_at(past, name, context) for name in some]):
+            if isinstance(one, HistoryGap):
+                is_history_gone = True
+            elif one is not None:
+                facts.append(one)
+    found: dict[str, Event] = {}
+    others = await backend.streams_with_key(space, event.key) if dots and event.key else []
+    for name in [*dict.fromkeys([stream, *others])][:_STREAMS]:
+        with suppress(HistoryGap, InvalidToken):
+            page = await events_at(backend, space, name, {*dots} - found.keys(), context)
+            found |= {one.dot: one for one in page}
+    events = [found[dot] for dot in dict.fromkeys(dots) if dot in found]
+    text = await asyncio.to_thread(reworded, [fact for _, fact in facts], events)
+    is_original = checksum_of(text) == basis["checksum"] if "checksum" in basis else None
+    lacking = len(names) - len(facts), len(dots) - len(events)
+    return RebuiltPrompt(text, context, facts, *lacking, is_history_gone, is_original)
+
+
+async def _fact_at(
+    facts: PastFacts | None, name: str, context: str
+) -> tuple[SpaceName, Fact] | HistoryGap | None:
+    """Return a fact as it was, from the space or one above it that the caller may read."""
+    try:
+        while facts is not None:
+            if (fact := await facts.get(name, as_of=context)) is not None:
+                return facts._space, fact
+            facts = facts.above()
+    except HistoryGap as gap:
+        return gap
+    except (Forbidden, InvalidToken, InvalidValue, LimitExceeded):
+        return None
+    return None

@@ -1,0 +1,212 @@
+"""The pages of conversations: their list, their turns, and the prompt behind an answer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from aiohttp import web
+from pydantic import Field
+
+from crdtmem.api.checkpoints.threads import CHANNELS, THREADS
+from crdtmem.api.facts import Fact, Facts, Found
+from crdtmem.api.learning.turns import ANSWERS
+from crdtmem.api.streams.audit import events_at
+from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
+from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.turns import SPEAKERS, USER_TURN
+from crdtmem.errors import HistoryGap, InvalidValue, LimitExceeded
+from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.slow_reads import Unfinished
+from crdtmem.node.http.pages.threads import listed_threads, thread_of
+from crdtmem.node.http.pages.visit import ROWS, Visit, page, redirect
+from crdtmem.node.http.routes.facts import cursor_after, position_after
+
+SEARCHED: Final = 100
+"""The facts among which one page looks for conversations, which no index lists."""
+
+_FACT: Final = "fact:"
+_TURNS_BEHIND: Final = 10
+_LEARNED: Final = 200
+_QUESTION_LETTERS: Final = 400
+
+
+class ConversationsQuery(QueryModel):
+    """A page of a space's conversations, or of the turns of one."""
+
+    user: str = Field("", description="Only conversations of this user.")
+    session: str = Field("", description="The conversation to show.")
+    turn: str = Field("", description="The id of a turn that the page has to show.")
+    cursor: str = Field("", description="The cursor of the previous page.")
+    thread: str = Field("", description="Only threads of LangGraph whose names begin so.")
+    after: str = Field("", description="The last thread of the previous page.")
+
+
+class PromptQuery(QueryModel):
+    """The answer whose prompt to show: a turn, or an event with a basis."""
+
+    turn: str = Field("", description="The id of an assistant's turn.")
+    stream: str = Field(ANSWERS, min_length=1, description="The stream of the event.")
+    dot: str = Field("", description="The dot of the event.")
+
+
+class _Answer(NamedTuple):
+    """An answer with all that is still known of its making."""
+
+    turn: Fact | None
+    question: Fact | None
+    event: Event | None
+    prompt: RebuiltPrompt | None
+
+
+def _cited(fact: Fact) -> list[str]:
+    return [one.removeprefix(_FACT) for one in fact.evidence if one.startswith(_FACT)]
+
+
+def is_turn(fact: Fact) -> bool:
+    """Return whether a fact was said in a conversation, and not learned from one."""
+    return fact.source in SPEAKERS or bool(fact.session and not _cited(fact))
+
+
+def latest_turns(facts: Iterable[Fact]) -> list[Fact]:
+    """Return the first turn of each conversation among facts that come newest first."""
+    latest: dict[tuple[str | None, str | None], Fact] = {}
+    for turn in filter(is_turn, facts):
+        latest.setdefault((turn.user, turn.session), turn)
+    return [*latest.values()]
+
+
+async def _held(facts: Facts, name: str) -> Fact | None:
+    with suppress(InvalidValue, LimitExceeded):  # Any client may have written the id.
+        return await facts.get(name)
+    return None
+
+
+async def turns_behind(visit: Visit, fact: Fact) -> list[Fact | None]:
+    """Return the last turns that a fact names as evidence; ``None`` for what is not held."""
+    facts = visit.opened().facts
+    found = await asyncio.gather(*[_held(facts, one) for one in _cited(fact)[-_TURNS_BEHIND:]])
+    return [one for one in found if one is None or is_turn(one)]
+
+
+async def _conversations(visit: Visit) -> web.StreamResponse:
+    """Return the conversations among a space's latest facts, and its threads of LangGraph."""
+    query: ConversationsQuery = visit.query()
+    space, facts = visit.space, visit.opened().facts
+    if query.session or query.turn:
+        return await _conversation(visit, query)
+    scoped, after = facts.of(user=query.user) if query.user else facts, query.cursor or None
+    found = await scoped.get_all(after=position_after(after), limit=SEARCHED, everybody=True)
+    is_of_saver = space[1:2] in ((THREADS,), (CHANNELS,)) and not found.facts
+    if is_of_saver and (namespace := thread_of(space)) is not None:
+        return redirect(path_to("threads", space[:1], namespace.thread, namespace=namespace.name))
+    has_threads = (len(space) == 1 or is_of_saver) and not query.user
+    prefix = query.thread or "".join(space[2:3])
+    threads, last = await listed_threads(visit, prefix, query.after) if has_threads else ([], "")
+    cursor = cursor_after(found)
+    return await visit.reply(
+        "conversations", tab="conversations", query=query, turns=latest_turns(found),
+        searched=len(found), more=cursor and visit.path_with(cursor=cursor),
+        threads=threads, more_threads=last and visit.path_with(after=last),
+    )  # fmt: skip
+
+
+def _in_conversation(
+    visit: Visit, user: str | None, session: str | None
+) -> tuple[Facts, dict[str, Any]]:
+    """Return the facts of a conversation's scope, and the filter for its own."""
+    scopes = {name: one for name, one in (("user", user), ("session", session)) if one}
+    facts = visit.opened().facts
+    where: dict[str, Any] = {} if user else {"user": None}
+    if not session:
+        where |= {"session": None, "source": {"in": [*SPEAKERS]}}
+    return facts.of(**scopes) if scopes else facts, where
+
+
+async def _turns(visit: Visit, query: ConversationsQuery) -> tuple[list[Fact], Found, list[Fact]]:
+    """Return turns, the oldest first, the page that they are of, and what was learned from them."""
+    facts, where = _in_conversation(visit, query.user, query.session)
+    read = partial(facts.get_all, where=where, limit=ROWS, everybody=True)
+    found = await read(after=position_after(query.cursor or None))
+    turns = [*filter(is_turn, found)]
+    if query.turn and not query.cursor and query.turn not in [one.id for one in turns]:
+        if (wanted := await _held(facts, query.turn)) is not None:
+            found = await read(after=wanted.order)
+            turns = [wanted, *filter(is_turn, found)]
+    cited = {"evidence": {"in": [_FACT + one.id for one in turns]}}
+    learned = await read(where=cited, limit=_LEARNED) if turns else ()
+    return turns[::-1], found, [*learned][::-1]
+
+
+async def _conversation(visit: Visit, query: ConversationsQuery) -> web.StreamResponse:
+    """Return a page of turns, each with the facts that were learned from it."""
+    work = partial(_turns, visit, query)
+    # Without a user, the tables of all users may have to be read.
+    asked = "turns", visit.space, query.session, query.turn, query.cursor
+    read = await (work() if query.user else visit.slow_read(asked, work))
+    if isinstance(read, Unfinished):
+        back = path_to("conversations", visit.space)
+        return await visit.reply_unfinished(read, "Conversation", "Reading the facts", back)
+    turns, found, learned = read
+    cursor = cursor_after(found)
+    return await visit.reply(
+        "conversation", tab="conversations", query=query,
+        turns=[(turn, [one for one in learned if turn.id in _cited(one)]) for turn in turns],
+        more=cursor and visit.path_with(cursor=cursor),
+        latest=(query.cursor or (turns and turns[-1] not in found.facts))
+        and visit.path_with(cursor=None, turn=None if query.session else "latest"),
+    )  # fmt: skip
+
+
+async def _answer(visit: Visit, query: PromptQuery) -> _Answer:
+    space, memory = visit.opened(), visit.memory
+    turn = await _held(space.facts, query.turn) if query.turn else None
+    # The event of a turn follows it in one transaction.
+    dots = {one.dot for one in turn.claims or (turn,)} if turn else {query.dot}
+    end, events = await space.stream(query.stream).end(), list[Event]()
+    with suppress(HistoryGap):  # Retention has removed it.
+        events = await events_at(memory, visit.space, query.stream, dots, end)
+    own = (one for one in events if (one.value == {"turn": turn.id} if turn else one.dot in dots))
+    event, question = next(own, None), None
+    if event and not turn and type(event.value) is dict and type(event.value.get("turn")) is str:
+        turn = await _held(space.facts, event.value["turn"])
+    if turn is not None and turn.user:
+        facts, where = _in_conversation(visit, turn.user, turn.session)
+        before = await facts.get_all(where=where | {"source": USER_TURN}, after=turn.order, limit=1)
+        question = next(iter(before), None)
+    prompt = event and await rebuilt_prompt(memory, visit.space, query.stream, event)
+    return _Answer(turn, question, event, prompt)
+
+
+async def _prompt(visit: Visit) -> web.StreamResponse:
+    """Return the prompt that an answer was made from, as far as the history still has it."""
+    query: PromptQuery = visit.query()
+    asked = "prompt", visit.space, query.turn, query.stream, query.dot
+    # The first read of the history may have to index the log.
+    found = await visit.slow_read(asked, partial(_answer, visit, query))
+    if isinstance(found, Unfinished):
+        back = path_to("conversations", visit.space)
+        return await visit.reply_unfinished(found, "Prompt", "Reading the history", back)
+    again = ""
+    if found.prompt is not None:
+        facts = [fact for _, fact in found.prompt.facts]
+        users = {fact.user for fact in ([found.turn] if found.turn else facts)}
+        again = path_to(
+            "recall", visit.space, words=str(found.question or "")[:_QUESTION_LETTERS],
+            user=users.pop() if len(users) == 1 else "", as_of=found.prompt.context,
+        )  # fmt: skip
+    tab = "conversations" if query.turn or found.turn else "runs"
+    return await visit.reply("prompt", tab=tab, query=query, again=again, **found._asdict())
+
+
+ROUTES: Final = (
+    page(
+        "/conversations/{space}", "page_of_conversations", "A space's conversations, or one",
+        _conversations, ConversationsQuery,
+    ),
+    page("/prompts/{space}", "page_of_a_prompt", "The prompt of an answer", _prompt, PromptQuery),
+)  # fmt: skip

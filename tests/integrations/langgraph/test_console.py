@@ -1,0 +1,120 @@
+"""A node shows what the real LangGraph wrote as a conversation, in each stored form."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Annotated, Any, TypedDict
+from urllib.request import urlopen
+
+import pytest
+from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage, ToolMessage
+from langgraph.channels.delta import DeltaChannel
+from langgraph.channels.transcript import TranscriptChannel
+from langgraph.checkpoint.serde import types
+from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
+from langgraph.graph import START, StateGraph
+from langgraph.graph.message import add_messages
+from langgraph.types import interrupt
+
+from crdtmem.api.checkpoints import threads
+from crdtmem.integrations.langgraph import CrdtSaver
+from tests.integrations.langgraph.chats import text
+from tests.integrations.langgraph.scenes import config_of
+from tests.support.processes import NodeProcess
+
+
+@dataclass
+class Booking:
+    hotel: str
+    at: datetime
+
+
+class Reversing:
+    """A cipher that hides nothing from anyone who tries."""
+
+    def encrypt(self, plaintext: bytes) -> tuple[str, bytes]:
+        return "reversed", plaintext[::-1]
+
+    def decrypt(self, _: str, ciphertext: bytes) -> bytes:
+        return ciphertext[::-1]
+
+
+def _added(state: list[Any], writes: list[Any]) -> Any:
+    for write in writes:
+        state = add_messages(state, write)
+    return state
+
+
+_CHANNELS = {
+    "list": add_messages,
+    "transcript": TranscriptChannel,
+    "delta": DeltaChannel(_added),
+    "snapshots": DeltaChannel(_added, snapshot_frequency=4),
+}
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with NodeProcess(tmp_path_factory.mktemp("node"), "--http", "127.0.0.1:0") as node:
+        yield node.ready["http"]
+
+
+def _graph(saver: CrdtSaver, channel: Any) -> Any:
+    def answer(chat: Any) -> Any:
+        asked = chat["messages"][-1].content[:6]
+        if asked == "Cancel":
+            interrupt("Really?")
+        if asked == "Fail":
+            raise ValueError("no rooms")
+        call = {"name": "book", "args": {"city": "Oslo"}, "id": asked}
+        said = [AIMessage("", tool_calls=[call]), ToolMessage("booked", tool_call_id=asked)]
+        booking = Booking("Grand", datetime(2026, 5, 17, tzinfo=UTC))
+        return {"messages": [*said, AIMessage(f"Done {asked}")], "booking": booking}
+
+    state = TypedDict("state", {"messages": Annotated[list[Any], channel], "booking": Any})  # noqa: UP013
+    return StateGraph(state).add_node("answer", answer).add_edge(START, "answer").compile(saver)
+
+
+def _shown(url: str, thread: str) -> str:
+    with urlopen(f"{url}/threads/checkpoints/{thread}", timeout=30) as answer:
+        main = answer.read().decode().partition("<main")[2]
+    return " ".join(html.unescape(re.sub(r"<[^>]*>", " ", main)).split())
+
+
+@pytest.mark.parametrize("once", [False, True], ids=["whole", "once"])
+@pytest.mark.parametrize("form", _CHANNELS)
+def test_thread_reads_as_the_messages_that_the_graph_has(form: str, once: bool, url: str) -> None:
+    thread = f"{form}-{once}"
+    config = {"configurable": {"thread_id": thread, "user_id": "ada"}}
+    with CrdtSaver(url, store_once=once) as saver:
+        graph = _graph(saver, _CHANNELS[form])
+        for number, size in enumerate((2_000, 600_000, 2_000, 2_000)):
+            graph.invoke({"messages": [HumanMessage(text(number, size), id=f"{number}")]}, config)
+        graph.invoke({"messages": [RemoveMessage("2"), ("user", "Cancel it")]}, config)
+        held = graph.get_state(config).values["messages"]
+    shown, at = _shown(url, thread), 0
+    for one in held:
+        at = shown.index(one.content[:50] or 'Calls book {"city": "Oslo"}', at) + 1
+    assert (len(held), "word2x" in shown) == (16, False)
+    for part in ("About ada", "user Cancel it", "The graph asks Really?", "Next: answer"):
+        assert part in shown
+    assert re.search(r'"Booking", "hotel": "Grand".*2026-05-17', shown)
+    assert ("reducer may differ" in shown) == (form in ("delta", "snapshots"))
+
+
+@pytest.mark.smoke
+def test_thread_shows_a_failure_and_says_what_is_encrypted(url: str) -> None:
+    for thread, serde in (("plain", None), ("secret", EncryptedSerializer(Reversing()))):
+        with CrdtSaver(url, serde=serde) as saver, pytest.raises(ValueError, match="no rooms"):
+            _graph(saver, add_messages).invoke({"messages": "Fail"}, config_of(thread))
+    assert "user Fail A step failed ValueError('no rooms')" in _shown(url, "plain")
+    assert "messages Not shown: it is encrypted (reversed)" in _shown(url, "secret")
+
+
+def test_names_of_channels_are_those_of_langgraph() -> None:
+    for name in ("ERROR", "INTERRUPT", "TASKS"):
+        assert getattr(threads, name) == getattr(types, name)
