@@ -99,7 +99,7 @@ def test_thread_reads_as_the_messages_that_the_graph_has(form: str, once: bool, 
     shown, at = _shown(url, thread), 0
     for one in held:
         at = shown.index(one.content[:50] or 'Calls book {"city": "Oslo"}', at) + 1
-    assert (len(held), "word2x" in shown) == (16, False)
+    assert (len(held), text(2)[:20] in shown) == (16, False)
     for part in ("About ada", "user Cancel it", "The graph asks Really?", "Next: answer"):
         assert part in shown
     assert re.search(r'"Booking", "hotel": "Grand".*2026-05-17', shown)

@@ -236,7 +236,7 @@ async def person(operator: Operator) -> None:
     await operator.use("Persons")
     await operator.type("Data about", _CUSTOMER)
     await operator.use("Search", "button")
-    await operator.sees("to the office", "Export", "Erase…")
+    await operator.sees("I moved to town 12.", "Export", "Erase…")
 
 
 async def user(operator: Operator) -> None:
