@@ -122,6 +122,7 @@ _WITHOUT_FIELD: Final = {
     "each of its values has a route": "Facts.get.key Facts.delete.key index.action rotate.action "
     "index.space keys.datatype",
     "the operation `change` takes the names that differ from it": "Register.set.base",
+    "only the console's page of a user does without events": "mentions.with_events",
     "the route always lists them": "MemoryProtocol.conflicts.merged",
     "other groups read pages of events, and commit a cursor": "Stream.subscribe.shared",
     "the node chooses the buckets of its consumers": "MemoryProtocol.read_events.buckets",

@@ -178,7 +178,7 @@ async def _answer(visit: Visit, query: PromptQuery) -> _Answer:
         facts, where = _in_conversation(visit, turn.user, turn.session)
         before = await facts.get_all(where=where | {"source": USER_TURN}, after=turn.order, limit=1)
         question = next(iter(before), None)
-    prompt = event and await rebuilt_prompt(memory, visit.space, query.stream, event)
+    prompt = await rebuilt_prompt(memory, visit.space, query.stream, event) if event else None
     return _Answer(turn, question, event, prompt)
 
 
