@@ -22,7 +22,7 @@ from langgraph.types import interrupt
 
 from crdtmem.api.checkpoints import threads
 from crdtmem.integrations.langgraph import CrdtSaver
-from tests.integrations.langgraph.chats import text
+from tests.integrations.langgraph.chats import Plain, text
 from tests.integrations.langgraph.scenes import config_of
 from tests.support.processes import NodeProcess
 
@@ -63,7 +63,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield node.ready["http"]
 
 
-def _graph(saver: CrdtSaver, channel: Any) -> Any:
+def _graph(saver: CrdtSaver | None, channel: Any) -> Any:
     def answer(chat: Any) -> Any:
         asked = chat["messages"][-1].content[:6]
         if asked == "Cancel":
@@ -118,3 +118,12 @@ def test_thread_shows_a_failure_and_says_what_is_encrypted(url: str) -> None:
 def test_names_of_channels_are_those_of_langgraph() -> None:
     for name in ("ERROR", "INTERRUPT", "TASKS"):
         assert getattr(threads, name) == getattr(types, name)
+
+
+def test_thread_leads_to_its_subgraph(url: str) -> None:
+    with CrdtSaver(url) as saver:
+        inner = _graph(None, add_messages)
+        outer = StateGraph(Plain).add_node("inner", inner).add_edge(START, "inner").compile(saver)
+        outer.invoke({"messages": "Cancel it"}, config_of("nested"))
+    (name,) = re.findall(r"Other graphs of this thread (inner:\S+)", _shown(url, "nested"))
+    assert "user Cancel it The graph asks Really?" in _shown(url, f"nested?namespace={name}")

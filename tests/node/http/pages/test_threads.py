@@ -122,3 +122,20 @@ def test_threads_and_messages_come_in_pages_within_the_rights_of_a_key(tmp_path:
         assert (await served.ask("GET", "/threads/checkpoints/t03", headers=other)).status == 403
 
     run(tmp_path, scene)
+
+
+def test_delta_channel_of_an_earlier_saver_is_read_from_the_ancestors(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory = served.node.memory
+        for step in (1, 2):
+            await put_checkpoint(memory, "checkpoints", "t", step)
+        records = memory.space("checkpoints", "threads", "t", "-")
+        write = b"msgpack\n" + msgpack.packb([message("human", "Hello")])
+        await records.map("00000001").set(["task", "0"], ["", "messages", write])
+        counted = {"counters_since_delta_snapshot": {"messages": [1, 1]}}
+        record = {"parent": "00000001", "versions": {"messages": 2}, "metadata": counted}
+        await records.put("00000002", record)
+        text = (await look(served, "/threads/checkpoints/t")).text
+        assert "reducer may differ. user Hello" in text
+
+    run(tmp_path, scene)
