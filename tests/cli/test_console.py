@@ -19,6 +19,7 @@ from crdtmem import Memory, attach
 from crdtmem.node.http.console_server import serving_console
 from tests.node.http.pages.crawler import crawl, searches
 from tests.node.http.pages.furnished import furnish
+from tests.support.checkpoints import message, put_checkpoint
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 
@@ -112,6 +113,7 @@ def test_browser_gets_the_secret_only_for_a_path_that_no_other_server_knows(
             aiohttp.ClientSession(cookie_jar=jar, headers=headers) as browser,
         ):
             await furnish(memory, "alice", "team")
+            await put_checkpoint(memory, "team", "t", 1, messages=[message("human", "Hello")])
             first = (await browser.get(address)).url
             origin, base = str(first.origin()), first.path.removesuffix("/")
             assert not jar.filter_cookies(first.with_port(1).with_path("/any/page"))
@@ -133,7 +135,8 @@ def test_browser_gets_the_secret_only_for_a_path_that_no_other_server_knows(
                         assert [one for one in paths if not one.startswith(f"{base}/")] == []
                         return data.replace(base.encode(), b"")
 
-            await crawl(fetch, "/", *searches("alice", "team"))
+            pages = await crawl(fetch, "/", *searches("alice", "team"))
+            assert "user Hello" in pages["/conversations/team,threads,t,-"].text
             (task,) = await memory.space("team").tasks.list("failed")
             url = f"{origin}{base}/tasks/team/{task.id}"
             sent = await browser.post(url, data={"do": "retry"}, headers={"Origin": origin})
