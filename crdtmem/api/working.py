@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 from crdtmem.backoff import Backoff
 from crdtmem.errors import (
+    CrdtmemError,
     Defect,
     DurabilityTimeout,
     InvalidValue,
@@ -199,6 +200,8 @@ def _call_in_thread(
 class Worker(ABC):
     """Runs some *slots* until it is told to stop. Each slot takes work, and calls the handler."""
 
+    _transient: ClassVar[tuple[type[CrdtmemError], ...]] = TRANSIENT
+
     def __init__(
         self, handler: Callable[[Any], Any], concurrency: int, grace_ms: int, log: logging.Logger
     ) -> None:
@@ -220,7 +223,7 @@ class Worker(ABC):
         with stop_flag(stop) as flag:
             slots = [asyncio.create_task(self._run_slot(flag)) for _ in range(self._slots)]
             try:
-                while not flag.is_set():
+                while not (flag.is_set() or all(slot.done() for slot in slots)):
                     await _wait_for_slots(slots, _STOP_CHECK_S)
                 for slot in slots:
                     if slot in self._idle:
@@ -252,7 +255,7 @@ class Worker(ABC):
         while True:
             try:
                 result = await call()
-            except TRANSIENT as error:
+            except self._transient as error:
                 if not self._is_waiting_for_node:
                     self._log.warning("the worker waits for its node: %s", error)
                 self._is_waiting_for_node = True

@@ -132,7 +132,8 @@ def _add(space: str, value: str, worker: str, as_json: bool, **given: Any) -> No
     task = _call(
         where, space, worker, lambda tasks: tasks.add(parse_value_argument(value), **given)
     )
-    if not (task.is_new or as_json):
+    # For a task that has ended, ``add`` has logged a warning.
+    if not (task.is_new or as_json) and task.state in ("waiting", "claimed"):
         click.echo(f"nothing was added: the key belongs to a task that is {task.state}", err=True)
     told = task.as_value() if task.is_new else {**task.as_value(), "added": False}
     print_result(told, task.id, as_json=as_json)

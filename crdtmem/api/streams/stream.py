@@ -360,9 +360,10 @@ class Stream(Generic[R]):
           is.
         - ``retry_ms`` is the pause after an event's first failure. It doubles with each further
           one, up to ``longest_retry_ms``.
-        - ``after``, ``consumer``, ``lease_ms`` and ``max_handling_ms`` are those of ``subscribe``.
+        - ``max_handling_ms`` is how long a handler may run. After it the attempt has failed.
+        - ``after``, ``consumer`` and ``lease_ms`` are those of ``subscribe``.
 
-        The call waits for a node that is down. Raises ``Closed`` if the memory is closed,
+        The call waits for a node that is down or full. Raises ``Closed`` if the memory is closed,
         ``ConditionFailed`` if the group is forgotten or another consumer takes this one's name,
         ``HistoryGap`` if unread events were deleted, and other errors that a retry cannot mend.
         """

@@ -27,7 +27,7 @@ from crdtmem.api.working import (
     check_range,
 )
 from crdtmem.crdt.streams.event import Event, bucket_of
-from crdtmem.errors import ConditionFailed, CrdtmemError
+from crdtmem.errors import ConditionFailed, CrdtmemError, LimitExceeded, QuotaExceeded
 
 _ROUND_S: Final = 1.0
 _MOST_EVENTS: Final = 500
@@ -42,6 +42,9 @@ _log = logging.getLogger("crdtmem.groups")
 
 class GroupWorker(Worker):
     """One call of ``Stream.work``, whose docstring explains the arguments."""
+
+    # A lease and a rejected copy need room in their space, which an operator can make.
+    _transient = (*TRANSIENT, QuotaExceeded)
 
     def __init__(
         self,
@@ -60,6 +63,8 @@ class GroupWorker(Worker):
         # The events of the round whose handler has not returned, by their dots.
         self._unfinished: dict[str, Event] = {}
         self._is_uncommitted = False
+        # The handlers that have outlasted their time, and could not be cancelled.
+        self._overdue: dict[str, asyncio.Task[Any]] = {}
 
     async def _run_slot(self, stop: StopFlag) -> None:
         subscription, most = await self._while_idle(self._subscribe), self._concurrency
@@ -67,11 +72,15 @@ class GroupWorker(Worker):
             while not stop.is_set():
                 events = await self._while_idle(partial(subscription.take, most))
                 if events:
-                    await self._handle_round(subscription, events, stop)
+                    # Each handler has a deadline of its own, in place of the subscription's.
+                    async with subscription._call():
+                        await self._handle_round(subscription, events, stop)
                     handled = len(events) - len(self._unfinished)
                     await self._retrying(partial(self._commit, subscription))
                     most = min(max(2 * handled, self._concurrency), _MOST_EVENTS)
         finally:
+            for running in list(self._overdue.values()):
+                running.cancel()
             await self._leave(subscription)
 
     async def _handle_round(
@@ -105,18 +114,7 @@ class GroupWorker(Worker):
 
     async def _handle(self, subscription: SharedSubscription, event: Event) -> None:
         """Call the handler, and count its exception as a failed attempt at the event."""
-        attempt = Attempt(self._handler, event, f"crdtmem-event-{event.dot}")
-        try:
-            while not (await asyncio.wait([attempt.running], timeout=_HOLD_CHECK_S))[0]:
-                if not (subscription.holds(event) or attempt.is_interrupted):
-                    _log.warning("the event %s is no longer this consumer's", event.dot)
-                    attempt.interrupt()
-        except asyncio.CancelledError:
-            attempt.interrupt()
-            await asyncio.wait([attempt.running], timeout=CLEAN_UP_S)
-            attempt.running.cancel()
-            raise
-        if (error := attempt.error()) is None:
+        if (error := await self._attempt(subscription, event)) is None:
             del self._unfinished[event.dot]
         elif subscription.holds(event):
             _log.warning("the event %s failed: %r", event.dot, error, exc_info=error)
@@ -125,8 +123,35 @@ class GroupWorker(Worker):
             pause_ms = min(self._retry_ms << doublings, longest_ms)
             try:
                 await subscription.fail(event, error, retry_ms=pause_ms)
-            except (ConditionFailed, *TRANSIENT) as refusal:
+            except (ConditionFailed, LimitExceeded, *self._transient) as refusal:
                 _log.warning("the attempt at the event %s is not counted: %s", event.dot, refusal)
+
+    async def _attempt(
+        self, subscription: SharedSubscription, event: Event
+    ) -> BaseException | None:
+        """Return the exception of the handler, or ``None`` if it has returned in time."""
+        if event.dot in self._overdue:
+            return TimeoutError("the handler of an earlier attempt still runs")
+        attempt = Attempt(self._handler, event, f"crdtmem-event-{event.dot}")
+        try:
+            async with asyncio.timeout(subscription._max_handling_s):
+                while not (await asyncio.wait([attempt.running], timeout=_HOLD_CHECK_S))[0]:
+                    if not (subscription.holds(event) or attempt.is_interrupted):
+                        _log.warning("the event %s is no longer this consumer's", event.dot)
+                        attempt.interrupt()
+        except (TimeoutError, asyncio.CancelledError) as error:
+            attempt.interrupt()
+            self._overdue[event.dot] = attempt.running
+            attempt.running.add_done_callback(partial(self._note_end, attempt))
+            await asyncio.wait([attempt.running], timeout=CLEAN_UP_S)
+            if isinstance(error, asyncio.CancelledError):
+                raise
+            return TimeoutError("the handler took longer than max_handling_ms")
+        return attempt.error()
+
+    def _note_end(self, attempt: Attempt[Event], _: object) -> None:
+        del self._overdue[attempt.item.dot]
+        _log.debug("the overdue handler of %s has ended: %r", attempt.item.dot, attempt.error())
 
     async def _commit(self, subscription: SharedSubscription) -> None:
         subscription._give_back(self._unfinished.values())
@@ -135,7 +160,7 @@ class GroupWorker(Worker):
         except ConditionFailed as error:
             if "buckets" not in error.details:
                 raise
-            _log.warning("another consumer gets some events again: %s", error.message)
+            _log.warning("some events may come again: %s", error.message)
         self._is_uncommitted = False
 
     async def _leave(self, subscription: SharedSubscription) -> None:

@@ -663,8 +663,8 @@ def _granted(grant: Record, held: Record | None) -> Task | None:
 def _warn_once(space: str, state: str) -> None:
     """Log that no worker will get what was added; a program may do that on purpose, and often."""
     _log.warning(
-        "nothing was added to the tasks of %s: the key belongs to a task that is %s. Remove that "
-        "task or use another key; Task.is_new tells of each add, and this is logged once",
+        "nothing was added to the tasks of %s: the key belongs to a task that is %s; "
+        "remove that task, or use another key",
         space, state,
     )  # fmt: skip
 

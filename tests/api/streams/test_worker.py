@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from crdtmem import ConditionFailed, InvalidValue, Memory, SyncMemory, connect
+from crdtmem import ConditionFailed, InvalidValue, Memory, Policy, SyncMemory, connect
 from crdtmem.api.streams import worker
 from crdtmem.api.streams.shared import SharedSubscription
 from tests.support.memories import fresh_url, with_memory
@@ -107,6 +108,61 @@ def test_worker_that_ends_commits_only_what_it_has_finished(is_cancelled: bool) 
         assert working.cancelled() == is_cancelled
         async with await orders.subscribe("g", shared=True, max_attempts=1) as heir:
             assert [event.value for event in await heir.take()] == [4, 5, 6, 7]
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_handler_that_hangs_fails_its_event_and_other_events_go_on(
+    in_thread: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker, "CLEAN_UP_S", 0.01)
+    released, begun = threading.Event(), []
+
+    def block(event: Any) -> None:
+        begun.append(event.value)
+        if event.value == 0:
+            released.wait(PATIENCE_S)
+
+    async def hang(event: Any) -> None:
+        begun.append(event.value)
+        if event.value == 0:
+            await asyncio.Event().wait()
+
+    async def body(memory: Memory) -> None:
+        shop, stop = memory.space("shop"), asyncio.Event()
+        orders, terms = shop.stream("orders"), {"max_handling_ms": 300, "max_attempts": 2}
+        for number in range(6):
+            await orders.publish(number, key=f"customer-{number % 3}")
+        work = orders.work("g", block if in_thread else hang, retry_ms=0, stop=stop, **terms)
+        working = asyncio.create_task(work)
+        await _until_committed(orders)
+        stop.set()
+        await working
+        released.set()
+        assert {*begun} == {*range(6)}
+        assert begun.count(0) == (1 if in_thread else 2)
+        rejected = (await shop.stream("orders.rejected").read()).events
+        assert rejected[0].headers["error"].startswith("TimeoutError")
+        assert 0 in [one.value for one in rejected]
+
+    with_memory(fresh_url(), body)
+
+
+def test_worker_waits_for_room_to_reject_an_event(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(memory: Memory) -> None:
+        shop, stop = memory.space("shop"), asyncio.Event()
+        orders = shop.stream("orders")
+        await orders.publish(0)
+        await shop.set_policy(Policy(quota_keys=1))
+        terms = {"max_attempts": 1, "retry_ms": 10, "stop": stop, **HOURS}
+        working = asyncio.create_task(orders.work("g", lambda event: 1 / event.value, **terms))
+        await eventually(lambda: "is not counted" in caplog.text, "refusal of the copy")
+        await shop.set_policy(Policy())
+        await _until_committed(orders)
+        stop.set()
+        await working
+        assert len((await shop.stream("orders.rejected").read()).events) == 1
 
     with_memory(fresh_url(), body)
 
