@@ -89,8 +89,8 @@ NewFact: contradicts repeats replaces text
 Policy: task_handover tasks_hours
 Recalled: degraded filtered trusted
 Recollection: turns
-Stream SyncStream: subscribe
-Task: holder
+Stream SyncStream: subscribe work
+Task: holder is_new
 crdtmem.integrations.langgraph.CrdtSaver: aget_delta_channel_history
 crdtmem.integrations.langchain.CrdtMemory
 crdtmem.integrations.langchain.CrdtMemory: awrap_model_call wrap_model_call
