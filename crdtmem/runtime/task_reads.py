@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crdtmem.coordination.decisions import live_entries
 from crdtmem.coordination.task_homes import members_by_age
-from crdtmem.coordination.task_workers import MOST_READ, live_workers, workers_report
+from crdtmem.coordination.task_workers import MOST_READ, RECENT_US, live_workers, workers_report
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
 from crdtmem.crdt.codec import pack
@@ -112,7 +112,12 @@ class LocalTaskReads:
             now_us,
         )
         is_whole = max(len(waiting), len(claimed)) < MOST_READ
-        return workers_report(workers, home.due_by_kind(space), now_us, is_whole=is_whole)
+        report = workers_report(workers, home.due_by_kind(space), now_us, is_whole=is_whole)
+        if len(claimed) > sum(one["holds"] for one in workers):
+            # Only its home ends a lease, so these tasks wait for a member that is away.
+            tasks = [latest_task(self._values((space, key))) for key in claimed]
+            report["overdue"] = sum(one["until_us"] < now_us - RECENT_US for one in tasks if one)
+        return report
 
     async def page(self, space: SpaceName, state: str, after: str, limit: int) -> TaskPage:
         """Return at most ``limit`` tasks behind the key ``after``, in a ``state`` or in any."""

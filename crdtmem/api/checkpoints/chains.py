@@ -84,9 +84,14 @@ def extended(tip: Tip, old: bytes, new: bytes, chain: str) -> tuple[Tip, bytes] 
     return Tip(tip.first, tip.chain or chain, tip.length + 1, weight, crc32(new)), piece
 
 
+def is_difference(piece: bytes) -> bool:
+    """Return whether a piece holds a difference, and not a whole value."""
+    return piece.startswith(_DIFFERENCE)
+
+
 def difference_in(piece: bytes) -> Difference | None:
     """Return the difference that a piece holds, or ``None`` if it is a whole value."""
-    return Difference(*unpack(piece[1:])) if piece.startswith(_DIFFERENCE) else None
+    return Difference(*unpack(piece[1:])) if is_difference(piece) else None
 
 
 def value_of(tip: Tip, pieces: Sequence[bytes | None], spend: Spend | None = None) -> bytes | None:

@@ -8,6 +8,7 @@ bytes, so depth, time and memory are bounded.
 from __future__ import annotations
 
 import json
+from collections.abc import Sized
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -21,7 +22,9 @@ CLASS: Final = "$class"
 _DEPTH: Final = 60
 _ITEM_BYTES: Final = 128
 """What one decoded item is taken to cost."""
-_JSON_FACTOR: Final = 16
+_MOST_ITEMS: Final = 100_000
+_KEY_FACTOR: Final = 8
+JSON_FACTOR: Final = 16
 """What one byte of JSON is taken to cost."""
 
 _OBJECTS: Final = range(6)
@@ -74,7 +77,7 @@ def plain_data(stored: bytes, allowance: Allowance) -> Any:
             case ["msgpack"]:
                 return _unpacked(data, allowance, 0)
             case ["json"]:
-                allowance.spend(_JSON_FACTOR * len(data))
+                allowance.spend(JSON_FACTOR * len(data))
                 return _of_json(json.loads(data), 0)
             case ["pickle"]:
                 return Unreadable("it is a pickle, and reading that would run stored code")
@@ -102,13 +105,29 @@ def _unpacked(data: bytes, allowance: Allowance, depth: int) -> Any:
         if first in _ARRAYS:
             return [read(depth + 1) for _ in range(items.read_array_header())]
         if first in _MAPS:
-            return {str(read(depth + 1)): read(depth + 1) for _ in range(items.read_map_header())}
+            return {read_key(depth + 1): read(depth + 1) for _ in range(items.read_map_header())}
         item = items.unpack()
         if isinstance(item, msgpack.ExtType):
             return _extension(item, allowance, depth + 1)
         return _bytes_text(item) if type(item) is bytes else item
 
+    def read_key(depth: int) -> str:
+        # The text of a key that is a map doubles with each level of such keys.
+        text = str(read(depth))
+        allowance.spend(_KEY_FACTOR * len(text))
+        return text
+
     return read(depth)
+
+
+def count_items(data: bytes, allowance: Allowance) -> None:
+    """Spend what decoding MessagePack at once would take; raises ``LimitExceeded``."""
+
+    def count(items: Sized) -> None:
+        allowance.spend(_ITEM_BYTES * (len(items) + 1))
+
+    most = {"max_array_len": _MOST_ITEMS, "max_map_len": _MOST_ITEMS}
+    msgpack.unpackb(data, raw=True, list_hook=count, object_pairs_hook=count, **most)
 
 
 def _check_depth(depth: int) -> None:

@@ -27,7 +27,7 @@ import msgpack
 
 from crdtmem.api.blob import write_expiring
 from crdtmem.api.checkpoints.chains import Tip, plain_key, tips_of, value_of
-from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts, entries_of
+from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
@@ -308,10 +308,11 @@ class Threads:
             record = {**record, "tips": record["tips"] | dict.fromkeys(lacking)}
         if TRANSCRIPTS in record:
             transcripts = await self.transcripts(namespace)
+            self._before_search(len(record[TRANSCRIPTS]) * len(transcripts))
             if not all(transcripts.is_whole(*one) for one in record[TRANSCRIPTS]):
                 return None
         for long in filter(None, more):
-            record = {**record, "metadata": {**record["metadata"], **json.loads(long)}}
+            record = {**record, "metadata": {**record["metadata"], **self._metadata_of(long)}}
         data = data.removeprefix(NEWER_FORM)
         return StoredCheckpoint(namespace, checkpoint_id, record, data, values, writes, about)
 
@@ -357,7 +358,7 @@ class Threads:
         """Return the first entries of a transcript that are stored here, with their ids."""
         parts = (await self.transcripts(namespace)).parts(transcript, head)
         values = await self.values(namespace, [Tip(part.key) for part in parts])
-        held = map(entries_of, parts, values)
+        held = map(self._entries_of, parts, values)
         return [entry for entries in held for entry in entries]
 
     async def values(self, namespace: Namespace, tips: Sequence[Tip]) -> list[bytes | None]:
@@ -371,6 +372,17 @@ class Threads:
                 found[tip] = self._value_of(tip, [pieces[key] for key in tip.pieces()])
             wanted = [tip for tip in wanted if tip.length and found[tip] is None]
         return [found[tip] for tip in tips]
+
+    def _entries_of(
+        self, part: TranscriptPart, stored: bytes | None
+    ) -> Sequence[tuple[str, bytes]]:
+        return entries_of(part, stored)
+
+    def _metadata_of(self, stored: bytes) -> Any:
+        return json.loads(stored)
+
+    def _before_search(self, steps: int) -> None:
+        """Do nothing: only a reader of threads that another program wrote has to bound its work."""
 
     def _value_of(self, tip: Tip, pieces: Sequence[bytes | None]) -> bytes | None:
         return value_of(tip, pieces)

@@ -48,6 +48,9 @@ class Transcripts:
             if origin:
                 self._origins[name] = key, origin[0], int(origin[1])
 
+    def __len__(self) -> int:
+        return sum(map(len, self._parts.values())) + len(self._origins)
+
     def is_whole(self, transcript: str, head: int) -> bool:
         """Return whether the first ``head`` entries of a transcript are all stored."""
         stored = [

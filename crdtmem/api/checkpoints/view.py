@@ -13,12 +13,14 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from crdtmem.api.checkpoints.chains import Tip, value_of
+from crdtmem.api.checkpoints.chains import Tip, is_difference, value_of
 from crdtmem.api.checkpoints.plain_data import (
     CLASS,
+    JSON_FACTOR,
     Allowance,
     TranscriptPointer,
     Unreadable,
+    count_items,
     plain_data,
 )
 from crdtmem.api.checkpoints.threads import (
@@ -33,6 +35,7 @@ from crdtmem.api.checkpoints.threads import (
     StoredCheckpoint,
     Threads,
 )
+from crdtmem.api.checkpoints.transcript_parts import TranscriptPart
 from crdtmem.api.facts.messages import message_of
 from crdtmem.errors import InvalidValue, LimitExceeded, MalformedFrame
 
@@ -41,6 +44,8 @@ READ_BYTES: Final = 64 << 20
 
 _PIECE_BYTES: Final = 2_048
 """What asking for a piece is taken to cost."""
+_STEP_BYTES: Final = 256
+"""What a look at one part of a transcript is taken to cost."""
 _MESSAGES: Final = "messages"
 _REMOVE_ALL: Final = "__remove_all__"
 _OVERWRITE: Final = "__overwrite__"
@@ -101,7 +106,23 @@ class _BoundedThreads(Threads):
 
     def _value_of(self, tip: Tip, pieces: Sequence[bytes | None]) -> bytes | None:
         self._allowance.spend(sum(map(len, filter(None, pieces))))
+        for piece in filter(is_difference, filter(None, pieces)):
+            count_items(piece[1:], self._allowance)
         return value_of(tip, pieces, self._allowance.spend)
+
+    def _entries_of(
+        self, part: TranscriptPart, stored: bytes | None
+    ) -> Sequence[tuple[str, bytes]]:
+        if stored is not None:
+            count_items(stored, self._allowance)
+        return super()._entries_of(part, stored)
+
+    def _metadata_of(self, stored: bytes) -> Any:
+        self._allowance.spend(JSON_FACTOR * len(stored))
+        return super()._metadata_of(stored)
+
+    def _before_search(self, steps: int) -> None:
+        self._allowance.spend(_STEP_BYTES * steps)
 
     async def _blob(self, namespace: Namespace, key: str) -> bytes | None:
         self._allowance.spend(await self.space(CHANNELS, namespace).blob(key).size() or 0)
@@ -194,7 +215,7 @@ def _is_message(value: Any, channel: str) -> bool:
         case {"role": str(), "content": _}:
             return True
         case {"type": str(kind), "content": _}:
-            return kind in _ROLES or kind.endswith("MessageChunk")
+            return not value.get("role") and (kind in _ROLES or kind.endswith("MessageChunk"))
         case str() | [str(), str()]:
             return channel == _MESSAGES
     return False

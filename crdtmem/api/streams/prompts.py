@@ -1,6 +1,7 @@
 """Builds the prompt on which an event was based again, from the header ``basis`` and the history.
 
 No text of a prompt is stored, so an erasure, or the end of the history, takes it with its facts.
+Neither is a checksum, which would let a reader confirm a guess of an erased fact.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.streams.audit import PastFacts, events_at, listed_in
-from crdtmem.api.streams.checksum import checksum_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.event import Event
@@ -34,8 +34,6 @@ class RebuiltPrompt(NamedTuple):
     lacking_facts: int
     lacking_events: int
     is_history_gone: bool
-    is_original: bool | None
-    """Whether it has the checksum of the original; ``None`` if the basis has none."""
 
 
 async def rebuilt_prompt(
@@ -62,9 +60,8 @@ async def rebuilt_prompt(
             found |= {one.dot: one for one in page}
     events = [found[dot] for dot in dict.fromkeys(dots) if dot in found]
     text = await asyncio.to_thread(reworded, [fact for _, fact in facts], events)
-    is_original = checksum_of(text) == basis["checksum"] if "checksum" in basis else None
     lacking = len(names) - len(facts), len(dots) - len(events)
-    return RebuiltPrompt(text, context, facts, *lacking, is_history_gone, is_original)
+    return RebuiltPrompt(text, context, facts, *lacking, is_history_gone)
 
 
 async def _fact_at(

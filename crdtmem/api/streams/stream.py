@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.handles import R, Write
 from crdtmem.api.places import page_size
-from crdtmem.api.streams.checksum import checksum_of
 from crdtmem.api.streams.groups import Group, StreamPlace, count_events, describe_group
 from crdtmem.api.streams.shared import SharedSubscription, Terms
 from crdtmem.api.streams.subscription import Subscription
@@ -389,12 +388,10 @@ def _basis_of(basis: Any) -> dict[str, Any]:
     """Return the context and the fact ids of the read on which an event is based.
 
     ``basis`` is a context, or a result that has a context and facts or hits. Of a prompt, the
-    quoted facts count too, and the dots of its events and the checksum of its text follow.
+    quoted facts count too, and the dots of its events follow.
     """
     facts = getattr(basis, "facts", None) or [hit.fact for hit in getattr(basis, "hits", ())]
     context = str(Context.of(getattr(basis, "context", basis)))
     names = [fact.id for fact in (*facts, *getattr(basis, "quoted", ()))]
     events = [event.dot for event in getattr(basis, "events", ())]
-    stored = {"context": context, "facts": names, **({"events": events} if events else {})}
-    text = getattr(basis, "text", None)
-    return {**stored, "checksum": checksum_of(text)} if isinstance(text, str) else stored
+    return {"context": context, "facts": names, **({"events": events} if events else {})}

@@ -95,7 +95,6 @@ def test_basis_of_a_prompt_with_events_is_audited_as_that_of_python(tmp_path: Pa
             "context": prompt["context"],
             "facts": [fact["id"] for fact in prompt["facts"]],
             "events": [event["dot"] for event in prompt["events"]],
-            "text": prompt["text"],
         }
         event = {"operation": "publish", "value": "Sent.", "key": "run", "headers": {"n": 1}}
         await served.good("POST", calls, {**event, "basis": basis, "undoes": first.dot})

@@ -20,7 +20,6 @@ from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from crdtmem.api.moments import parse_duration
-from crdtmem.api.streams.checksum import checksum_of
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.timestamps import as_text
@@ -259,13 +258,11 @@ class Basis(Body):
     events: Annotated[list[DotText], Field(strict=False)] = Field(
         [], description="The dots of its events."
     )
-    text: str | None = Field(None, description="The `text` of a prompt; only its checksum is kept.")
 
     def header(self) -> dict[str, Any]:
         """Return the header that ``Stream.publish`` makes; raises ``InvalidToken``."""
         events = {"events": self.events} if self.events else {}
-        stored = {"context": str(Context.parse(self.context)), "facts": self.facts, **events}
-        return stored if self.text is None else {**stored, "checksum": checksum_of(self.text)}
+        return {"context": str(Context.parse(self.context)), "facts": self.facts, **events}
 
 
 class Publish(OperationBody):

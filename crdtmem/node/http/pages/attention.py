@@ -1,7 +1,7 @@
 """Finds what needs an operator's attention in the data: tasks, conflicts, groups and events.
 
-Invariants: each check reads a bounded amount; what it has not read is named in its result, so that
-the first page calls well only what was checked; a check that fails hides no other.
+Invariants: each check returns a bounded amount; what it has not read is named in its result, so
+that the first page calls well only what was checked; a check that fails hides no other.
 """
 
 from __future__ import annotations
@@ -71,12 +71,27 @@ async def checked(visit: Visit) -> list[Check] | Unfinished:
             ),
             _run(partial(_streams, visit), Check("no group is stuck", "/work"), "groups"),
         )
+        checks[0].limits += _closed_shards(visit)
         return list(checks)
 
     try:
         return await visit.slow_read("attention", check_all)
     except CrdtmemError as error:
         return [_failed(Check("", "/work"), "tasks, conflicts and groups", error)]
+
+
+def _closed_shards(visit: Visit) -> list[str]:
+    """Name the shards with spaces of the visitor that no call of this region reaches."""
+    node, grant = visit.exchange.face.node, visit.exchange.grant
+    if (shard := node.memory.engine.replica.shard) is None:
+        return []
+    known, prefixes = node.shards.map(shard), (grant.spaces if grant is not None else ()) or [()]
+    owners = {number for prefix in prefixes for number in known.placement.owners_below(prefix)}
+    return [
+        f"shard {number}, which is not open to this region"
+        for number in sorted(owners - {shard.number})
+        if not known.sites[number].is_open_to(node.memory.region)
+    ]
 
 
 async def _run(work: Callable[[Check], Awaitable[None]], check: Check, name: str) -> Check:
@@ -139,6 +154,9 @@ async def _tasks(visit: Visit, check: Check) -> None:
             text = counted(counts["failed"], "failed task")
             check.findings.append(Finding("bad", text, where, path(state="failed")))
         report, waited_us = counts.get("workers"), 1_000 * counts["oldest_ms"]
+        if overdue := (report or {}).get("overdue"):
+            text = f"{counted(overdue, 'task')} still claimed after the lease: the home is away"
+            check.findings.append(Finding("warm", text, where, path(state="claimed")))
         texts = list(untaken_kinds(report, RECENT_US))
         if not texts and waited_us > _LONG_WAIT_US:
             texts = [f"A task has waited for {duration_text(waited_us)}"]
@@ -180,6 +198,11 @@ async def _streams(visit: Visit, check: Check) -> None:
             check.findings.append(Finding("warm", text, _named(item.space), path))
     if found.after is not None:
         check.limits.append(f"the streams after the first {len(found)}")
+    fetched = [one for some in streams for one in some.backlogs if not (one.is_whole or one.lag)]
+    if fetched:
+        check.limits.append(
+            f"{counted(len(fetched), 'group')} whose events this node still fetches"
+        )
     if unread := sum(one.unread for one in streams):
         check.limits.append(counted(unread, "further group"))
     if len(rejecting) > len(read):

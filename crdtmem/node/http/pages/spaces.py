@@ -48,7 +48,6 @@ class Branch(NamedTuple):
     labels: SpaceName
     depth: int
     """How many of the labels the branches above have shown."""
-    is_space: bool = False
     branches: Sequence[Branch] = ()
     below: int | None = None
     """The number of spaces below it; ``None`` if they are too many to be listed."""
@@ -66,7 +65,7 @@ def _branch(spaces: Sequence[SpaceName], depth: int = 0) -> Branch:
     below = [space for space in spaces if space != labels]
     groups = groupby(below, lambda space: space[len(labels)])
     branches = [_branch(list(group), len(labels)) for _, group in groups]
-    return Branch(labels, depth, len(below) < len(spaces), branches, len(below))
+    return Branch(labels, depth, branches, len(below))
 
 
 class ListedSpaces(NamedTuple):

@@ -84,10 +84,13 @@ async def _add_troubles(staff: Staff, desk: Desk) -> None:
         for number in (300, 450):
             await sides[0].add(TOPICS["budget"][1].format(number))
         await sides[0].add(TOPICS["parcel"][1].format(4711))
-        await asyncio.gather(
-            sides[0].set("customer", "delivery", "to the office"),
-            sides[1].set("customer", "delivery", "to the parcel locker"),
-        )
+        # On a busy machine one write may arrive before the other is made, which then replaces it.
+        while not await sides[0].conflicts():
+            await asyncio.gather(
+                sides[0].set("customer", "delivery", "to the office"),
+                sides[1].set("customer", "delivery", "to the parcel locker"),
+            )
+            await one.memory.wait_for(other.memory.seen)
         basis = await sides[0].assemble(TOPICS["parcel"][0], budget_tokens=100)
         calls, refund = one.calls, {"claim": "4711", "tool": "refund", "cents": 12_000}
         call = await calls.publish(refund, kind="call", key=RUN, basis=basis)
@@ -263,7 +266,7 @@ async def prompt(operator: Operator) -> None:
     """What was this answer made from?"""
     await _from_user(operator, "second call")
     await operator.use("The prompt")
-    await operator.sees("It has the checksum of the original", "lives in town 12")
+    await operator.sees("A reconstruction from all recorded facts", "lives in town 12")
 
 
 async def thread(operator: Operator) -> None:

@@ -26,6 +26,7 @@ from tests.node.http.pages.page_reader import Page, finished, look
 from tests.support.inside import cluster
 from tests.support.inside import run as run_nodes
 from tests.support.serving import Served, run
+from tests.support.shard_fleet import fleet_of
 from tests.support.waiting import eventually, eventually_answered, set_clock_ahead
 
 _GREEN = b'class="notice good"'
@@ -285,3 +286,18 @@ def test_lease_expires_only_while_an_event_waits(
         await billing.close()
 
     run(tmp_path, scene)
+
+
+def test_overview_names_a_shard_that_is_closed_to_its_region() -> None:
+    async def play() -> None:
+        async with fleet_of(None) as fleet:
+            sites = {0: fleet.site(0, ["us"]), 1: fleet.site(1, ["eu"], open_to=())}
+            fleet.write_file({"": [0], "europe": [1]}, sites)
+            await fleet.start_all()
+            face = SimpleNamespace(node=fleet.nodes[0, "us"])
+            for grant, count in ((None, 1), (SimpleNamespace(spaces=[("team",)]), 0)):
+                visit = SimpleNamespace(exchange=SimpleNamespace(face=face, grant=grant))
+                named = ["shard 1, which is not open to this region"] * count
+                assert attention._closed_shards(visit) == named
+
+    run_nodes(play)

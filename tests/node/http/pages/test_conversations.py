@@ -65,7 +65,7 @@ def test_user_leads_to_turns_and_prompts_until_the_erasure(per_user: bool, tmp_p
         shown = await _follow(served, friday, "The prompt")
         assert "Rome" in prompt
         assert prompt in shown.text
-        assert "It has the checksum of the original" in shown.text
+        assert "A reconstruction from all recorded facts" in shown.text
         asked = await _follow(served, shown, "Ask as of that moment")
         assert asked.fields["words"] == "Do I live in Rome?"
         assert "The user lives in Oslo." in asked.text
@@ -95,12 +95,12 @@ def test_prompt_says_when_it_is_not_the_original(
         await says(await page_of(), "No prompt is recorded")
         odd = {"basis": {"context": "odd", "facts": [""], "events": ["1"]}}
         await says(await page_of(headers=odd), "It lacks 1 fact", "It lacks 1 event")
-        await says(await page_of(basis=await facts.recall("tea")), "No checksum", "likes tea")
+        await says(await page_of(basis=await facts.recall("tea")), "A reconstruction", "likes tea")
         cut = await facts.assemble("tea", budget_tokens=20)
-        await says(await page_of(basis=cut), "is not that of the original")
+        await says(await page_of(basis=cut), "its budget shortened a line")
         events = (await calls.read(last=2)).events
         whole = await page_of(basis=await facts.assemble("tea", budget_tokens=500, events=events))
-        await says(whole, "has the checksum", "- Tea. (")
+        await says(whole, "from all recorded facts", "- Tea. (")
         with monkeypatch.context() as patched:
 
             def gone(*_: Any, **__: Any) -> None:

@@ -10,9 +10,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable, plain_data
+from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable, count_items, plain_data
 from crdtmem.client.client import connect
 from crdtmem.crdt.codec import pack
+from crdtmem.errors import LimitExceeded
 from tests.node.http.pages.page_reader import look
 from tests.support.checkpoints import instance, message, put_checkpoint
 from tests.support.keyed import bearer, make_key
@@ -139,3 +140,11 @@ def test_delta_channel_of_an_earlier_saver_is_read_from_the_ancestors(tmp_path: 
         assert "reducer may differ. user Hello" in text
 
     run(tmp_path, scene)
+
+
+def test_small_stored_bytes_that_would_fill_the_memory_are_refused() -> None:
+    keys_of_keys = b"msgpack\n" + b"\x81" * 50 + b"\xa1\\" + b"\xc0" * 50
+    assert plain_data(keys_of_keys, Allowance(1 << 20)) == Unreadable("it is too large for a page")
+    count_items(msgpack.packb([["id", bytes(1 << 20)]] * 3), Allowance(1 << 20))
+    with pytest.raises(LimitExceeded):
+        count_items(msgpack.packb([{}] * 10_000), Allowance(1 << 20))

@@ -38,7 +38,7 @@ async function renew() {
     }
   }
   // A slow node gets fewer requests.
-  setTimeout(renew, Math.max(3000, 20 * (performance.now() - began - waitedMs)));
+  setTimeout(renew, Math.max(3000, 20 * (performance.now() - began - waitedMs) + 5 * waitedMs));
 }
 
 setTimeout(renew, 3000);
