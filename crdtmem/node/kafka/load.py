@@ -72,7 +72,8 @@ class Load:
             self.unpaid_bytes -= written_bytes((None, transaction))
 
     def yield_place(self) -> None:
-        """Give the place to the next batch, unless admission has no room for more of them."""
+        """Count the batch as slow, and give its place away if admission has room for more."""
+        self._caller.share.note_slow(self._caller.share.size_bytes)
         if self._has_place and self._caller.share.may_grow(0):
             self._give_place_back()
 

@@ -117,6 +117,7 @@ async def init_producer_id(_: Caller, request: Request) -> Body:
 async def produce(caller: Caller, request: Request) -> Body:
     """Answer Produce. The batches of a request share a commit."""
     responses, writes, records, size_bytes = [], [], 0, 0
+    sent_batches: list[_Sent] = []
     async with asyncio.TaskGroup() as writing:
         for topic in request.body["topic_data"]:
             answers: list[Body] = []
@@ -124,7 +125,7 @@ async def produce(caller: Caller, request: Request) -> Body:
             for part in topic["partition_data"]:
                 answers.append(answer := {"index": part["index"], "base_offset": -1})
                 await caller.take_turns()
-                sent = _Sent.of(topic["name"], part)
+                sent_batches.append(sent := _Sent.of(topic["name"], part))
                 try:
                     _require_offered(request)
                     batch, load = await _accepted(caller, sent, request.body["timeout_ms"])
@@ -141,6 +142,10 @@ async def produce(caller: Caller, request: Request) -> Body:
                 if records > _UNWRITTEN_RECORDS or size_bytes > _UNWRITTEN_BYTES:
                     await asyncio.wait(writes)
                     writes, records, size_bytes = [], 0, 0
+    for sent in sent_batches:
+        # The producer hears of a refusal only now, however long the other batches have taken.
+        if (held := caller.refused.get(sent.source)) is not None and held[0] == sent.sequence:
+            caller.refused.put(sent.source, (held[0], now_ms() + _HELD_BACK_MS, held[2]))
     return {"responses": responses}
 
 
