@@ -340,7 +340,10 @@ class HttpFace:
         except (Refusal, CrdtmemError) as error:
             answer = await self._refused(request, error)
         if not answer.prepared and (CONTEXT in request.headers or CONTEXT not in answer.headers):
-            await exchange.add_context(answer)
+            try:
+                await exchange.add_context(answer)
+            except CrdtmemError as error:
+                return await self._refused(request, error)
         return answer
 
     def _sharded_exchange(

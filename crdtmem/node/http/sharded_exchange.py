@@ -25,7 +25,7 @@ from crdtmem.client.routed_calls import named_space
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import CrdtmemError, WrongShard
+from crdtmem.errors import CrdtmemError, Unreachable, WrongShard
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.handler_call import VerbCall
 from crdtmem.node.shards.forwarding import Caller, Forwarding, ForwardingClient, OnPart
@@ -218,6 +218,9 @@ class ShardedExchange(HttpExchange):
                 with concerning(far if all(far) else ()):
                     return own.merge(await self._forward("context", (), None))
         except (TimeoutError, CrdtmemError) as error:
+            if self.request.method == "GET" and self.route.path.startswith("/v1/spaces/{space}"):
+                words = "the shard of this space has not told the context of its answer"
+                raise Unreachable(words, hint="retry") from error
             # The request is done, so it must not fail for a shard that has gone away since.
             _log.info("the context of an answer covers only its writes at other shards: %r", error)
             return own

@@ -184,6 +184,7 @@ def test_client_reads_its_own_task_at_the_second_node(project: Path) -> None:
     async def scene(pair: LinkedNodes, client: Driver, first: Relay, second: Relay) -> None:
         pair.part()
         added = await client.data("POST", TASKS, {"value": "ticket"})
+        assert added.pop("added")
         first.faults = ["lost"] * 8
         brief = {"X-Timeout-Ms": "300"}
         read = asyncio.ensure_future(
@@ -262,3 +263,17 @@ def test_feed_and_consumer_go_on_after_their_node_is_killed(project: Path) -> No
         assert await next_change() == "after"
 
     play(project, scene, relayed=False)
+
+
+def test_middleware_writes_blobs_and_keeps_a_given_context_and_the_last_refusal(
+    project: Path,
+) -> None:
+    async def scene(_: LinkedNodes, client: Driver, first: Relay, second: Relay) -> None:
+        await client.data("PUT", "/v1/spaces/{space}/blob/{key}", {"any": "bytes"})
+        unknown = {"X-Context": str(Context({7: 1 << 40})), "X-Timeout-Ms": "10"}
+        second.faults = ["lost"] * 8
+        refused = await client.ask("GET", COUNTER, options_of(None, unknown))
+        assert refused["error"]["code"] == "not_covered"
+        assert first.statuses == [200, 412, 412, 412, 412]
+
+    play(project, scene)

@@ -602,7 +602,8 @@ def _with_readable_errors(handler: Handler) -> Handler:
     async def handle(exchange: HttpExchange) -> web.StreamResponse:
         try:
             if exchange.at_least() is not None:
-                await exchange.join_context()
+                with concerning([space_in_host(exchange)]):
+                    await exchange.join_context()
             with exchange.reporting_partial_writes():
                 return await handler(exchange)
         except (Refusal, CrdtmemError) as error:

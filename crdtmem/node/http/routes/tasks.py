@@ -5,13 +5,14 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Annotated, Any, Final, Literal
 
 from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.tasks.tasks import Tasks
-from crdtmem.errors import ConditionFailed, UnknownName
+from crdtmem.errors import ConditionFailed, CrdtmemError, UnknownName
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, QueryModel, ReplicaText, Value
 from crdtmem.node.http.models.responses import AnswerModel
@@ -27,6 +28,7 @@ from crdtmem.node.http.task_retries import session_of, task_request
 
 _PATH: Final = "/v1/spaces/{space}/tasks"
 _WRITING: Final[dict[str, Any]] = {"headers": WRITE_HEADERS, "refusals": WRITE_REFUSALS | {503}}
+_log = logging.getLogger("crdtmem.http")
 _EXISTED: Final = ":existed"
 """Follows the id in the outcome of an add that added nothing; ``Tasks.get`` ignores it."""
 
@@ -231,7 +233,11 @@ async def _claim(exchange: HttpExchange) -> web.StreamResponse:
         else:
             task = await tasks.claim(**body.model_dump(), timeout_ms=wait_ms)
             if task is not None:
-                await request.remember(str(task))
+                try:
+                    await request.remember(str(task))
+                except CrdtmemError as error:
+                    # After a refusal the client would claim again, and nobody would have this task.
+                    _log.warning("a retry of the claim %s would not be recognised: %s", task, error)
     return exchange.reply({"task": None if task is None else task.as_value()})
 
 
