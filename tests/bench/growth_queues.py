@@ -134,6 +134,16 @@ async def _near_end(world: World, **more: Any) -> Any:
     return await world.stream.subscribe(world.new(), after=end, **more)
 
 
+async def _consume(world: World) -> None:
+    end, stop = await world.stream.end(), asyncio.Event()
+    await world.stream.publish(1, key="new")
+
+    async def handle(_: Any) -> None:
+        stop.set()
+
+    await world.stream.work(world.new(), handle, after=end, stop=stop)
+
+
 async def _lag(world: World) -> None:
     subscription = await _near_end(world)
     await subscription.commit()
@@ -165,6 +175,7 @@ def _of_streams() -> list[Case]:
         Case("Stream.group", lambda w: w.stream.group(w.group)),
         Case("Stream.list_groups", lambda w: w.stream.list_groups(after=w.group, limit=1)),
         Case("Stream.subscribe", lambda w: w.stream.subscribe(w.group)),
+        Case("Stream.work", _consume, "one event"),
         Case("Stream.forget", _forget),
         Case("Stream.lag", _lag),
     ]

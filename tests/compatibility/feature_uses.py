@@ -140,8 +140,8 @@ USES = {
     ),
     "kafka-topics": Use(
         lambda _, space: space.stream("orders").set("topic", {"retention.ms": DAY_MS}),
-        lambda _, space: space.stream("orders").get()["attributes"]["topic"],
-        {"retention.ms": DAY_MS},
+        lambda memory, space: memory.read(space.name, "stream", "orders").value["attributes"],
+        {"topic": {"retention.ms": DAY_MS}},
     ),
     "worker-names": Use(
         _write_named_worker, lambda _, space: [task.holder for task in space.tasks.list()], ["pool"]

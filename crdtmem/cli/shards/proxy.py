@@ -20,8 +20,8 @@ from crdtmem.errors import ConfigError
 from crdtmem.node.settings import is_loopback, parse_address
 
 SPACE_ROUTES: Final = (
-    "v1/spaces", "budgets", "conflicts", "events", "facts", "files", "mem0", "recall", "runs",
-    "spaces", "streams", "tasks", "values",
+    "v1/spaces", "budgets", "conflicts", "conversations", "events", "facts", "files", "mem0",
+    "prompts", "recall", "runs", "spaces", "streams", "tasks", "threads", "values",
 )  # fmt: skip
 """The beginnings of the paths whose next part is a space."""
 

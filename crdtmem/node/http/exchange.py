@@ -17,6 +17,7 @@ stored.
 from __future__ import annotations
 
 import asyncio
+import codecs
 import hashlib
 from collections.abc import (
     AsyncIterator,
@@ -752,6 +753,8 @@ def header_text(value: str) -> str:
     try:
         return sent.decode()
     except UnicodeDecodeError:
+        if sent.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            raise InvalidValue("a header is written in UTF-16", hint="send it in UTF-8") from None
         return sent.decode("latin-1")
 
 

@@ -20,9 +20,9 @@ class Held:
         self._method = getattr(owner, name)
         setattr(owner, name, self._call)
 
-    async def _call(self, *given: Any) -> Any:
+    async def _call(self, *given: Any, **named: Any) -> Any:
         self.calls += 1
-        result = await self._method(*given)
+        result = await self._method(*given, **named)
         self.waiting += 1
         try:
             await self.free.wait()

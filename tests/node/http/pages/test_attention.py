@@ -130,7 +130,8 @@ def test_tree_folds_a_branch_with_many_spaces(tmp_path: Path) -> None:
         assert ("graph 20 spaces below" in page.text, page.tags["details"]) == (True, 1)
         assert (page.links["z"], page.links["x"]) == ("/spaces/z", "/spaces/z,x")
         assert page.links["t9 / -"] == "/spaces/graph,b,t9,-"
-        assert not {"graph", "More spaces"} & page.links.keys()
+        assert "More spaces" not in page.links
+        assert "Conversations" in (await look(served, page.links["graph"])).links
 
     run(tmp_path, scene)
 
