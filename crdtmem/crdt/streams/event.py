@@ -10,7 +10,7 @@ store their positions by bucket.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import fields, replace
 from functools import lru_cache
 from gc import get_referents
@@ -106,6 +106,8 @@ class EventPage:
     cursor: VersionVector
     ended: bool
     stuck: bool
+    erased: Mapping[tuple[int, int], int] | None = None
+    """The last sequence, by writer and stripe, of the passed rows that are erased but stored."""
 
     def first(self, count: int) -> EventPage:
         """Return the page with at most ``count`` rows; its cursor covers none of the others."""
@@ -201,13 +203,14 @@ class LazyEventsRead(EventsRead):
     A node sends ``packed`` to a client instead.
     """
 
-    __slots__ = ("packed",)
+    __slots__ = ("erased", "packed")
     packed: list[PackedEvent]
+    erased: Mapping[tuple[int, int], int] | None
 
     def __init__(self, page: EventPage) -> None:
         self.packed = [(row.replica, row.sequence, row.data) for row in page.rows]
         self.cursor = Context(page.cursor)
-        self.ended, self.lacking = page.ended, page.stuck
+        self.ended, self.lacking, self.erased = page.ended, page.stuck, page.erased
 
     def __getattr__(self, name: str) -> Any:
         if name != "events":

@@ -271,6 +271,9 @@ class WriterLog:
         events = [
             StoredEvent(one, at, data, base) for one, at, data in read.packed if one == writer
         ]
+        if read.erased:  # ``Gone`` has these ends only once the scrub has deleted the rows.
+            lasts = [(at, last) for (one, at), last in read.erased.items() if one == writer]
+            self.highest_ends({stripe: base + last + 1 for stripe, last in lasts})
         through = max(sequence, read.cursor.vector.get(writer, 0), joined if read.ended else 0)
         return Page(events, base + through, read.ended or read.lacking, read.lacking)
 

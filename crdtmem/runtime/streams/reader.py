@@ -24,8 +24,10 @@ from crdtmem.crdt.streams.event import (
     EventPage,
     LazyEventsRead,
     bucket_of_row,
+    event_of,
     event_rows,
 )
+from crdtmem.crdt.streams.topic import stripe_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
 from crdtmem.runtime.asyncio_runtime import Runtime
@@ -173,6 +175,7 @@ class EventReader:
             raise UnknownName(
                 f"no order is called {order!r:.60}", hint=f"use {' or '.join(ORDERS)}"
             )
+        passed: dict[tuple[int, int], int] = {}
         while True:
             runtime.check_alive()
             state, epoch = runtime.engine.state, runtime.engine.epoch
@@ -189,8 +192,14 @@ class EventReader:
                     ask = partial(runtime.archive.ask, Archive.read, extent, page.cursor)
                     page = await self._run_blocking(ask, selected["key"], selected["limit"])
                 selected["after"] = page.cursor
+            if erased.erasures:
+                page = replace(page, erased=passed)
             if page.rows and erased.erasures:
-                page.rows[:] = filter(None, map(erased.shown_event, page.rows))
+                shown = [*map(erased.shown_event, page.rows)]
+                for row, one in zip(page.rows, shown, strict=True):
+                    if one is None and row.data:
+                        passed[row.replica, stripe_of(event_of(row))] = row.sequence
+                page.rows[:] = filter(None, shown)
                 if not page.rows and not page.ended and "after" in selected:
                     selected["after"] = page.cursor
                     continue

@@ -8,6 +8,7 @@ import pytest
 
 from crdtmem import Policy
 from crdtmem.node.kafka.wire.codes import Code
+from crdtmem.runtime.subjects import scrub
 from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
 from tests.support.waiting import eventually, eventually_answered
 
@@ -36,6 +37,23 @@ def test_end_stays_after_an_erasure_also_at_a_node_that_never_had_the_record() -
             await eventually_answered(has_order, "older events")
             await client.read(offsets=offsets)
             assert offsets[0] == await client.offset() == end
+
+    play(scene)
+
+
+@pytest.mark.parametrize("before", [(), (b"order",)])
+def test_end_stays_between_an_erasure_and_the_deletion_of_its_rows(
+    before: tuple[bytes, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scrub.SubjectScrub, "_keep_ends", lambda *_: None)
+    monkeypatch.setattr(scrub, "_change_rows", lambda *_: None)
+
+    async def scene(brokers: Brokers) -> None:
+        client, marked = await brokers.client(), record(b"x", headers=[("crdtmem-about", b"alice")])
+        end = await client.put(*before, marked) + len(before) + 1
+        await brokers.node().memory.erase("alice", reason="asked")
+        assert await client.offset() == end
+        assert await client.values(offsets={0: 0}) == [*before]
 
     play(scene)
 
