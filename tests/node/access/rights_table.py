@@ -86,7 +86,7 @@ _QUERIES: Final = {
     ),
     "facts_verdict": "other=" + "1" * 26,
     **dict.fromkeys(("page_of_reclaim", "reclaim_on_page"), "key=k"),
-    "page_of_erasure": "name=alice",
+    **dict.fromkeys(("page_of_erasure", "page_of_a_user"), "name=alice"),
     "page_of_revocation": "id=0",
     "find_moment": "at_us=1",
     "mem0_delete_all": "user_id=ada",

@@ -24,6 +24,7 @@ from crdtmem.node import containers
 from crdtmem.node.access.gate import LOOK_S
 from crdtmem.node.access.tokens import write_key_file
 from crdtmem.node.handlers.request import VerbRequest
+from crdtmem.node.http.pages import slow_reads
 from crdtmem.node.http.routing import Route
 from crdtmem.wall_clock import elapsed_us
 from tests.node.access.rights_table import Sample, provide, sample_of
@@ -123,7 +124,12 @@ def test_every_route_refuses_a_missing_and_a_revoked_key(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_every_route_that_waits_ends_with_its_key(tmp_path: Path) -> None:
+def test_every_route_that_waits_ends_with_its_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # One key waits on all slow pages at once, and each of them must get as far as its read.
+    monkeypatch.setattr(slow_reads, "_MOST_PER_VISITOR", slow_reads._MOST)
+
     async def scene(served: Served) -> None:
         made, samples = await _key(served), {}
         for route in served.face.router.routes:

@@ -81,6 +81,9 @@ def rotate_key_ring(step: Step) -> None:
 @rule
 def inspect_node(step: Step) -> None:
     """Ask what operators ask of a sound node."""
+    # These verbs concern the asked node, so a door at another shard's node answers otherwise.
+    cluster, node = step.cluster, step.cluster.nodes[step.region]
+    step.doors = [one for one in step.doors if cluster.node_of_door(step.region, one.name) is node]
     step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
     for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
