@@ -277,6 +277,7 @@ async def _write(caller: Caller, body: Body, batch: _Batch, answer: Body, load: 
         durability = _durability(caller, place) if body["acks"] == -1 else "local"
         terms = {"durability": durability, "timeout_ms": body["timeout_ms"]}
         committed = await _commit(caller, batch, terms, load)
+        await log.mark_as_topic()
     except FAILURES as error:
         if isinstance(error, Overloaded):
             load.unpaid_bytes = 0  # Else retries would use up the rate that they wait for.

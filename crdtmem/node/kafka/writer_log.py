@@ -25,7 +25,7 @@ from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.streams.fields import STREAM
-from crdtmem.crdt.streams.topic import DELETED, ENDED, STRIPES, Gone, fields_of
+from crdtmem.crdt.streams.topic import DELETED, ENDED, STRIPES, Gone, fields_of, is_used_by_kafka
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, LocalError, NotCaughtUp, Unreachable
 from crdtmem.node.access.key_records import commit_as_node
@@ -321,6 +321,16 @@ class WriterLog:
     async def _note_end(self, stripe: int, end: int) -> None:
         gone, lasts = self._gone(), [*self.line.vector(end - 1).items()][-1:]
         gone.note(ENDED, {(writer, stripe): sequence for writer, sequence in lasts})
+        await self._store(gone)
+
+    async def mark_as_topic(self) -> None:
+        """Have every node keep the ends of a stream that no Kafka client has created."""
+        fields = fields_of(self._memory.engine.state, self.place)
+        if not is_used_by_kafka(fields, has_records=False):
+            with suppress(CrdtmemError):  # The batch is stored; the next one tries this again.
+                await self._store(Gone(fields))
+
+    async def _store(self, gone: Gone) -> None:
         name, *given = gone.as_step()
         note = Operation(self.place.space, STREAM, self.place.stream, name, tuple(given))
         with suppress(LocalError):  # With a full quota, only this node keeps that end.

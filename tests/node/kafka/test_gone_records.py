@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from crdtmem import Policy
+from crdtmem.crdt.streams.topic import STRIPES, stripe_of
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.runtime.subjects import scrub
 from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
@@ -37,6 +38,27 @@ def test_end_stays_after_an_erasure_also_at_a_node_that_never_had_the_record() -
             await eventually_answered(has_order, "older events")
             await client.read(offsets=offsets)
             assert offsets[0] == await client.offset() == end
+
+    play(scene)
+
+
+def test_end_stays_after_the_erasure_of_a_native_event_once_a_client_has_produced() -> None:
+    async def scene(brokers: Brokers) -> None:
+        memory, client = brokers.node().memory, await brokers.client()
+        stream = memory.session(about="alice").space("team").stream("calls")
+        await stream.publish("alice's order", key="k")
+        (event,) = (await stream.read()).events
+        await client.put(b"order", partition=(stripe_of(event) + 1) % STRIPES)
+        await memory.erase("alice", reason="asked")
+        await eventually(lambda: not brokers.fleet.files_with("alice's order"), "clean files")
+        await brokers.start("us")
+        await brokers.converge()
+        far = await brokers.client("us")
+
+        async def has_end() -> bool:
+            return await far.offset(stripe_of(event)) > 0
+
+        await eventually_answered(has_end, "the end after the erased event")
 
     play(scene)
 
