@@ -67,7 +67,8 @@ def read_console(step: Step) -> None:
     )
     unforked = step.read(MEMORY.call("stream_attributes", (space, STREAM, ("fork",), True)))
     assert not any(unforked[:2]), unforked
-    step.expect(step.read(MEMORY.call("contents", (space,)))["fact"], counted)
+    # The labels of a deleted fact keep its key until they are collected, which the page must hide.
+    assert step.read(MEMORY.call("contents", (space,)))["fact"] >= counted
     assert re.search(rf"\b{counted} facts .* {len(step.model.tasks[space])} tasks", summary), (
         summary
     )

@@ -24,6 +24,9 @@ from crdtmem.replica.tasks import SPACE_LABEL
 
 _LISTED: Final = 60
 _PER_READ: Final = 500
+_MOST_COUNTED_FACTS: Final = 1_000
+"""Of more facts the keys are counted; a deleted fact keeps its key until all members have heard."""
+
 _MOST_UNGROUPED: Final = 20
 """If more spaces than this begin with the same label, as adapters write them, one link stands for
 all of them."""
@@ -143,6 +146,8 @@ async def _space(visit: Visit) -> web.StreamResponse:
     """Return what a space holds, with its policy and quotas."""
     space, memory = visit.space, visit.memory
     counts: dict[str, int] = await visit.call("contents", space)
+    if 0 < counts["fact"] <= _MOST_COUNTED_FACTS:
+        counts["fact"] = await visit.opened().facts.count(everybody=True)
     counted = await visit.slow_read(("summary", space), partial(_queue_of, visit))
     queue, tasks = (space, {}) if isinstance(counted, Unfinished) else counted
     policy, own = await find_policy(memory, space)

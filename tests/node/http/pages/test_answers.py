@@ -30,6 +30,8 @@ def test_summary_counts_each_kind_of_data(tmp_path: Path) -> None:
         await furnish(memory, "mail", "team")
         await memory.space("team").set_policy(Policy(quota_keys=1_000, facts_per_user=True))
         await memory.space("team").facts.add("Lives in a space of its own.", user="bob")
+        facts = memory.space("team").facts.of(user="bob")
+        await facts.delete((await facts.add("Its labels outlast it.", tags=["pinned"])).id)
         text = (await look(served, "/spaces/team")).text
         for shown in ("4 facts", "2 files", "2 streams", "4 tasks 2 open, 1 failed", "1 budgets"):
             assert shown in text
