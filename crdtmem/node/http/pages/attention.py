@@ -82,6 +82,8 @@ async def checked(visit: Visit) -> list[Check] | Unfinished:
 
 def _closed_shards(visit: Visit) -> list[str]:
     """Name the shards with spaces of the visitor that no call of this region reaches."""
+    if not visit.has_node:
+        return []
     node, grant = visit.exchange.face.node, visit.exchange.grant
     if (shard := node.memory.engine.replica.shard) is None:
         return []

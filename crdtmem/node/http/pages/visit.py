@@ -102,7 +102,7 @@ class Visit:
         self.memory = (
             exchange.client if isinstance(exchange, ClientExchange) else RequestBackend(exchange)
         )
-        self._has_node = not isinstance(exchange, ClientExchange)
+        self.has_node = not isinstance(exchange, ClientExchange)
 
     @property
     def space(self) -> SpaceName:
@@ -130,7 +130,7 @@ class Visit:
         The digest of the erasures is not enough: entries leave the state some time after it has
         changed. No verb tells that to every key, so a node is asked directly.
         """
-        if not self._has_node:
+        if not self.has_node:
             listed = await self.memory.erasures()
             return [(one["id"], [row["erased_us"] for row in one["members"]]) for one in listed]
         memory = self.exchange.face.node.memory
@@ -176,7 +176,7 @@ class Visit:
             reports = await self.if_allowed("index", space, "languages")
         except (MalformedFrame, NotCaughtUp):
             return []  # A program before 0.5.0 hosts the store, or the node has no facts yet.
-        return language_notes(reports or (), has_node=self._has_node)
+        return language_notes(reports or (), has_node=self.has_node)
 
     async def moment(self, text: str) -> Context | None:
         """Return the context of a moment that a visitor has typed, ``None`` for an empty text."""
@@ -186,7 +186,7 @@ class Visit:
     def is_partial(self) -> bool:
         """Whether the request has asked a node for its own shard alone."""
         exchange = self.exchange
-        is_of_shard = self._has_node and exchange.face.node.shards.shard is not None
+        is_of_shard = self.has_node and exchange.face.node.shards.shard is not None
         return is_of_shard and not self.is_forwarded
 
     def require_whole_memory(self) -> None:
@@ -202,7 +202,7 @@ class Visit:
         """Note a change of the space in the audit log. No key is named: it may name a person."""
         details = ", ".join(filter(None, (f"space {space_text(self.space)}", details)))
         end, result = None, "cancelled"
-        if self._has_node:
+        if self.has_node:
             audit = self.exchange.face.node.audit
             end = audit.note_from_console(action, details, self.exchange.grant)
         try:
@@ -234,7 +234,7 @@ class Visit:
         is_operator = grant is None or grant.is_operator
         rights = role >= Role.WRITE, role is Role.ADMIN, is_operator
         trust = None if grant is None else grant.trust
-        values["viewer"] = Viewer(*rights, self._has_node, self.exchange.author, trust)
+        values["viewer"] = Viewer(*rights, self.has_node, self.exchange.author, trust)
         exchange = self.exchange
         if isinstance(exchange, ClientExchange) and (host := exchange.client.nodes.current):
             values["one_shard_note"] = one_shard_note("This store", host.greeting)
