@@ -66,6 +66,8 @@ class Cluster:
         """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
         self.ends: dict[tuple[str, int], int] = {}
+        self.topics: set[str] = set()
+        """The streams that Kafka's clients have produced to or committed in: no end may fall."""
         self.records: dict[str, tuple[int, Any]] = {}
         """By dot, the partition and the record that Kafka's clients have first got."""
         # A socket that is bound, but does not listen, reserves a port for a Kafka listener.

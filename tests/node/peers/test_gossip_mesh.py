@@ -61,8 +61,11 @@ def test_port_zero_selects_port_free_for_streams_and_datagrams(
 ) -> None:
     """The first number that the kernel gives for streams is taken for datagrams."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
-        taken.bind(("127.0.0.1", 0))
-        number = taken.getsockname()[1]
+        # A port that is free for datagrams may belong to a connection of another test.
+        with socket.socket() as stream:
+            stream.bind(("127.0.0.1", 0))
+            number = stream.getsockname()[1]
+            taken.bind(("127.0.0.1", number))
 
         async def play() -> None:
             loop = asyncio.get_running_loop()

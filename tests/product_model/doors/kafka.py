@@ -144,6 +144,7 @@ class Kafka(Door):
                 number = [line[-1].writer for line in self.writers].index(writer)
                 index = STRIPES * number + crc32(records[0][2] or b"") % STRIPES
             offset = _checked(await leader.produce(records, index, topic, **batch))["base_offset"]
+            self.cluster.topics.add(topic)
             return "" if offset < 0 else self.dot(index, offset)
 
         return self._run(send)
@@ -164,10 +165,9 @@ class Kafka(Door):
                 assert numbers == sorted(set(numbers)), f"offsets of {index} fall: {numbers}"
                 end = await leader.offset(index, -1, topic)
                 assert not records or end == position[index], f"{index} ends at {end}: {numbers}"
-                former, self.cluster.ends[topic, index] = (
-                    self.cluster.ends.get((topic, index), 0),
-                    end,
-                )
+                former = self.cluster.ends.get((topic, index), 0)
+                if topic in self.cluster.topics:
+                    self.cluster.ends[topic, index] = end
                 assert end >= former, f"the end of {index} has fallen from {former} to {end}"
             return found
 
@@ -209,6 +209,7 @@ class Kafka(Door):
             client.client_id = "packer"
             for code in await client.commit(offsets, group, topic):
                 _checked({"error_code": code})
+                self.cluster.topics.add(topic)
 
         self._run(send)
 
