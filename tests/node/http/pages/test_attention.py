@@ -297,7 +297,8 @@ def test_overview_names_a_shard_that_is_closed_to_its_region() -> None:
             await fleet.start_all()
             face = SimpleNamespace(node=fleet.nodes[0, "us"])
             for grant, count in ((None, 1), (SimpleNamespace(spaces=[("team",)]), 0)):
-                visit = SimpleNamespace(exchange=SimpleNamespace(face=face, grant=grant))
+                exchange = SimpleNamespace(face=face, grant=grant)
+                visit = SimpleNamespace(exchange=exchange, has_node=True)
                 named = ["shard 1, which is not open to this region"] * count
                 assert attention._closed_shards(visit) == named
 
