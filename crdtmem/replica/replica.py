@@ -774,9 +774,13 @@ class Replica(ReadSide):
         return effects
 
     def handle_timeout(self, now_us: int) -> list[Effect]:
-        """Refuse transactions past their deadline, and queue removals of expired entries."""
+        """Refuse transactions past their deadline, and queue removals of expired entries.
+
+        Expired entries stay in their queue while the replica may not write, such as during the
+        start of a node: their removal would be refused, and nothing would repeat it.
+        """
         effects = self._wake(now_us)
-        expired = self.expiry.due(now_us, self.state, self.policy)
+        expired = self.expiry.due(now_us, self.state, self.policy) if self.writable else None
         if expired is not None and self.halted is None:
             self._queue.append(Pending(None, expired))
         return effects
@@ -788,7 +792,7 @@ class Replica(ReadSide):
         times = self._waiting.deadlines_us()
         if self._queue and not self.writable:
             times.append(self._queue.deadline_us)
-        expiry_us = self.expiry.next_us()
+        expiry_us = self.expiry.next_us() if self.writable else None
         if expiry_us is not None:
             times.append(expiry_us)
         return min(times, default=None)

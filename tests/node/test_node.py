@@ -7,6 +7,7 @@ import json
 import os
 import resource
 import signal
+import time
 from pathlib import Path
 from typing import Any
 
@@ -94,6 +95,24 @@ def test_client_continues_after_node_restarts(node: NodeProcess) -> None:
             await writing
             await reading
             assert await space.get("key") == 2
+
+    asyncio.run(scenario())
+
+
+def test_restarted_node_removes_entries_that_expired_while_it_was_down(node: NodeProcess) -> None:
+    async def scenario() -> None:
+        async with await connect(node.url, timeout_ms=20_000) as client:
+            code = client.space("a").register("code")
+            await code.set("17", ttl_ms=300)
+            expires_s = time.time() + 0.3
+            node.kill()
+            await asyncio.sleep(expires_s - time.time())
+            await asyncio.to_thread(node.start)
+
+            async def is_removed() -> bool:
+                return (await code.history()).versions[-1].removed
+
+            await eventually_answered(is_removed, "the removal of the expired entry")
 
     asyncio.run(scenario())
 

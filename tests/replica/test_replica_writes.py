@@ -269,6 +269,19 @@ def test_expiry_continues_after_restart() -> None:
     assert fresh.digest == (0, 0)
 
 
+def test_removal_of_expired_entry_waits_until_the_replica_may_write() -> None:
+    node = KernelNode()
+    node.commit(operation("register", "k", "set", 1, expires_at_us=NOW_US + 10))
+    node.replica.writable = False
+    for _ in range(2):
+        node.apply(node.replica.handle_timeout(NOW_US + 10))
+    assert node.replica.next_deadline_us() is None, "an overdue deadline would spin the timer"
+    node.replica.writable = True
+    node.apply(node.replica.handle_timeout(NOW_US + 10))
+    node.run()
+    assert node.digest == (0, 0)
+
+
 def test_failed_removal_of_expired_entry_is_retried() -> None:
     node = KernelNode()
     node.commit(operation("register", "k", "set", 1, expires_at_us=NOW_US + 10))
