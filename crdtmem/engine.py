@@ -48,7 +48,7 @@ from crdtmem.replica.effects import Alarm, Effect, FindEvidence, Notify, Persist
 from crdtmem.replica.group_commit import Flight, idle_flight
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.replica import Identity, Replica
-from crdtmem.replica.staging.member_runs import is_worth_gathering, merged_results
+from crdtmem.replica.staging.member_runs import FEW_EVENTS, is_worth_gathering, merged_results
 from crdtmem.replica.subjects.eraser import SubjectEraser
 from crdtmem.replica.transaction import Transaction
 from crdtmem.replica.wait_queue import excluded, no_longer_writes, not_caught_up
@@ -247,7 +247,8 @@ class Engine:
                 check_task_features(transaction, self.epoch)
             except ConditionFailed as error:
                 return [Reply(ticket, error=error)]
-        if not transaction.is_short and is_worth_gathering(transaction):
+        is_few = transaction.is_short and transaction.weight <= FEW_EVENTS
+        if not is_few and is_worth_gathering(transaction):
             transaction.run_results = []
         return self.replica.submit(
             ticket, transaction, now_us, after=after, deadline_us=deadline_us

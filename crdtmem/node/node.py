@@ -71,7 +71,7 @@ from crdtmem.node.shards.copy_source import connect_as_node, copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
-from crdtmem.runtime.allocator import resident_bytes
+from crdtmem.runtime.allocator import keep_pages_of_answers, resident_bytes
 from crdtmem.runtime.allowance import Squeeze, packing_for
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
@@ -518,6 +518,7 @@ def run_node(
         sys.stdout.flush()
 
     own_process()
+    keep_pages_of_answers()
     sys.setswitchinterval(_SWITCH_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.run(_run(settings, announce, found=found, faces=faces, reread=reread))

@@ -777,7 +777,9 @@ def _finalized_operation(operation: Operation, limits: Limits) -> Operation:
             )
     arguments = operation.arguments
     if not SCALARS.issuperset(map(type, arguments)):
-        arguments = tuple([_private_copy(argument) for argument in arguments])
+        arguments = tuple(
+            [one if type(one) in SCALARS else _private_copy(one) for one in arguments]
+        )
     elif options is operation.options and key is operation.key:
         return operation
     # ``replace`` takes three times as long, and every operation is finalized.

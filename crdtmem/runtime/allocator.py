@@ -16,6 +16,9 @@ _WORTH_GIVING_BACK: Final = 16 << 20
 _FREE: Final = 8
 """The index of the free bytes among the fields of ``mallinfo2``."""
 
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+"""Parameters of ``mallopt``."""
+
 _Information: Final = ctypes.c_size_t * 10
 
 
@@ -26,14 +29,18 @@ class _Heap:
     resident_bytes = 0
 
 
+def _function(name: str) -> Any:
+    """Return a function of the C library; ``None`` if it is missing."""
+    try:
+        return getattr(ctypes.CDLL(None), name, None)
+    except OSError:
+        return None
+
+
 @lru_cache(maxsize=1)
 def _functions() -> tuple[Any, Any]:
     """Return glibc's ``malloc_trim`` and ``mallinfo2``; ``None`` for one that is missing."""
-    try:
-        library = ctypes.CDLL(None)
-    except OSError:
-        return None, None
-    trim, information = (getattr(library, name, None) for name in ("malloc_trim", "mallinfo2"))
+    trim, information = _function("malloc_trim"), _function("mallinfo2")
     if information is not None:
         information.restype = _Fields
     return trim, information
@@ -60,6 +67,18 @@ def freed_bytes() -> int:
     """Return the free bytes of the heap, including returned pages; 0 if they are not known."""
     _, information = _functions()
     return 0 if information is None else information().numbers[_FREE]
+
+
+def keep_pages_of_answers() -> None:
+    """Let glibc reuse the pages of large answers, in a process that is crdtmem's own.
+
+    By default it returns them after each answer of some megabytes, and the page faults of the next
+    one take a fifth of a replay. Up to 32 MiB at the top of a heap now stay until ``give_back``.
+    """
+    if _functions()[0] is not None:
+        set_option = _function("mallopt")
+        set_option(_MMAP_THRESHOLD, _WORTH_GIVING_BACK // 2)
+        set_option(_TRIM_THRESHOLD, 2 * _WORTH_GIVING_BACK)
 
 
 def give_back() -> None:

@@ -42,6 +42,9 @@ _MEMBERS_OF_UPDATE: Final = 500
 
 _RUNS_PER_SLICE: Final = 8
 _WORTHWHILE: Final = 32
+FEW_EVENTS: Final = 7
+"""More events are worth gathering. A batch of Kafka's producer has 15 of 1 KiB by default."""
+
 _TEXT: Final = frozenset({str})
 _INTEGERS: Final = frozenset({int})
 _LOWEST: Final = -(1 << 63)
@@ -376,7 +379,7 @@ def is_worth_gathering(transaction: Transaction) -> bool:
         return True
     steps = transaction.steps
     if len(steps) != 1:
-        return False
+        return len(steps) > FEW_EVENTS and steps[0].datatype == STREAM
     step = steps[0]
     return type(step) is Operation and step.name in ("update", "extend")
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem import Memory
 from crdtmem.api.wire.values import decode_transaction
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.limits import DEFAULT_LIMITS
@@ -18,10 +19,16 @@ from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.table import State
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.handlers.single_puts import PutDecoder
-from crdtmem.replica.staging.member_runs import gather_in_slices, gathered, merged_results
+from crdtmem.replica.staging.member_runs import (
+    FEW_EVENTS,
+    gather_in_slices,
+    gathered,
+    merged_results,
+)
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.replica.staged_writes import content, finish, put, set_policy, submit
 from tests.support.kernel_node import SPACE, KernelNode, operation, settle
+from tests.support.memories import fresh_url, with_memory
 
 DOT = "0000000000000002:1"
 EVENTS: list[tuple[Any, ...]] = [
@@ -166,6 +173,17 @@ def test_gathered_events_equal_single_ones(situation: str, is_early: bool) -> No
         general.run()
         assert outcome(fast, tickets[0], runs) == outcome(general, tickets[1], singles)
     assert_alike(fast, general)
+
+
+@pytest.mark.parametrize("count", [FEW_EVENTS, FEW_EVENTS + 1])
+def test_engine_gathers_the_events_of_a_small_batch(count: int) -> None:
+    async def body(memory: Memory) -> None:
+        transaction = transaction_of(*[publish((number,)) for number in range(count)])
+        committed = await memory.commit(transaction)
+        assert bool(transaction.run_results) == (count > FEW_EVENTS)
+        assert committed.results == [*range(committed.first, committed.first + count)]
+
+    with_memory(fresh_url(), body)
 
 
 def test_events_without_a_rule_are_staged_as_one_run() -> None:
