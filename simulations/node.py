@@ -226,6 +226,10 @@ class Machine(Computer):
         self.world.note("start", self.name, number=self.run_number)
         founds = self.founds
         self._watch()
+        # A node opens its listeners before the engine may write, and timers fire meanwhile.
+        engine.replica.writable = False
+        for _ in range(2):
+            executor.apply(engine.replica.handle_timeout(executor.now_us()))
         self.enter(lambda: executor.attempt(lambda: engine.start(executor.now_us(), found=founds)))
         # A pass over the store may be due since before the start.
         checkpointer.note_written()

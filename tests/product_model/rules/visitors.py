@@ -5,11 +5,11 @@ from __future__ import annotations
 from crdtmem.runtime.subjects.receipts import faults_of
 from tests.product_model.calls import MEMORY, items
 from tests.product_model.doors.python import Socket
-from tests.product_model.step import Step, rule
+from tests.product_model.step import Step, costly_rule
 from tests.support.waiting import wait_until
 
 
-@rule
+@costly_rule
 def erase_visitor(step: Step) -> None:
     """Erase a found fact: verdicts on it go, and facts that cite it. Check the receipt."""
     step.key, name = None, f"Visitor{len(step.product.step_times_us)}x"

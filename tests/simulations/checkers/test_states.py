@@ -226,6 +226,17 @@ def test_budgets_detects_rights_without_mint() -> None:
     assert "15 of 'b' is available of 10" in trips(small)
 
 
+@pytest.mark.smoke
+def test_entry_that_expires_while_its_writer_is_down_is_removed() -> None:
+    small = SmallWorld(2, ["expiry"])
+    small.do(0, write(operation("s", "register", "k", "set", 1, ttl_ms=5_000)))
+    small.machine(0).crash()
+    small.world.run(20)
+    small.settle()
+    small.world.run(1)
+    assert slots(small.machine(0)) == slots(small.machine(1)) == {}
+
+
 def test_expiry_detects_expired_entry_at_its_origin() -> None:
     small = written_world("expiry")
     *_, stamp = slots(small.machine(1))["k"]
