@@ -28,6 +28,14 @@ class Waiting(NamedTuple):
     """The hashes of the persons whom the task is about."""
 
 
+class Due(NamedTuple):
+    """The due tasks of a kind: their number, and wait and persons of the one that is next."""
+
+    tasks: int
+    since_us: int
+    persons: tuple[str, ...] = ()
+
+
 _NOBODY: Final = "nobody"
 _SOMEBODY: Final = "somebody"
 
@@ -81,14 +89,15 @@ class TaskQueues:
                     if kind in queues:
                         yield queues[kind][0]
 
-    def by_kind(self, space: SpaceName) -> dict[str, tuple[int, int]]:
-        """Return for each kind the number of its tasks, and since when its next one waits."""
-        found: dict[str, tuple[int, int]] = {}
+    def by_kind(self, space: SpaceName) -> dict[str, Due]:
+        """Return the due tasks of each kind; of its queues' first tasks, the oldest is next."""
+        found: dict[str, Due] = {}
         for audience in (_NOBODY, _SOMEBODY):
             for queues in self._queues.get((space, audience), {}).values():
                 for kind, queue in queues.items():
-                    count, since_us = found.get(kind, (0, queue[0].since_us))
-                    found[kind] = count + len(queue), min(since_us, queue[0].since_us)
+                    first = queue[0].since_us, queue[0].persons
+                    due = found.get(kind, Due(0, *first))
+                    found[kind] = Due(due.tasks + len(queue), *min(first, due[1:]))
         return found
 
 

@@ -10,10 +10,11 @@ concerns; a report reads a bounded number of registers, and says if that was too
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from crdtmem.coordination.task_queues import Due
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.entries import Entry
 from crdtmem.replica.tasks import (
@@ -24,6 +25,7 @@ from crdtmem.replica.tasks import (
     latest_request,
     latest_task,
     person_hash,
+    person_of_claim,
     with_verified_worker,
 )
 
@@ -55,7 +57,7 @@ class ClaimKeys:
         waiting, ended = self.open.get(space, {}), self.ended.setdefault(space, {})
         waiting.pop(key, None)
         if request is not None:
-            worker = person_hash(repr((_name_in(request), request["kinds"])))
+            worker = person_hash(repr(tuple(_worker_of(request))))
             ended.pop(worker, None)
             ended[worker] = key
             if len(ended) > _MOST_ENDED:
@@ -68,8 +70,16 @@ class ClaimKeys:
             del self.ended[space]
 
 
-def _name_in(request: Record) -> str:
-    return str(request.get(GIVEN_NAME) or request["worker"])
+class _Worker(NamedTuple):
+    name: str
+    kinds: tuple[str, ...]
+    replica: str = ""
+    person: str = ""
+
+
+def _worker_of(request: Record) -> _Worker:
+    name = str(request.get(GIVEN_NAME) or request["worker"])
+    return _Worker(name, tuple(request["kinds"]), request["from"], person_of_claim(request) or "")
 
 
 def _request_in(entries: Iterable[Entry]) -> Record | None:
@@ -88,59 +98,69 @@ def live_workers(
     Each has a ``name``, its ``kinds``, which are empty for all, the ``replica`` at which it asks,
     and the numbers of tasks for which it ``waits`` and that it ``holds``. A claim is kept for ten
     minutes: of a worker that has held a task for longer, ``replica`` is empty, and ``kinds`` has
-    only the kind of that task.
+    only the kind of that task. ``person`` is the hash to which its claim is restricted, if any.
     """
-    found: dict[tuple[str, tuple[str, ...], str], Counter[str]] = {}
+    found: dict[_Worker, Counter[str]] = {}
 
-    def counts_of(name: str, kinds: Iterable[str], replica: str) -> Counter[str]:
-        return found.setdefault((name, tuple(kinds), replica), Counter())
+    def counts_of(worker: _Worker) -> Counter[str]:
+        return found.setdefault(worker, Counter())
 
     for number, key in enumerate(claims, 1):
         entries = live(key)
         if (request := _request_in(entries)) is not None:
-            worker = _name_in(request), request["kinds"], request["from"]
+            worker = _worker_of(request)
             if is_open(request):
                 if not is_abandoned(key, request):
-                    counts_of(*worker)["waits"] += request["do"] == "claim"
+                    counts_of(worker)["waits"] += request["do"] == "claim"
             elif now_us - max(entry[2].physical_us for entry in entries) < RECENT_US:
-                counts_of(*worker)
+                counts_of(worker)
         if number % _SLICE == 0:
             yield
     for number, key in enumerate(claimed, 1):
         task = latest_task([entry[1] for entry in live(key)])
         if task is not None and task["state"] == "claimed" and task["until_us"] > now_us:
             request = _request_in(live(task["claim"].partition(" ")[0]))
-            if request is None:
-                counts_of(task["worker"], [task["kind"]], "")["holds"] += 1
-            else:
-                counts_of(_name_in(request), request["kinds"], request["from"])["holds"] += 1
+            worker = _worker_of(request) if request else _Worker(task["worker"], (task["kind"],))
+            counts_of(worker)["holds"] += 1
         if number % _SLICE == 0:
             yield
     # Those that wait for a task or hold one come first.
     workers = sorted(found.items(), key=lambda item: (not item[1].total(), item[0]))
     return [
-        {"name": name, "kinds": kinds, "replica": at, "waits": one["waits"], "holds": one["holds"]}
-        for (name, kinds, at), one in workers
+        {**worker._asdict(), "waits": one["waits"], "holds": one["holds"]}
+        for worker, one in workers
     ]
 
 
 def workers_report(
-    workers: Sequence[Record], due: Mapping[str, tuple[int, int]], now_us: int, *, is_whole: bool
+    workers: Sequence[Record], due: Mapping[str, Due], now_us: int, *, is_whole: bool
 ) -> dict[str, Any]:
     """Return the first ``workers`` and ``kinds`` of a queue, and the numbers of all of them.
 
-    ``due`` has for each kind the number of due tasks, and since when the next one waits. Kinds
-    that wait without a worker come first, then those that are asked for and have no due task.
+    The ``workers`` of a kind may take its next task; ``for_others`` ask for the kind, but only for
+    other persons. Kinds that wait without a worker come first, then those that are asked for and
+    have no due task. The report has no hash of a person.
     """
-    takers = Counter(kind for one in workers for kind in dict.fromkeys(one["kinds"]))
-    of_all = sum(not one["kinds"] for one in workers)
+    # By kind, or ``None`` for all kinds: the number of workers for each person, and for any.
+    takers: defaultdict[str | None, Counter[str]] = defaultdict(Counter)
+    for one in workers:
+        for wanted in {*one["kinds"]} or {None}:
+            takers[wanted][one["person"]] += 1
+    of_all = takers.pop(None, Counter())
+    all_count = of_all.total()
     kinds: list[dict[str, Any]] = []
-    for kind in sorted({*due, *takers}):
-        count, since_us = due.get(kind, (0, now_us))
+    for kind in sorted({*due, *map(str, takers)}):
+        count, since_us, persons = due.get(kind, Due(0, now_us))
+        asking = able = takers[kind].total() + all_count
+        if persons:
+            able = sum(takers[kind][person] + of_all[person] for person in ("", *persons))
         row = {"kind": kind, "due": count, "waited_ms": max(now_us - since_us, 0) // 1_000}
-        kinds.append({**row, "workers": takers[kind] + of_all})
+        kinds.append({**row, "workers": able, "for_others": asking - able})
     kinds.sort(key=lambda one: (one["workers"] > 0, one["due"] > 0, -one["waited_ms"]))
-    shown = [{**one, "kinds": one["kinds"][:_MOST_LISTED]} for one in workers[:_MOST_LISTED]]
+    shown = [
+        {**one, "kinds": one["kinds"][:_MOST_LISTED], "person": bool(one["person"])}
+        for one in workers[:_MOST_LISTED]
+    ]
     return {
         "workers": shown, "worker_count": len(workers), "is_whole": is_whole,
         "kinds": kinds[:_MOST_LISTED], "kind_count": len(kinds),

@@ -42,7 +42,7 @@ from crdtmem.coordination.decisions import (
 )
 from crdtmem.coordination.task_homes import members_by_age
 from crdtmem.coordination.task_index import waiting_since_us
-from crdtmem.coordination.task_queues import Deadlines, TaskQueues, Waiting
+from crdtmem.coordination.task_queues import Deadlines, Due, TaskQueues, Waiting
 from crdtmem.coordination.task_workers import ClaimKeys
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import Frozen
@@ -156,8 +156,8 @@ class TaskHome(Decider):
             del self._clients[next(iter(self._clients))]
         self._clients[place] = has_left
 
-    def due_by_kind(self, space: SpaceName) -> dict[str, tuple[int, int]]:
-        """Return for each kind the number of due tasks at all homes, and since when one waits."""
+    def due_by_kind(self, space: SpaceName) -> dict[str, Due]:
+        """Return the due tasks of each kind, at all homes."""
         return self._waiting.by_kind(space)
 
     def _values(self, state: State, place: SpaceKey) -> list[Any]:

@@ -133,6 +133,9 @@ def untaken_kinds(report: Mapping[str, Any] | None, least_us: int = 0) -> Iterat
         if one["workers"] or 1_000 * one["waited_ms"] < least_us:
             continue
         kind = f"of the kind {_quoted(one['kind'])}" if one["kind"] else "without a kind"
+        if one["for_others"]:
+            yield f"The next task {kind} is about a person for whom no live worker asks"
+            continue
         text = f"No live worker asks for {counted(one['due'], 'task')} {kind}"
         # Comparing takes the square of the length.
         names = [cut(name, _NAME_LETTERS) for name in idle]

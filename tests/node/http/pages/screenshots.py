@@ -15,7 +15,9 @@ from tests.node.http.pages.desk_tour import TOURS, running_desk, take
 from tests.support.capabilities import ROOT
 from tests.support.waiting import every
 
-_IN_MANUAL = ("overview", "recall", "run", "conflicts", "tasks", "task", "groups", "user")
+_IN_MANUAL = (
+    "overview", "recall", "thread", "run", "conflicts", "tasks", "task", "groups", "user",
+)  # fmt: skip
 _LOOKS = {"light": 1_100, "dark": 1_100, "light-narrow": 375, "dark-narrow": 375}
 _WORK_S = 120
 """The desk works for so long first, so that the charts show something."""

@@ -9,8 +9,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import aiohttp
 import pytest
 
+from crdtmem.api.tasks.tasks import claim_for_person
 from crdtmem.client.client import connect
 from crdtmem.coordination.task_workers import ClaimKeys
 from crdtmem.crdt.version_vector import Observed
@@ -20,10 +22,10 @@ from crdtmem.node.http.pages.attempts import attempts_in
 from crdtmem.node.http.pages.cluster import cluster_state
 from crdtmem.node.http.pages.parts import Viewer, render
 from crdtmem.node.http.pages.spaces import ListedSpaces
-from crdtmem.replica.tasks import CANCELLED, new_request, new_task
+from crdtmem.replica.tasks import CANCELLED, SPACE_LABEL, new_request, new_task, person_hash
 from tests.node.http.pages.held_searches import Held
 from tests.node.http.pages.page_reader import Page, finished, look
-from tests.support.inside import cluster
+from tests.support.inside import cluster, settings_of, started
 from tests.support.inside import run as run_nodes
 from tests.support.serving import Served, run
 from tests.support.shard_fleet import fleet_of
@@ -163,6 +165,54 @@ def test_mistyped_kind_is_seen_beside_the_live_workers(
         assert "bob" not in text
 
     run(tmp_path, scene)
+
+
+def test_worker_for_one_person_hides_no_task_about_another(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory, stuck = served.node.memory, "“mail” is about a person for whom no live worker asks"
+        team, asked = memory.space("team").tasks, {"kinds": (), "for_ms": 3_600_000}
+        for person in ("kim", "kim", "lou"):
+            await memory.session(about=person).space("team").tasks.add({}, kind="mail")
+        await claim_for_person(team, "kim", timeout_ms=60_000, **asked)
+        text = (await look(served, "/tasks/team")).text
+        assert ("all kinds, for one person holds 1 task" in text, stuck in text) == (True, False)
+        await claim_for_person(team, "kim", timeout_ms=60_000, **asked)
+        text = (await look(served, "/tasks/team")).text
+        assert (stuck in text, "only for other persons" in text) == (True, True)
+        report = await memory.task_reads.workers(("team", SPACE_LABEL))
+        assert person_hash("kim") not in repr(report)
+        await team.add({}, delay_ms=3_600_000)
+        assert "team 0 2, 1 not due yet" in (await look(served, "/work")).text
+        await team.add({}, kind="fax", priority=1)
+        await team.claim(for_ms=3_600_000)
+        assert stuck not in (await look(served, "/tasks/team")).text
+
+    run(tmp_path, scene)
+
+
+def test_overview_finds_a_task_that_stays_claimed_while_its_home_is_away(
+    short_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene() -> None:
+        overdue = "1 task still claimed after the lease: the home is away"
+        first = settings_of(short_folder, "n0", http__listen="127.0.0.1:0", mesh__plain_text=True)
+        async with started(first) as node, aiohttp.ClientSession() as session:
+            served, joining = Served(node, session), {"join": node.peers.address}
+            second = settings_of(short_folder, "n1", mesh__plain_text=True, **joining)
+            async with started(second) as home:
+                await eventually(lambda: home.memory.engine.epoch.is_member, "admission")
+                tasks = home.memory.space("team").tasks
+                for for_ms in (600_000, 3_600_000):
+                    await tasks.add("mail")
+                    await tasks.claim(for_ms=for_ms)
+                await node.memory.wait_for(await home.memory.joined())
+            assert "still claimed" not in (await _overview(served))[0].text
+            set_clock_ahead(monkeypatch, 700_000)
+            page, is_green = await _overview(served)
+            assert (page.links[overdue], is_green) == ("/tasks/team?state=claimed", False)
+            assert "whose lease has expired" in (await look(served, page.links[overdue])).text
+
+    run_nodes(scene)
 
 
 def test_worker_between_two_tasks_is_live_until_its_person_is_erased(tmp_path: Path) -> None:
