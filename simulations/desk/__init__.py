@@ -1,6 +1,8 @@
 """A support desk on real nodes, which runs through accidents and is checked against its own ledger.
 
 - ``app`` is the application, and ``staff`` runs its jobs on the three nodes of ``regions``.
+- ``console`` has the pages that its operator opens, among them the ``threads`` of some customers,
+  which ``checkpoints`` stores as ``CrdtSaver`` does.
 - ``accidents`` kills, suspends, replaces and restores nodes and thins links, beside admin tasks.
 - ``bridges`` connects the nodes with a PostgreSQL ``database``, and ``copies`` reads both sides.
 - ``ledger`` records every call with its outcome, and ``holdings`` reads what a node has at the end.
@@ -18,8 +20,9 @@ Each check holds if:
 
 - ``run``: every accident and the orderly end of the run succeeded, no node ended by itself, recall,
   budget, retention and the move were put to use, and the watched node unpacked a table for at least
-  every fourth fact.
-- ``errors``: each error is explained; no statement of the application fails.
+  every fourth fact. At the end the console of each node shows the messages of each thread.
+- ``errors``: each error is explained; no statement of the application fails, and no page of a
+  thread lacks a message.
 - ``claims``: no claim went to two handlers, and no home handed out a task that it had finished.
 - ``due``: no handler began before its task was due, or before the pause of a retry was over.
 - ``cancelled``: no home handed out a task after it had acknowledged its cancellation.

@@ -27,6 +27,7 @@ from simulations.desk.holdings import answers_about, imported_rows
 from simulations.desk.ledger import ErasedCustomer, Ledger, PlantedWrites
 from simulations.desk.regions import PATIENCE_S, Regions
 from simulations.desk.staff import Staff
+from simulations.desk.threads import shows_messages, thread_path, write_thread
 from simulations.errors import SafetyViolation
 
 PLANTED_COUNT: Final = 1_000_000
@@ -166,23 +167,31 @@ NODE_ACCIDENTS: Final[Mapping[str, Callable[[Scene], Awaitable[None]]]] = {
 
 
 async def erase(scene: Scene, _: Awaitable[None]) -> None:
-    """Erase a customer; every second time, prefer one with planted writes (see ``undo``)."""
+    """Erase a customer who asks for that in a thread.
+
+    The first time, prefer one whose thread is old; every second time, one with planted writes.
+    """
     ledger = scene.ledger
-    planted = ledger.planted[-1].users if ledger.planted and len(ledger.erased) % 2 else []
+    preferred = ledger.planted[-1].users if ledger.planted and len(ledger.erased) % 2 else []
+    if not ledger.erased:
+        preferred = [*map(user_of, scene.staff.customers_with_thread)]
 
     async with scene.staff.desk("admin", scene.healthy_regions[:1], _PATIENCE_MS) as desk:
 
         async def idle_customer() -> str | None:
-            return scene.staff.retire_idle_customer(planted, await imported_rows(desk))
+            return scene.staff.retire_idle_customer(preferred, await imported_rows(desk))
 
         mail = await until(idle_customer, "customer without open tickets", timeout_s=PATIENCE_S)
         erased = ErasedCustomer(mail, user_of(mail))
+        await write_thread(desk, mail, 2)
+        if not shows_messages(await scene.staff.open_page(desk, thread_path(mail)), mail, 2):
+            raise SafetyViolation("threads", "a thread lacks its messages even before its erasure")
         await desk.track("erase", desk.memory.erase(erased.user, reason="asked by mail"))
         ledger.erased.append(erased)
         # A later write that a majority has proves that the erasure outlives this node.
         await desk.track("note", desk.space.counter("erasures").increment())
         erased.answers = await answers_about(desk, erased)
-        for path in OF_CUSTOMERS:
+        for path in (*OF_CUSTOMERS, thread_path(mail)):
             text = await scene.staff.open_page(desk, path)
             if named := [name for name in (mail, erased.user) if name in text]:
                 erased.answers[path] = named[0]

@@ -13,9 +13,12 @@ import aiohttp
 from crdtmem.errors import CrdtmemError, UnknownName, Unreachable, error_from_code
 from simulations.desk.app import CHATS, SPACE
 
+THREADS: Final = f"/conversations/{SPACE}"
+"""The list from which the operator goes on to a thread of LangGraph."""
+
 OF_CUSTOMERS: Final = (
     f"/facts/{SPACE}", f"/tasks/{SPACE}?state=all", f"/events/{SPACE}?stream=calls",
-    f"/runs/{SPACE}", "/conflicts", "/activity",
+    f"/runs/{SPACE}", "/conflicts", "/activity", THREADS,
 )  # fmt: skip
 """The pages that name customers without being asked for one."""
 

@@ -144,7 +144,8 @@ class Database:
 
         The fact is the one nearest to an age of three minutes. A new fact is written again if its
         ticket is retried, and an old one expires: either mends the row before the verification.
-        For the same reason the value is the copy of a row that does not expire.
+        For the same reason the value is the copy of a row that does not expire, and is of no
+        thread, whose erasure the follower may still lack.
         """
         stray = f"stray-{time.time_ns()}"
         changed = await self.query(
@@ -154,7 +155,8 @@ class Database:
         )
         added = await self.query(
             f"INSERT INTO {SCHEMA}.crdtmem_values SELECT (jsonb_populate_record(held, %s)).* "
-            f"FROM {SCHEMA}.crdtmem_values AS held WHERE expires_at IS NULL LIMIT 1 RETURNING key",
+            f"FROM {SCHEMA}.crdtmem_values AS held WHERE expires_at IS NULL "
+            "AND split_part(space, '/', 2) NOT IN ('threads', 'channels') LIMIT 1 RETURNING key",
             json.dumps({"key": stray}),
         )
         return [name for (name,) in changed + added]

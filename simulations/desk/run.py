@@ -342,6 +342,7 @@ class DeskRun:
         for region in REGIONS:
             self._say(f"reading {region}")
             await self._attempt(f"reading {region}", self._read(region))
+            await self._attempt(f"reading the threads in {region}", self._read_threads(region))
         await self._attempt("comparing the nodes", self._compare())
 
     async def _answer_all(self) -> None:
@@ -428,6 +429,11 @@ class DeskRun:
         self._held.append(held)
         if not held.files.keys() & set(living):
             raise LivenessViolation("erasures", "the search of files finds no living customer")
+
+    async def _read_threads(self, region: str) -> None:
+        async with self._staff.desk("operator", [region]) as desk:
+            for mail in self._staff.customers_with_thread:
+                await self._staff.read_thread(desk, mail)
 
     async def _compare(self) -> None:
         """Note each node's status at a moment when all have joined the same writes."""

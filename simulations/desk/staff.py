@@ -20,15 +20,25 @@ from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
 from simulations.desk.chats import chat
-from simulations.desk.console import DONE_TASKS, PAGES, next_page, open_listed_task, open_page
+from simulations.desk.console import (
+    DONE_TASKS,
+    PAGES,
+    THREADS,
+    next_page,
+    open_listed_task,
+    open_page,
+)
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
 from simulations.desk.regions import Regions
+from simulations.desk.threads import shows_messages, thread_path, write_thread
+from simulations.errors import SafetyViolation
 
 _AGENTS: Final = 2
 """The agents in each region. The first fails over to other nodes; the other waits for its own."""
 
 _CUSTOMERS: Final = 60
+_THREADS: Final = 6
 _MOST_OPEN: Final = 100
 """No mail comes while this many tickets are open, so that a slow machine builds no queue."""
 
@@ -69,7 +79,13 @@ class Staff:
         self._funded = 0
         self._pages = cycle(PAGES)
         self.customers = [self._new_customer() for _ in range(_CUSTOMERS)]
+        self._with_thread = self.customers[:_THREADS]
         self.takes_mail = self.works = True
+
+    @property
+    def customers_with_thread(self) -> list[str]:
+        """The present customers of whom every node has had a thread since the desk opened."""
+        return [mail for mail in self._with_thread if mail in self.customers]
 
     def _new_customer(self) -> str:
         return f"{self._chance.getrandbits(48):012x}@mail.example"
@@ -103,7 +119,7 @@ class Staff:
             await memory.close()
 
     async def start(self) -> None:
-        """Create keys, rules and policy, and start all jobs."""
+        """Create keys, rules, policy and threads, and start all jobs."""
         jobs: dict[str, tuple[Job, list[Sequence[str]]]] = {
             "auditor": (self._audit, [[region] for region in REGIONS]),
             "filer": (Desk.file_events, [[region] for region in REGIONS]),
@@ -125,6 +141,7 @@ class Staff:
         await asyncio.gather(*[self.create_key_for(*named) for named in roles.items()])
         async with self.desk("admin", REGIONS[:1]) as desk:
             await desk.set_up()
+            await asyncio.gather(*[write_thread(desk, mail, 1) for mail in self._with_thread])
         for region in REGIONS:
             await self._regions.wait_until_ready(region)
         self._jobs = [asyncio.create_task(self._work(name, *job)) for name, job in jobs.items()]
@@ -184,6 +201,8 @@ class Staff:
         if path == DONE_TASKS:
             address = self._regions.address(desk.memory.region)
             await desk.track("page", open_listed_task(address, self._keys["operator"], text))
+        if path == THREADS and (mails := self.customers_with_thread):
+            await self.read_thread(desk, self._chance.choice(mails))
         while path := next_page(path, text):
             text = await self.open_page(desk, path)
         await asyncio.sleep(_LOOK_S)
@@ -192,6 +211,13 @@ class Staff:
         """Return a page of the console of a desk's node, as the operator sees it."""
         address = self._regions.address(desk.memory.region)
         return await desk.track("page", open_page(address, self._keys["operator"], path))
+
+    async def read_thread(self, desk: Desk, mail: str) -> None:
+        """Open a customer's thread. Raises ``SafetyViolation`` unless it shows its messages."""
+        page = await self.open_page(desk, thread_path(mail))
+        # The customer may have been erased meanwhile.
+        if mail in self.customers and not shows_messages(page, mail, 1):
+            raise SafetyViolation("threads", f"{thread_path(mail)} lacks its messages")
 
     async def _audit(self, desk: Desk, _: Shift) -> None:
         await desk.audit(self._open_calls)

@@ -20,6 +20,7 @@ import aiohttp
 import psutil
 
 from crdtmem import Policy, connect
+from simulations.desk.checkpoints import message, put_checkpoint
 from tests.bench.report import Row
 from tests.node.http.pages.furnished import furnish
 from tests.support.waiting import every
@@ -34,7 +35,8 @@ _PATHS = (
     "/events/team?stream=calls&key=run-7", "/runs/team", "/runs/team?key=run-7", "/work",
     "/tasks/team", "/tasks/team?state=waiting", "/tasks/team?state=waiting&words=none",
     "/conflicts", "/budgets", "/activity", "/cluster", "/access", "/access/audit", "/persons",
-    "/persons?name=eve", "/persons/erase?name=eve",
+    "/persons?name=eve", "/persons/erase?name=eve", "/users?name=eve", "/conversations/team",
+    "/conversations/team?user=eve&session=eve", "/conversations/graph", "/threads/graph/trip",
 )  # fmt: skip
 _WALKS = ("/persons?words=miller", "/persons/erase?name=eve&words=miller")
 """Pages that read all data, and are opened only twice."""
@@ -59,6 +61,8 @@ class Plan:
 
 async def fill(client: Any, plan: Plan) -> None:
     await furnish(client, "eve", "team")
+    said = [message("ai" if at % 2 else "human", f"Message {at}") for at in range(100)]
+    await put_checkpoint(client.session(about="eve"), "graph", "trip", 1, messages=said)
     await client.space("team").set_policy(Policy())
     for first in range(0, max(plan.spaces, plan.events, plan.tasks), _PER_TRANSACTION):
         async with client.session(author="ada").transaction() as opened:
@@ -79,7 +83,20 @@ async def fill(client: Any, plan: Plan) -> None:
             await group.commit()
 
 
-async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "") -> Row:
+async def _paths_with_ids(client: Any) -> dict[str, str]:
+    """Return the pages of the failed task and of a prompt, by the names of their rows."""
+    team = client.space("team")
+    (task,) = await team.tasks.list("failed")
+    (call,) = (await team.stream("eve").read(limit=1)).events
+    return {
+        "/tasks/team/ID": f"/tasks/team/{task.id}",
+        "/prompts/team": f"/prompts/team?stream=eve&dot={call.dot}",
+    }
+
+
+async def _measured(
+    http: Any, client: Any, path: str, rounds: int, key: str = "", name: str = ""
+) -> Row:
     waits_s, times_ms, complete_ms = [0.0], [], []
 
     async def read_on() -> None:
@@ -106,7 +123,8 @@ async def _measured(http: Any, client: Any, path: str, rounds: int, key: str = "
         "first complete ms": round(complete_ms[0]),
         "longest wait ms": round(1_000 * max(waits_s)),
     }
-    name, median_ms = path + (", for a key" if key else ""), statistics.median(times_ms[1:])
+    name = name or path + (", for a key" if key else "")
+    median_ms = statistics.median(times_ms[1:])
     return Row(name, median_ms, "ms", "limit", PAGE_LIMIT_MS, extra={**extra, "KiB": size >> 10})
 
 
@@ -129,6 +147,8 @@ async def measure(ready: dict[str, Any], plan: Plan) -> list[Row]:
         wanted = {"name": "bot", "author": "bot", "role": "read", "spaces": (("team",),)}
         key = (await client.call("create_api_key", (wanted,)))["key"]
         rows = [await _measured(http, client, path, plan.rounds) for path in _PATHS]
+        for name, path in (await _paths_with_ids(client)).items():
+            rows.append(await _measured(http, client, path, plan.rounds, name=name))
         rows += [await _measured(http, client, path, 1) for path in _WALKS]
         return rows + [await _measured(http, client, path, plan.rounds, key) for path in _OF_A_KEY]
 

@@ -17,9 +17,9 @@ from yarl import URL
 
 from crdtmem import Memory, attach
 from crdtmem.node.http.console_server import serving_console
+from simulations.desk.checkpoints import message, put_checkpoint
 from tests.node.http.pages.crawler import crawl, searches
 from tests.node.http.pages.furnished import furnish
-from tests.support.checkpoints import message, put_checkpoint
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 

@@ -37,6 +37,8 @@ from simulations.desk.ledger import (
 )
 from simulations.desk.memory_trend import Sample, trend
 from simulations.desk.regions import ALLOWANCE_BYTES, Regions
+from simulations.desk.threads import shows_messages, thread_path, write_thread
+from tests.support import serving
 from tests.support.capabilities import ROOT
 from tests.support.memories import opened
 from tests.support.waiting import PATIENCE_S
@@ -547,6 +549,25 @@ def test_packing_is_judged_by_the_packer_and_not_by_the_table_used_last(
             return list(packing(Ledger(), NodeContents("eu", packing=sample)))
 
     assert ["exceed" in found for found in asyncio.run(run())] == ([] if packs else [True])
+
+
+def test_thread_is_shown_only_between_its_write_and_its_erasure(tmp_path: Path) -> None:
+    async def scene(served: serving.Served) -> None:
+        memory = served.node.memory
+        at_desk = app.Desk(memory, Tracker(Ledger(), "admin", None, {}, "eu"))
+
+        async def shown_steps() -> list[int]:
+            page = (await served.ask("GET", thread_path(MAIL))).value.decode()
+            return [number for number in (1, 2) if shows_messages(page, MAIL, number)]
+
+        for number, before in ((1, []), (2, [1])):
+            assert await shown_steps() == before
+            await write_thread(at_desk, MAIL, number)
+        assert await shown_steps() == [1, 2]
+        await memory.erase(USER, reason="asked")
+        assert await shown_steps() == []
+
+    serving.run(tmp_path, scene)
 
 
 def test_application_imports_only_the_public_api() -> None:

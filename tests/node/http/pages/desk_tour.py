@@ -17,12 +17,12 @@ from typing import Any
 from crdtmem import AgentMemory
 from crdtmem.cli.demo.cluster import REGIONS
 from simulations.desk.app import CHATS, SPACE, TOPICS, Desk, user_of
+from simulations.desk.checkpoints import instance, message, put_checkpoint
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Ledger
 from simulations.desk.regions import Regions
 from simulations.desk.staff import Staff
 from tests.node.http.browser_tab import open_tab
-from tests.support.checkpoints import instance, message, put_checkpoint
 from tests.support.waiting import eventually_answered
 
 RUN = "refund-4711"

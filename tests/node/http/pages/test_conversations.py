@@ -15,9 +15,9 @@ from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import Visit
+from simulations.desk.checkpoints import message, put_checkpoint
 from tests.node.http.pages.page_reader import Page, finished, look
 from tests.support import inside
-from tests.support.checkpoints import message, put_checkpoint
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.shard_fleet import fleet_of

@@ -11,9 +11,9 @@ import pytest
 from crdtmem.client.client import connect
 from crdtmem.node.http.pages.table import PAGE_ROUTES
 from crdtmem.node.http.routing import Router
+from simulations.desk.checkpoints import message, put_checkpoint
 from tests.node.http.pages.crawler import crawl, fetcher, searches
 from tests.node.http.pages.furnished import furnish
-from tests.support.checkpoints import message, put_checkpoint
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 

@@ -14,8 +14,8 @@ from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable, count_item
 from crdtmem.client.client import connect
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import LimitExceeded
+from simulations.desk.checkpoints import instance, message, put_checkpoint
 from tests.node.http.pages.page_reader import look
-from tests.support.checkpoints import instance, message, put_checkpoint
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 

@@ -1,4 +1,4 @@
-"""Writes checkpoints in the form of ``CrdtSaver``, for tests that have no LangGraph.
+"""Writes checkpoints in the form of ``CrdtSaver``, for the desk and tests without LangGraph.
 
 ``tests/integrations/langgraph/test_console.py`` shows the same pages for the real one.
 """
