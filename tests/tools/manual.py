@@ -32,7 +32,7 @@ PAGES: Final = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
 _MARKED: Final = re.compile(r"(<!-- table (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _LIMITS: Final = ("limits.", "admission.")
 _TOPICS: Final = {
-    **dict.fromkeys(("many", "blob", "spaces"), "Values and spaces"),
+    **dict.fromkeys(("many", "blob", "files", "spaces"), "Values and spaces"),
     **dict.fromkeys(("facts", "instructions", "index"), "Facts and recall"),
     **dict.fromkeys(("tasks", "groups", "feeds", "durable streams"), "Tasks, groups and feeds"),
     **dict.fromkeys(("node", "admin"), "Status and administration"),

@@ -29,7 +29,8 @@ from crdtmem.replica.transaction import Operation
 
 _LEVELS: Final = 2
 _NUMBER_WIDTH: Final = 6
-_FILES_PER_WRITE: Final = 1_000
+FILES_PER_WRITE: Final = 1_000
+"""The most files of a folder that one transaction renames or deletes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,7 +297,7 @@ class Files:
             raise _unknown(path)
         files = await asyncio.gather(*[self.reader.held(file) for file in ids])
         operations = [list(change(held)) for held in files if held is not None]
-        for part in sliced(operations, _FILES_PER_WRITE):
+        for part in sliced(operations, FILES_PER_WRITE):
             await self.writer.commit([operation for several in part for operation in several])
 
     async def _check_no_parent_is_file(self, path: str) -> None:

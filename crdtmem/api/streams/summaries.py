@@ -44,7 +44,7 @@ async def summary(
     """
     page_size(every, "events")
     known = await erasures()
-    made, persons = _stored(await held())
+    made, persons = stored_summary(await held())
     undone, least = UndoneEvents(), every
     after = made.covers if made.covers.vector else None
     while True:
@@ -62,7 +62,7 @@ async def summary(
         value = await _call_summarize(summarize, made.value, events) if events else made.value
         if known != (known := await erasures()):
             # A write after an erasure would stay, although it is made of what was erased.
-            made, persons = _stored(await held())
+            made, persons = stored_summary(await held())
             after = made.covers if made.covers.vector else None
             continue
         made = Summary(value, page.cursor, made.events + len(events))
@@ -72,7 +72,7 @@ async def summary(
         await keep({**stored, MARKED: True}, persons)
 
 
-def _stored(reading: Reading) -> tuple[Summary, set[str]]:
+def stored_summary(reading: Reading) -> tuple[Summary, set[str]]:
     """Return the summary in a register, and its persons."""
     # The siblings, not the value: the resolver of the space may show that as a list, or not at all.
     if not reading.siblings:

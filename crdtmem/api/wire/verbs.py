@@ -413,7 +413,7 @@ _DECLARED: Final = (
          no_route="only consumer groups in Python need it"),
     Verb("streams_with_key", Access.SPACE, Routing.SPACE, _SPACE, _KEY,
          answer="[stream, …] that may have events with this key",
-         no_route="only audits in Python need it"),
+         no_route="only audits need it"),
     Verb("stream_attributes", Access.SPACE, Routing.SPACE, _SPACE, _KEY, Arg("names", NAMES),
          Arg("all", FLAG),
          answer="[a map of the named attributes, the names of forks, rules by kind]; the last two "
@@ -482,7 +482,7 @@ _DECLARED: Final = (
     Verb("context", Access.ANY, Merge.CONTEXT, form=JOINED, answer="context",
          asked_by="read_context"),
     Verb("erasures_digest", Access.ANY, Merge.DIGEST,
-         answer="a number that changes with each erasure", no_route="only views in Python need it"),
+         answer="a number that changes with each erasure", no_route="only views need it"),
     Verb("wait", Access.ANY, Merge.WAIT, Arg("context", AWAITED), _TIMEOUT, form=JOINED,
          answer="context", asked_by="read_context"),
     Verb("subscribe", Access.LISTING, Merge.FEED, _ALL,

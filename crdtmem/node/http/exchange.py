@@ -28,7 +28,13 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from copy import copy
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -545,6 +551,10 @@ class HttpExchange:
     async def other_shards(self, space: SpaceName | None) -> Sequence[InternalBackend]:
         """Return a backend for each shard of a space, or of all; none if that is this node's."""
         return ()
+
+    def keeping_other_shards(self, space: SpaceName | None) -> AbstractContextManager[object]:
+        """Return a block in which the backends of ``other_shards`` are not closed as idle."""
+        return nullcontext()
 
     @property
     def handlers(self) -> Mapping[str, Handler]:

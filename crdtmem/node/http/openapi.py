@@ -111,6 +111,10 @@ _VARIABLES: Final[Mapping[str, tuple[str, dict[str, Any]]]] = {
         },
     ),
     "key": ("The key.", {"type": "string", "minLength": 1}),
+    "path": (
+        "The path of a file or a folder, as one segment: a slash is `%2F`, and so is the root.",
+        {"type": "string", "minLength": 1},
+    ),
     "id": ("The fact's id.", {"type": "string", "minLength": 1}),
     "name": ("The instruction's name.", {"type": "string", "minLength": 1}),
     "group": ("The name of the consumer group.", {"type": "string", "minLength": 1}),

@@ -19,6 +19,7 @@ from crdtmem.node.http.routes import (
     blobs,
     bulk,
     facts,
+    files,
     groups,
     history,
     node,
@@ -26,7 +27,9 @@ from crdtmem.node.http.routes import (
     streams,
     subjects,
     tasks,
+    undo,
     values,
+    views,
 )
 from crdtmem.node.http.routing import Route
 
@@ -37,7 +40,8 @@ def _description() -> bytes:
     # Imported late: the models of OpenAPI are slow to import, and rarely needed.
     from crdtmem.node.http.openapi import describe
 
-    return encode(describe(ROUTES))
+    # A schema names the property "$bytes", and must not be wrapped as a value with that name is.
+    return encode(describe(ROUTES), safe=True)
 
 
 @cache
@@ -65,11 +69,14 @@ ROUTES: Final[tuple[Route, ...]] = (
     *recall.ROUTES,
     *values.ROUTES,
     *blobs.ROUTES,
+    *files.ROUTES,
     *streams.ROUTES,
+    *views.ROUTES,
     *groups.ROUTES,
     *tasks.ROUTES,
     *subjects.ROUTES,
     *history.ROUTES,
+    *undo.ROUTES,
     *bulk.ROUTES,
     *server_sent_events.ROUTES,
     *websocket.ROUTES,

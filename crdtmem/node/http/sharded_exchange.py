@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
@@ -77,6 +77,10 @@ class ShardedExchange(HttpExchange):
             return ()
         with self._client(space) as client:
             return await client.router.connected_clients(space)
+
+    def keeping_other_shards(self, space: SpaceName | None) -> AbstractContextManager[object]:
+        """Return a block in which the caller's client counts as busy."""
+        return nullcontext() if self._has(space) else self._client(space)
 
     # ------------------------------------------------------------------ verbs
 

@@ -33,3 +33,16 @@ const { facts } = await must(memory.GET("/v1/spaces/{space}/facts", { params }))
 facts[0].id satisfies string;
 // @ts-expect-error: the node leaves out empty tags
 facts[0].tags.length;
+
+const file = { params: { path: { space: "team", path: "notes/trip.md" } } };
+const { content } = await must(memory.GET("/v1/spaces/{space}/files/{path}", file));
+content satisfies string | { $bytes: string };
+// @ts-expect-error: a content is a text or bytes
+await memory.PUT("/v1/spaces/{space}/files/{path}", { ...file, body: { content: 7 } });
+
+const stream = { params: { path: { space: "team", key: "calls" } } };
+const body = { view: "day_windows", zone: "UTC", fold: { view: "open_calls" } } as const;
+const { windows } = await must(memory.POST("/v1/spaces/{space}/stream/{key}/view", { ...stream, body }));
+windows?.[0].events?.[0].dot satisfies string | undefined;
+// @ts-expect-error: windows by time need their length
+await memory.POST("/v1/spaces/{space}/stream/{key}/view", { ...stream, body: { view: "time_windows" } });

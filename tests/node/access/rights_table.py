@@ -47,6 +47,7 @@ _STUBBED: Final = (
 )  # fmt: skip
 _PLACE: Final = {"space": ["{space}"], "key": "k"}
 _PUT: Final = {**_PLACE, "datatype": "register", "do": {"operation": "set", "value": 1}}
+_UNDO: Final = {"author": "eve", "since": 0, "space": ["{space}"]}
 _EVERYBODY: Final = {"everybody": True}
 _BODIES: Final[dict[str, Any]] = {
     "transact": {"operations": [_PUT]},
@@ -65,6 +66,9 @@ _BODIES: Final[dict[str, Any]] = {
     "facts_resolve": {"text": "The office is open"},
     "facts_search": _EVERYBODY,
     "facts_recall": {"question": "office", **_EVERYBODY},
+    "files_write": {"content": "The office is closed"},
+    "undo": _UNDO,
+    "preview_undo": _UNDO,
     "find_mentions": {"about": "alice"},
     "facts_assemble": {"question": "office", "budget_tokens": 100, **_EVERYBODY},
     "change_document": {"operation": "update", "update": {"$bytes": "AAA="}},

@@ -120,7 +120,7 @@ def test_every_verb_is_answered_as_role_and_spaces_allow(
 
 
 def _path(path: str, space: str) -> str:
-    names = {"space": space, "key": "zebra-key", "id": "0" * 32}
+    names = {"space": space, "key": "zebra-key", "path": "zebra-file", "id": "0" * 32}
     names |= {"name": "zebra-name", "claim": "task", "group": "group", "consumer": "consumer"}
     for name, value in names.items():
         path = path.replace("{" + name + "}", value)

@@ -37,6 +37,7 @@ _API: Final = [
     and (route.tag != "mem0" or route.path.startswith("/mem0/{space}"))
 ]
 _ENDING: Final = ("leave", "stop")
+_UNDOING: Final = ("undo", "preview_undo")
 _PATIENT: Final = str(int(PATIENCE_S * 1_000))
 
 
@@ -66,6 +67,10 @@ def _requests(space: list[str], folder: Path) -> dict[str, tuple[str, Any]]:
         "groups_commit": {"batch": "none"},
         "groups_fail": {"batch": "none", "dot": f"{_NOBODY}:1", "error": "late"},
         "tasks_claim": {},
+        "files_write": {"content": "Tea."},
+        "files_change": {"operation": "insert", "line": 0, "text": "Milk."},
+        "read_view": {"view": "count_events"},
+        **{key: {"author": "eve", "since": "1h", "space": space} for key in _UNDOING},
         "tasks_change": {"do": "cancel"},
         "find_mentions": {"about": "ann"},
         "erase": {"subject": "bob", "reason": "asked"},
@@ -135,7 +140,7 @@ class _Asker:
 
 def _in_order(routes: list[Route]) -> list[Route]:
     """Return the routes that add before those that read or claim, and deletions last."""
-    adding = ("tasks_add", "durable_stream_create", "write_blob")
+    adding = ("tasks_add", "durable_stream_create", "write_blob", "files_write")
     return sorted(routes, key=lambda one: (one.name not in adding, one.method == "DELETE"))
 
 
@@ -175,7 +180,14 @@ def test_every_answer_about_a_space_of_another_shard_covers_that_shard(tmp_path:
         ):
             nodes = {number: node for (number, _), node in fleet.nodes.items()}
             asker = _Asker(session, nodes[0].readiness()["http"], fleet.tenant_on(1), tmp_path)
-            of_all = ("transact", "read_many", "find_mentions", "list_spaces", "count_items")
+            of_all = (
+                "transact",
+                "read_many",
+                "find_mentions",
+                "list_spaces",
+                "count_items",
+                *_UNDOING,
+            )
             reading = [route for route in _API if route.name not in ("mem0_ping", "mem0_project")]
             routes = [route for route in reading if "{space}" in route.path or route.name in of_all]
             assert await asker.lacking(_in_order(routes), nodes[1].memory) == []

@@ -15,6 +15,7 @@ from crdtmem.api import handles
 from crdtmem.api.blob import Blob
 from crdtmem.api.facts import Facts, Said
 from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.files import Files
 from crdtmem.api.session import MemoryProtocol, SessionOptions
 from crdtmem.api.space import Space
 from crdtmem.api.streams.shared import SharedSubscription
@@ -34,7 +35,7 @@ _HANDLES: Final = {
 """A method of these has the route of the operation of its name, unless ``_ROUTE_OF`` names one."""
 
 _CLASSES: Final = (
-    MemoryProtocol, Space, Facts, Instructions, Blob, Tasks, SharedSubscription, *_HANDLES,
+    MemoryProtocol, Space, Facts, Instructions, Blob, Files, Tasks, SharedSubscription, *_HANDLES,
 )  # fmt: skip
 
 _ROUTE_OF: Final = {
@@ -43,10 +44,10 @@ _ROUTE_OF: Final = {
     "export=export get_many=read_many history=history_register joined=read_context "
     "wait_for=read_context keys=list_register mentions=find_mentions moment=find_moment "
     "move_facts=move_facts read=read_register read_events=read_events read_log=read_log "
-    "read_member=read_map receipt=receipt spaces=list_spaces usage=usage",
+    "read_member=read_map receipt=receipt spaces=list_spaces usage=usage undo=undo",
     "Space": "all_keys=list_keys keys=list_register conflicts=list_conflicts get=read_register "
     "delete=delete_register get_many=read_many put=put_register put_many=transact "
-    "policy=read_policy set_policy=put_policy",
+    "policy=read_policy set_policy=put_policy audit=audit_run",
     "Facts": "add=facts_add set=facts_add update=facts_update resolve=facts_resolve "
     "delete=facts_delete delete_all=facts_delete_all get=facts_get get_all=facts_list "
     "every=facts_list as_of=facts_list of=facts_list search=facts_search count=facts_count "
@@ -56,13 +57,17 @@ _ROUTE_OF: Final = {
     "Instructions": "current=instructions_current require=instructions_current "
     "names=instructions_list versions=instructions_versions write=instructions_write",
     "Blob": "read=read_blob size=read_blob write=write_blob delete=delete_blob",
+    "Files": "list=files_list read=files_read as_of=files_read view=files_view write=files_write "
+    "history=files_history create=files_change str_replace=files_change insert=files_change "
+    "rename=files_change purge=files_change delete=files_delete",
     "Tasks": "add=tasks_add claim=tasks_claim extend=tasks_change done=tasks_change "
     "release=tasks_change cancel=tasks_change remove=tasks_change retry=tasks_change "
     "get=tasks_get wait=tasks_get list=tasks_list counts=tasks_counts",
     "SharedSubscription": "take=groups_take seek=groups_take commit=groups_commit fail=groups_fail "
     "holds=groups_fail close=groups_leave lag=groups_read",
     "Stream": "read=read_events end=read_events subscribe=groups_take group=groups_read "
-    "lag=groups_read groups=groups_list list_groups=groups_list",
+    "lag=groups_read groups=groups_list list_groups=groups_list view=read_view "
+    "summary=read_summary",
     "BoundedCounter": "held=read_bounded_counter",
     "Set": "contains=read_set",
     "Map": "remove=change_map",
@@ -76,13 +81,13 @@ _WITHOUT_ROUTE: Final = {
     "it concerns the caller's process": "MemoryProtocol.close MemoryProtocol.draw_number "
     "MemoryProtocol.now_us SharedSubscription.pause SharedSubscription.resume",
     "it runs a function of the caller": "Facts.decided_by Facts.judge Facts.keep_judging "
-    "Tasks.work Stream.work Stream.view Stream.summary Document.edit",
+    "Tasks.work Stream.work Document.edit",
     "it is a step of another method, whose route takes it": "MemoryProtocol.find_facts "
     "MemoryProtocol.recall MemoryProtocol.read_updates MemoryProtocol.erasures_digest "
     "Facts.drift_filter SharedSubscription.refresh",
     "it only saves a request": "Tasks.done_and_claim",
     "it is the operation `set` of the attribute `rule KIND`": "Stream.rule",
-    "HTTP lacks it, as docs/http.md says": "MemoryProtocol.undo Space.audit Tasks.guard",
+    "HTTP lacks it, as docs/http.md says": "Tasks.guard",
 }
 
 _NAMED_OTHERWISE: Final = {
@@ -104,7 +109,8 @@ _NAMED_OTHERWISE: Final = {
     "SharedSubscription.fail.event": "dot", "SharedSubscription.holds.event": "dot",
     "SharedSubscription.seek.cursor": "seek", "Stream.group.name": "group",
     "Set.contains.element": "member", "Map.get.path": "member", "Map.update.members": "values",
-    "Map.apply.operation": "name",
+    "Map.apply.operation": "name", "Files.as_of.moment": "as_of", "Files.view.lines": "first",
+    "Files.purge.folder": "path",
     "commit.transaction": "operations", "events.timeout_ms": "wait_ms", "wait.context": "at_least",
     "subscribe.limit": "limit_batches", "mentions.sources": "based_on", "facts.scopes": "user",
     "count_facts.scopes": "user", "recall.scopes": "user", "recall.least": "min_score",
@@ -114,13 +120,14 @@ _NAMED_OTHERWISE: Final = {
 _WITHOUT_FIELD: Final = {
     "it is a function, or loads a model in the caller's process": "Facts.add.extract "
     "Facts.recall.rerank Facts.assemble.rerank Facts.assemble.count_tokens "
-    "MemoryProtocol.move_facts.progress",
+    "MemoryProtocol.move_facts.progress Stream.summary.summarize",
+    "it says when to call a function of the caller": "Stream.summary.every",
     "the caller puts it in place of an absent value": "Space.get.default Map.get.default "
     "Log.pop.default",
     "it is the whole body": "Blob.write.data Space.set_policy.policy create_api_key.key",
     "headers carry it": "MemoryProtocol.commit.options commit.options commit.traceparent",
     "each of its values has a route": "Facts.get.key Facts.delete.key index.action rotate.action "
-    "index.space keys.datatype",
+    "index.space keys.datatype MemoryProtocol.undo.dry_run",
     "the operation `change` takes the names that differ from it": "Register.set.base",
     "only the console's page of a user does without events": "mentions.with_events",
     "the route always lists them": "MemoryProtocol.conflicts.merged",

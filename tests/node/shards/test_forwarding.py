@@ -20,7 +20,7 @@ from crdtmem import Context, Forbidden, Observed, Overloaded
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.user_groups import group_of
-from crdtmem.errors import Unauthenticated
+from crdtmem.errors import Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
 from crdtmem.node.shards.forwarding import Caller, Forwarding
@@ -117,7 +117,7 @@ def comparable(value: Any) -> Any:
 def _requests(space: tuple[str, ...]) -> list[tuple[Any, ...]]:
     at, name = path_of(space), ",".join(space)
     increment = {"operation": "increment", "amount": 2}
-    as_json = {"Content_Type": "application/json"}
+    as_json, by_eve = {"Content_Type": "application/json"}, {"X_Author": "eve"}
     return [
         ("PUT", f"{at}/register/city", {"value": name}, {"X_About": "kim", "X_Author": "bob"}),
         ("GET", f"{at}/register/city"),
@@ -140,6 +140,16 @@ def _requests(space: tuple[str, ...]) -> list[tuple[Any, ...]]:
         ("POST", f"/streams/{name}/log", b'["b"]', as_json),
         ("GET", f"/streams/{name}/log"),
         ("GET", f"/streams/{name}/none"),
+        ("PUT", f"{at}/files/a%2Fb", {"content": name}, {"Idempotency_Key": f"file {name}"}),
+        ("PUT", f"{at}/files/a%2Fb", {"content": name}, {"Idempotency_Key": f"file {name}"}),
+        ("GET", f"{at}/files"),
+        ("GET", f"{at}/files/a%2Fb?as_of=now"),
+        ("GET", f"{at}/files/a%2Fb/history"),
+        ("POST", f"{at}/stream/calls", {"operation": "publish", "value": 1, "key": "run"}, by_eve),
+        ("POST", f"{at}/stream/calls/view", {"view": "latest_per_key"}),
+        ("GET", f"{at}/stream/calls/summary"),
+        ("GET", f"{at}/audit/run"),
+        ("POST", f"{at}/counter/n", increment, by_eve),
         ("GET", f"{at}/keys?limit=2"),
         ("GET", f"{at}/usage"),
         ("GET", f"/v1/conflicts?space={name}"),
@@ -467,6 +477,74 @@ async def test_forwarding_refuses_beyond_its_bounds(
     await pool.close()
     assert dropped.nodes.closed
     assert kept.nodes.closed
+
+
+@pytest.mark.slow
+@played
+async def test_spread_mem0_waits_for_the_sent_context_at_the_shard_of_the_user() -> None:
+    async with served(TWO) as (fleet, port):
+        owner, at = fleet.map.placement.owner, "/mem0-spread/app"
+        users = {owner(group_of(("app",), f"u{number}")): f"u{number}" for number in range(20)}
+        for lagging in (0, 1):
+            unwritten = Context({fleet.nodes[lagging, "eu"].memory.replica_id: 1 << 30})
+            for shard, user in users.items():
+                said = {"messages": [{"role": "user", "content": "Tea."}], "user_id": user}
+                (row,) = (await port.good(0, "POST", f"{at}/v3/memories/add/", said))["results"]
+                for request in (
+                    ("GET", f"{at}/v1/memories/{row['id']}/"),
+                    ("GET", f"{at}/v1/memories/{row['id']}/history/"),
+                    ("POST", f"{at}/v3/memories/", {"filters": {"user_id": user}}),
+                    ("POST", f"{at}/v3/memories/add/", said),
+                    ("DELETE", f"{at}/v2/entities/user/{user}/"),
+                ):
+                    status, _ = await port.ask(0, *request, X_Context=unwritten, X_Timeout_Ms="0")
+                    assert status == (412 if shard == lagging else 200), (lagging, shard, request)
+
+
+@pytest.mark.slow
+@played
+async def test_undo_reaches_the_shards_and_spaces_that_its_key_covers() -> None:
+    async with served(TWO) as (fleet, port):
+        client, spaces = await fleet.client(), [fleet.tenant_on(0), fleet.tenant_on(1), ("other",)]
+        for space in spaces:
+            await client.session(author="eve").space(*space).counter("n").increment(2)
+        asked = {"author": "eve", "since": "1h"}
+
+        async def undone(path: str, key: str = "", **more: Any) -> list[tuple[str, ...]]:
+            answer = await port.good(0, "POST", path, {**asked, **more}, key=key)
+            return [tuple(one["space"]) for one in answer["keys"]]
+
+        far, both = [await make_key(port, "write", one) for one in (spaces[1], ["app"])]
+        assert await undone("/v1/undo/preview") == sorted(spaces)
+        assert await undone("/v1/undo/preview", far) == [spaces[1]]
+        assert await undone("/v1/undo/preview", space=spaces[1]) == [spaces[1]]
+        assert await undone("/v1/undo", both) == sorted(spaces[:2])
+        assert [await client.space(*one).counter("n").get() for one in spaces] == [0, 0, 2]
+
+
+@played
+async def test_read_is_refused_if_its_shard_tells_no_context_but_a_write_is_answered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    forward = forwarding.ForwardingClient.forward
+
+    async def without_context(client: Any, verb: str, *rest: Any) -> Any:
+        if verb == "context":
+            raise Unreachable("the shard has gone away")
+        return await forward(client, verb, *rest)
+
+    async with served(TWO) as (fleet, port):
+        monkeypatch.setattr(forwarding.ForwardingClient, "forward", without_context)
+        tasks = path_of(fleet.tenant_on(1), "tasks")
+        assert (await port.ask(0, "POST", tasks, {"value": 1}))[0] == 201
+        assert (
+            fleet.nodes[1, "eu"].memory.replica_id
+            in Context.parse(port.headers["X-Context"]).vector
+        )
+        status, refusal = await port.ask(0, "GET", tasks)
+        assert (status, refusal["code"]) == (503, "unreachable")
+        assert "X-Context" not in port.headers
+        assert len((await port.good(1, "GET", tasks))["tasks"]) == 1
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from typing import Any
 from urllib.parse import quote
@@ -9,14 +10,16 @@ from urllib.parse import quote
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.policy import Policy
 from crdtmem.errors import UnknownName
+from crdtmem.node.http.models.views import VIEWS
 from tests.node.http.http_memory import HttpMemory, error_of, path_of
+from tests.product_model.answers import as_json
 from tests.product_model.calls import Call, NotOffered, links_of
 from tests.product_model.cluster import PATIENCE_MS, Cluster
 from tests.product_model.doors.base import Answer, Parts, Translations, in_json
 from tests.product_model.doors.python import AsyncDoor
 
 ROUTES = Translations()
-_ONLY_IN_PYTHON = {"call", "events", "undo", "disagreements", "work", "done_and_claim"}
+_ONLY_IN_PYTHON = {"call", "events", "disagreements", "work", "done_and_claim"}
 
 
 class Http(AsyncDoor):
@@ -239,6 +242,88 @@ def _list_groups(door, parts):
 def _read_group(door, parts, name):
     said = door.send(parts, "GET", f"stream/{parts.key}/groups/{name}")
     return in_json(said["behind"] if parts.method == "lag" else _group(said))
+
+
+# ------------------------------------------------------------------ views, audits, undo, files
+
+
+def _view_body(fold):
+    name = next((name for name, one in VIEWS.items() if one in (fold, type(fold))), None)
+    if name is None:
+        raise NotOffered
+    given = dataclasses.asdict(fold) if dataclasses.is_dataclass(fold) else {}
+    given.pop("merge", None)
+    return {"view": name, **given, **({"fold": _view_body(fold.fold)} if "fold" in given else {})}
+
+
+def _view_answer(body, value):
+    if body["view"].startswith("count_"):
+        return {"count" if body["view"] == "count_events" else "counts": value}
+    if "fold" not in body:
+        return {"events": [*value.values()] if type(value) is dict else value}
+    windows = [as_json(one) | _view_answer(body["fold"], one.value) for one in value]
+    return {"windows": [{n: one[n] for n in one.keys() - {"value", "revision"}} for one in windows]}
+
+
+@ROUTES.of("stream.view")
+def _view(door, parts, fold):
+    body = _view_body(fold)
+    said = door.send(parts, "POST", f"stream/{parts.key}/view", body)
+    return in_json(said, lambda value: _view_answer(body, value))
+
+
+@ROUTES.of("space.audit")
+def _audit(door, parts, key):
+    return in_json(door.send(parts, "GET", f"audit/{key}")["events"])
+
+
+@ROUTES.of("undo")
+def _undo(door, parts, *, dry_run=False, **asked):
+    said = door.send(parts, "POST", "undo/preview" if dry_run else "undo", asked)
+    return in_json(said["keys"], lambda keys: sorted(keys, key=lambda one: not one.left))
+
+
+def _file(door, parts, method, path, body=None, below=""):
+    return door.send(parts, method, f"files/{quote(path, safe='')}{below}", body)
+
+
+@ROUTES.of("files.list")
+def _list_files(door, parts):
+    return in_json(door.send(parts, "GET", "files")["files"])
+
+
+@ROUTES.of("files.read")
+def _read_file(door, parts, path):
+    return in_json(_file(door, parts, "GET", path)["content"])
+
+
+@ROUTES.of("files.view", "files.history")
+def _show_file(door, parts, path):
+    said = _file(door, parts, "GET", path, below=f"/{parts.method}")
+    return in_json(said["text" if parts.method == "view" else "versions"])
+
+
+@ROUTES.of("files.write")
+def _write_file(door, parts, path, content, base=None):
+    return in_json(_file(door, parts, "PUT", path, {"content": content, "base": base})["file"])
+
+
+@ROUTES.of("files.delete")
+def _delete_file(door, parts, path):
+    return in_json(_file(door, parts, "DELETE", path)["file"])
+
+
+_FILE_ARGUMENTS = {
+    "create": ("content",), "str_replace": ("old", "new"), "insert": ("line", "text"),
+    "rename": ("new",), "purge": (),
+}  # fmt: skip
+
+
+@ROUTES.of(*[f"files.{name}" for name in _FILE_ARGUMENTS])
+def _change_file(door, parts, path="/", *given):
+    body = dict(zip(_FILE_ARGUMENTS[parts.method], given, strict=True))
+    said = _file(door, parts, "POST", path, {"operation": parts.method, **body})
+    return in_json(said["purged" if parts.method == "purge" else "file"])
 
 
 # ------------------------------------------------------------------ tasks, blobs, policies, verbs

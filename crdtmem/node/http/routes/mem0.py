@@ -98,7 +98,14 @@ def _shown_id(exchange: HttpExchange, user: str | None, identity: str) -> str:
     return f"{_space_of_user(exchange, user)[-1]}.{identity}" if _is_spread(exchange) else identity
 
 
-def _located(exchange: HttpExchange, memory_id: str) -> tuple[Facts, str]:
+async def _join_context(exchange: HttpExchange, spaces: list[SpaceName]) -> None:
+    """Wait for ``X-Context``, if it was sent, at the shards of some spaces."""
+    if exchange.at_least() is not None:
+        with concerning(spaces):
+            await exchange.join_context()
+
+
+async def _located(exchange: HttpExchange, memory_id: str) -> tuple[Facts, str]:
     """Return the facts among which a memory is, and its id there. Raises ``UnknownName``."""
     space = space_in_host(exchange)
     if not _is_spread(exchange):
@@ -107,14 +114,24 @@ def _located(exchange: HttpExchange, memory_id: str) -> tuple[Facts, str]:
     if label not in group_labels() or not identity:
         exchange.require("facts", (space,))
         raise missing(memory_id)
+    await _join_context(exchange, [(*space, label)])
     return facts_of(exchange, (*space, label)), identity
 
 
-def _scoped_facts(exchange: HttpExchange, scopes: dict[str, str]) -> Facts | SpreadFacts:
-    """Return the facts of some scopes, which a spread space may have in several groups."""
+async def _scoped_facts(
+    exchange: HttpExchange, scopes: dict[str, str], where: Any = None
+) -> Facts | SpreadFacts:
+    """Return the facts of some scopes, which a spread space may have in several groups.
+
+    The filter ``where`` may name users, and so limit the groups that have to join ``X-Context``.
+    """
     facts = facts_of(exchange, space_in_host(exchange))
     facts = facts.of(**scopes) if scopes else facts
-    return SpreadFacts(facts) if _is_spread(exchange) else facts
+    if not _is_spread(exchange):
+        return facts
+    spread = SpreadFacts(facts)
+    await _join_context(exchange, _spaces_of(spread, where))
+    return spread
 
 
 def _without_groups(where: Any) -> Any:
@@ -155,7 +172,7 @@ def require_admin(exchange: HttpExchange, what: str) -> None:
         )
 
 
-def _facts_and_filter(
+async def _facts_and_filter(
     exchange: HttpExchange, conditions: dict[str, Any], *, turns: bool = False
 ) -> tuple[Facts | SpreadFacts, dict[str, Any]]:
     """Split a mem0 filter into its scopes (such as the user) and its other conditions.
@@ -166,7 +183,7 @@ def _facts_and_filter(
     scopes, where = scoped(conditions)
     where = where if turns else {"AND": [where, NO_TURNS]}
     where = _without_groups(where) if _is_spread(exchange) else where
-    return _scoped_facts(exchange, scopes), {"where": where, "everybody": not scopes}
+    return await _scoped_facts(exchange, scopes, where), {"where": where, "everybody": not scopes}
 
 
 def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
@@ -213,7 +230,7 @@ def _id_of(exchange: HttpExchange) -> str:
 
 
 async def _require_fact(exchange: HttpExchange, identity: str) -> Fact:
-    facts, fact_id = _located(exchange, identity)
+    facts, fact_id = await _located(exchange, identity)
     fact = await facts.get(fact_id)
     if fact is None:
         raise missing(identity)
@@ -224,7 +241,7 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
     """Return a numbered page of the memories that a filter matches, newest first."""
     asked: NumberedPageQuery = exchange.query()
     body: FindMemories = await exchange.body()
-    facts, wanted = _facts_and_filter(exchange, body.conditions())
+    facts, wanted = await _facts_and_filter(exchange, body.conditions())
     first = (asked.page - 1) * asked.page_size
     found = await _page(facts, wanted, first, first + asked.page_size)
     count = await facts.count(**wanted)
@@ -260,7 +277,7 @@ async def _page(
 async def _search(exchange: HttpExchange) -> web.StreamResponse:
     """Return the memories that answer a question best."""
     body: SearchMemories = await exchange.body()
-    facts, wanted = _facts_and_filter(exchange, body.conditions())
+    facts, wanted = await _facts_and_filter(exchange, body.conditions())
     # The client expects to find what it has just added.
     with concerning(_spaces_of(facts, wanted["where"])):
         now = Context.parse(await exchange.wait_for_context())
@@ -283,7 +300,7 @@ def _spaces_of(facts: Facts | SpreadFacts, where: Any) -> list[SpaceName]:
 async def _history(exchange: HttpExchange) -> web.StreamResponse:
     """Return the versions of a memory, the oldest first, also if it is deleted."""
     identity = _id_of(exchange)
-    facts, fact_id = _located(exchange, identity)
+    facts, fact_id = await _located(exchange, identity)
     page = await facts.history(fact_id, limit=_HISTORY)
     former: str | None = None
     rows: list[dict[str, Any]] = []
@@ -317,6 +334,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     if where:
         raise InvalidValue("a new memory has no filter", hint="name its user, agent, app or run")
     user = scopes.get("user")
+    if _is_spread(exchange):
+        await _join_context(exchange, [_space_of_user(exchange, user)])
     facts = facts_of(exchange, _space_of_user(exchange, user)).of(**scopes)
     # A memory that is added again without a date no longer expires.
     metadata = {EXPIRATION: None, **body.metadata}
@@ -385,7 +404,7 @@ async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> 
         said["metadata"] = body.metadata
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
-    facts, fact_id = _located(exchange, identity)
+    facts, fact_id = await _located(exchange, identity)
     if "expiration_date" in body.model_fields_set:
         said["metadata"] = {
             **said.get("metadata", {}),
@@ -399,7 +418,7 @@ async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     """Delete one memory."""
     exchange.query()
-    facts, fact_id = _located(exchange, _id_of(exchange))
+    facts, fact_id = await _located(exchange, _id_of(exchange))
     await facts.delete(fact_id)
     return exchange.reply({"message": "Memory deleted successfully!"})
 
@@ -407,7 +426,7 @@ async def _delete(exchange: HttpExchange) -> web.StreamResponse:
 async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
     """Delete the memories of a user, agent, app or run."""
     query: DeleteMemoriesQuery = exchange.query()
-    facts, wanted = _facts_and_filter(exchange, query.conditions(), turns=True)
+    facts, wanted = await _facts_and_filter(exchange, query.conditions(), turns=True)
     if wanted["everybody"]:
         require_admin(exchange, "to delete the memories of several users")
     done = await facts.delete_all(**wanted)
@@ -426,7 +445,7 @@ async def _delete_many(exchange: HttpExchange) -> web.StreamResponse:
     """Delete several memories, one after the other."""
     body: BatchOfMemories = await exchange.body()
     for memory in body.memories:
-        facts, fact_id = _located(exchange, memory.memory_id)
+        facts, fact_id = await _located(exchange, memory.memory_id)
         await facts.delete(fact_id)
     return exchange.reply({"message": f"Successfully deleted {len(body.memories)} memories"})
 
@@ -494,7 +513,7 @@ async def _delete_entity(exchange: HttpExchange) -> web.StreamResponse:
         )
     # An entity without memories is no error: the client deletes entities one by one, and an earlier
     # one may have had the same memories.
-    done = await _scoped_facts(exchange, {scope: name}).delete_all()
+    done = await (await _scoped_facts(exchange, {scope: name})).delete_all()
     return exchange.reply({"message": f"{done.deleted} memories deleted successfully!"})
 
 
@@ -502,7 +521,7 @@ async def _feedback(exchange: HttpExchange) -> web.StreamResponse:
     """Store a user's feedback on a memory in its metadata, where filters can find it."""
     body: Feedback = await exchange.body()
     said = {"feedback": body.feedback, "feedback_reason": body.feedback_reason}
-    facts, fact_id = _located(exchange, body.memory_id)
+    facts, fact_id = await _located(exchange, body.memory_id)
     await facts.update(fact_id, metadata=said)
     return exchange.reply({"id": body.memory_id, **said})
 
@@ -601,9 +620,9 @@ def _with_readable_errors(handler: Handler) -> Handler:
 
     async def handle(exchange: HttpExchange) -> web.StreamResponse:
         try:
-            if exchange.at_least() is not None:
-                with concerning([space_in_host(exchange)]):
-                    await exchange.join_context()
+            # The handlers of a spread space wait themselves, once they know the user's group.
+            if not _is_spread(exchange):
+                await _join_context(exchange, [space_in_host(exchange)])
             with exchange.reporting_partial_writes():
                 return await handler(exchange)
         except (Refusal, CrdtmemError) as error:

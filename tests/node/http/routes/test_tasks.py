@@ -7,9 +7,12 @@ import dataclasses
 from pathlib import Path
 from typing import Any
 
-from crdtmem import Task, connect
+import pytest
+
+from crdtmem import Overloaded, Task, connect
 from crdtmem.api.tasks.tasks import TaskCounts
 from crdtmem.node.http.routes.tasks import AddedTask, TaskAnswer, TaskCountsAnswer
+from crdtmem.node.http.task_retries import TaskRequest
 from tests.node.http.description import fits_description
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
@@ -95,6 +98,23 @@ def test_repeated_task_requests_count_once_with_an_idempotency_key(tmp_path: Pat
         removed = await served.ask("POST", _TASKS, {"value": 1}, {"Idempotency-Key": "a"})
         assert removed.code == "condition_failed"
         assert [task.value for task in await tasks.list()] == [2]
+
+    run(tmp_path, scene)
+
+
+def test_claim_is_answered_although_its_idempotency_key_cannot_be_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def refuse(*_: Any) -> None:
+        raise Overloaded("the API key has used up its rate")
+
+    async def scene(served: Served) -> None:
+        added = await served.good("POST", _TASKS, {"value": 1})
+        monkeypatch.setattr(TaskRequest, "remember", refuse)
+        headers = {"Idempotency_Key": "a", "X_Timeout_Ms": "50000"}
+        task = (await served.good("POST", f"{_TASKS}/claim", {}, **headers))["task"]
+        assert (task["id"], task["state"]) == (added["id"], "claimed")
+        assert f"a retry of the claim {task['claim']} would not be recognised" in caplog.text
 
     run(tmp_path, scene)
 

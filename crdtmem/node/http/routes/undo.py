@@ -1,0 +1,109 @@
+"""Routes that take back what one author wrote, or list what that would do."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Annotated, Any, Final
+
+from aiohttp import web
+from pydantic import Field
+
+from crdtmem.api.moments import parse_moment
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.node.http.exchange import HttpExchange
+from crdtmem.node.http.long_requests import SeveralCommits
+from crdtmem.node.http.models.requests import Body, Labels
+from crdtmem.node.http.models.responses import AnswerModel
+from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITE_REFUSALS
+from crdtmem.node.http.routing import Route
+from crdtmem.wall_clock import now_us
+
+_UNDOING: Final = (
+    "New writes restore what each place held before; `X-Author` and `X-Trust` are theirs. It is "
+    "not atomic. A repeated request undoes nothing twice, and lists only what was left to do. "
+    "410: this node lacks a part of the period, and has undone nothing. 413: over a million keys."
+)
+_PREVIEW_HEADERS: Final = (*READ_HEADERS, "X-Trust")
+
+
+class UndoWrites(Body):
+    """The writes to take back."""
+
+    author: str = Field(min_length=1, description="The author of these writes.")
+    since: Annotated[int, Field(ge=0, lt=1 << 62)] | str = Field(
+        description="Their beginning: microseconds since 1970, or a time such as "
+        "2026-03-01T12:30, 16:20 or 2h (ago)."
+    )
+    space: Labels | None = Field(
+        None, description="Only in this space; by default in all that the API key covers."
+    )
+    limit: int = Field(
+        1_000, ge=0, le=10_000, description="The most keys to list. All are undone in any case."
+    )
+
+
+class UndoneKey(AnswerModel):
+    """What an undo does with one key."""
+
+    space: list[str]
+    datatype: str
+    key: str
+    undone: list[Any] = Field(
+        description="The restored fields, such as members of a map; null for a whole value."
+    )
+    left: dict[str, list[Any]] = Field(description="The fields that stay as they are, by reason.")
+
+
+class UndoAnswer(AnswerModel):
+    """The outcome of an undo, or its preview."""
+
+    keys: list[UndoneKey] = Field(description="Those with fields that are left come first.")
+    count: int = Field(description="The number of all keys, also of those beyond `limit`.")
+    since_us: int = Field(description="The moment that `since` was taken for.")
+    cut: list[list[str]] = Field(
+        description="The spaces whose history begins later, so that what the author deleted or "
+        "counted before may stay. An empty list of labels stands for all spaces."
+    )
+
+
+async def _undo(exchange: HttpExchange, *, dry_run: bool) -> web.StreamResponse:
+    """Undo an author's writes, or with ``dry_run`` only plan that."""
+    # Imported here, so that a node starts faster.
+    from crdtmem.api.undo import undo
+
+    body: UndoWrites = await exchange.body()
+    space = None if body.space is None else tuple(body.space)
+    since_us = max(parse_moment(body.since, now_us()), 0) if type(body.since) is str else body.since
+    exchange.require("written_keys", (space,))
+    with concerning([space] if space else ()):
+        await exchange.join_context()
+    backend, cut = SeveralCommits(exchange), list[SpaceName]()
+    with exchange.keeping_other_shards(space), backend.session() as session:
+        undone = await undo(
+            backend, session, author=body.author, since=since_us, space=space, dry_run=dry_run,
+            on_cut=cut.append,
+        )  # fmt: skip
+    listed = sorted(undone, key=lambda one: not one.left)[: body.limit]
+    return await exchange.reply_long({
+        "keys": [one.as_value() for one in listed],
+        "count": len(undone),
+        "since_us": since_us,
+        "cut": [list(name) for name in dict.fromkeys(cut)],
+    })  # fmt: skip
+
+
+ROUTES: Final = (
+    Route(
+        "POST", "/v1/undo/preview", "preview_undo", "List what an undo would do.",
+        partial(_undo, dry_run=True), tag="many", answer=UndoAnswer, body=UndoWrites,
+        description="It writes nothing. Send the `X-Trust` that the undo will have.",
+        headers=_PREVIEW_HEADERS, refusals=PAST_REFUSALS | {404},
+    ),
+    Route(
+        "POST", "/v1/undo", "undo", "Take back what one author wrote.",
+        partial(_undo, dry_run=False), description=_UNDOING, tag="many", answer=UndoAnswer,
+        body=UndoWrites, headers=(*_PREVIEW_HEADERS, "X-Author", "X-Durability"),
+        refusals=WRITE_REFUSALS - {422} | {410},
+    ),
+)  # fmt: skip
