@@ -11,6 +11,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import InternalBackend
@@ -126,13 +127,15 @@ async def undo(
     report, named = progress or _ignore, space_name(space)
     # Each shard has a history of its own. A gap in any of them leaves everything as it is.
     searched: list[tuple[_Run, AuthorKeys]] = []
+    # The client of a single shard does not know the placement.
+    tenants = partial(tenant_of, memory)
     for shard in await backends_of(memory, named):
         writes = AuthorWrites(author, since_us, await shard.joined())
         found = await find_keys(shard, writes, named, report)
         for name in found.cut:
             (on_cut or _warn)(name)
         writes = replace(writes, before=found.before)
-        searched.append((_Run(shard, session, writes, dry_run=dry_run), found))
+        searched.append((_Run(shard, session, writes, tenants, dry_run=dry_run), found))
     undone: list[Undone] = []
     for run, found in searched:
         undone += await _undo_keys(run, found, report, memory.now_us)
@@ -173,11 +176,18 @@ class _Run:
     """One undo: the writes to take back, and the session that does it."""
 
     def __init__(
-        self, memory: InternalBackend, session: UndoSession, writes: AuthorWrites, *, dry_run: bool
+        self,
+        memory: InternalBackend,
+        session: UndoSession,
+        writes: AuthorWrites,
+        tenant_of: Callable[[SpaceName], SpaceName],
+        *,
+        dry_run: bool,
     ) -> None:
         self.writes = writes
         self._memory = memory
         self._session = session
+        self._tenant_of = tenant_of
         self._dry_run = dry_run
         self._ordered: dict[SpaceName, bool] = {}
 
@@ -275,7 +285,7 @@ class _Run:
         tenant: SpaceName | None = None
         for operation, trust in steps:
             policy = policy_space(operation.key) if operation.space == SYSTEM_SPACE else None
-            former, tenant = tenant, tenant_of(self._memory, policy or operation.space)
+            former, tenant = tenant, self._tenant_of(policy or operation.space)
             size += len(pack(freeze(operation.arguments)))
             is_full = len(transaction.steps) >= _STEPS or 2 * size > limits.batch_bytes
             if transaction.steps and (is_full or trust != transaction.trust or tenant != former):

@@ -523,6 +523,19 @@ async def test_undo_reaches_the_shards_and_spaces_that_its_key_covers() -> None:
 
 
 @played
+async def test_undo_lists_all_that_it_did_in_two_tenants_of_another_shard() -> None:
+    async with served(TWO) as (fleet, port):
+        client, owner = await fleet.client(), fleet.map.placement.owner
+        one, other, *_ = [name for at in range(20) if owner(name := ("app", f"t{at}")) == 1]
+        # It returns with its own trust, and so in a transaction before the removals.
+        await client.space(*one).put("city", "Rome")
+        for space, key in ((one, "city"), (one, "street"), (other, "street")):
+            await client.session(author="eve").space(*space).put(key, "planted")
+        done = await port.good(0, "POST", "/v1/undo", {"author": "eve", "since": 0}, X_Trust="5")
+        assert sorted(one["key"] for one in done["keys"]) == ["city", "street", "street"]
+
+
+@played
 async def test_read_is_refused_if_its_shard_tells_no_context_but_a_write_is_answered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
