@@ -106,7 +106,7 @@ def test_restarted_node_removes_entries_that_expired_while_it_was_down(node: Nod
             await code.set("17", ttl_ms=300)
             expires_s = time.time() + 0.3
             node.kill()
-            await asyncio.sleep(expires_s - time.time())
+            await eventually(lambda: time.time() > expires_s, "the expiry")
             await asyncio.to_thread(node.start)
 
             async def is_removed() -> bool:
