@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, Final, Protocol
@@ -199,18 +199,30 @@ class _Run:
         for attempt in range(_ATTEMPTS):
             if attempt:
                 plans = await self._plan(keys)
+            committed: set[int] = set()
             try:
                 if not self._dry_run:
-                    await self._write(plans)
+                    await self._write(plans, committed)
                 return list(_outcomes(keys, plans))
             except (ConditionFailed, *_REFUSED) as error:
                 if len(names) > 1:
                     # One of them is refused, or was written meanwhile.
-                    return [one for name in names for one in await self.undo([name])]
+                    return await self._undo_singly(names, planned, committed)
                 if not isinstance(error, ConditionFailed) or "erasure" in error.details:
                     # What was erased does not return. Soon the history does not show it either.
                     return list(_outcomes(keys, plans, error.message))
         return list(_outcomes(keys, plans, "it is written all the time: undo it later"))
+
+    async def _undo_singly(
+        self, names: list[list[Key]], planned: list[list[UndoPlan]], committed: set[int]
+    ) -> list[Undone]:
+        """Undo each group by itself, unless all its steps were committed before the refusal."""
+        undone: list[Undone] = []
+        for name, plans in zip(names, planned, strict=True):
+            steps = [id(step) for plan in plans for step in (*plan.steps, *plan.removals)]
+            is_written = committed.issuperset(steps)
+            undone += _outcomes(name, plans) if is_written else await self.undo([name])
+        return undone
 
     async def _plan(self, keys: list[Key]) -> list[UndoPlan]:
         """Return a plan for each key of a group; a file is undone whole or not at all."""
@@ -263,33 +275,40 @@ class _Run:
             self._ordered[space] = policy.trust_ordered
         return self._ordered[space]
 
-    async def _write(self, plans: Iterable[UndoPlan]) -> None:
-        """Write the steps of all plans, in one transaction if their trust and size allow it."""
-        plans = list(plans)
+    async def _write(self, plans: list[UndoPlan], committed: set[int]) -> None:
+        """Write the steps of all plans, in one transaction if their trust and size allow it.
+
+        Adds the ``id`` of each committed step to ``committed``, for the case of a refusal.
+        """
         shared = [plan for plan in plans if not plan.once]
         steps = [step for plan in shared for step in plan.steps]
         steps += [step for plan in shared for step in plan.removals]
-        for transaction in self._transactions(steps):
+        start = 0
+        for transaction, end in self._transactions(steps):
             await self._session.commit(transaction)
+            committed.update(map(id, steps[start:end]))
+            start = end
         for plan in plans:
             if plan.once:
                 named = hashlib.blake2b(pack(freeze([self.writes.author, sorted(plan.once)])))
-                parts = self._transactions([*plan.steps, *plan.removals])
-                for number, transaction in enumerate(parts):
+                steps = [*plan.steps, *plan.removals]
+                for number, (transaction, _) in enumerate(self._transactions(steps)):
                     transaction.operation_id = b"undo/%d/" % number + named.digest()[:_ID_BYTES]
                     await self._session.commit(transaction)
+                committed.update(map(id, steps))
 
-    def _transactions(self, steps: list[UndoStep]) -> Iterator[Transaction]:
+    def _transactions(self, steps: list[UndoStep]) -> Iterator[tuple[Transaction, int]]:
+        """Yield the transactions of some steps, each with the index of the step after it."""
         limits, by = self._memory.limits, self._session.options
         transaction, size = Transaction(), 0
         tenant: SpaceName | None = None
-        for operation, trust in steps:
+        for index, (operation, trust) in enumerate(steps):
             policy = policy_space(operation.key) if operation.space == SYSTEM_SPACE else None
             former, tenant = tenant, self._tenant_of(policy or operation.space)
             size += len(pack(freeze(operation.arguments)))
             is_full = len(transaction.steps) >= _STEPS or 2 * size > limits.batch_bytes
             if transaction.steps and (is_full or trust != transaction.trust or tenant != former):
-                yield transaction
+                yield transaction, index
                 transaction, size = Transaction(), 0
             if not transaction.steps:
                 transaction = Transaction(
@@ -297,7 +316,7 @@ class _Run:
                 )
             transaction.add(operation)
         if transaction.steps:
-            yield transaction
+            yield transaction, len(steps)
 
 
 def _outcomes(keys: list[Key], plans: list[UndoPlan], refused: str = "") -> Iterator[Undone]:

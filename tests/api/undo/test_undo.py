@@ -16,6 +16,7 @@ from crdtmem import Memory, Policy, SyncMemory
 from crdtmem.api.undo.places import GAP_REASON
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Observed
+from crdtmem.errors import ConditionFailed
 from crdtmem.replica.transaction import Committed, Transaction
 from tests.history.past_worlds import PastWorld
 from tests.support.deeds import DEEDS, deed_of, value_of
@@ -336,3 +337,31 @@ def test_undo_returns_no_value_that_has_expired_or_was_erased(memory: SyncMemory
         return ada.keys() == []
 
     wait_until(is_gone, "empty places")
+
+
+def test_result_lists_the_keys_that_were_restored_before_a_refusal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("crdtmem.api.undo.run._STEPS", 1)
+
+    async def run() -> None:
+        async with await Memory.open("memory:") as memory:
+            space, since = memory.space("team"), _now(memory)
+            for key in "abc":
+                await memory.session(author="agent").space("team").put(key, "bogus")
+            session, commits = memory.session(), []
+            commit = type(session).commit
+
+            async def write_meanwhile(self: Any, transaction: Transaction) -> Committed:
+                commits.append(transaction)
+                if len(commits) == 2:
+                    raise ConditionFailed("the key was written meanwhile")
+                return await commit(self, transaction)
+
+            monkeypatch.setattr(type(session), "commit", write_meanwhile)
+            undone = await session.undo(author="agent", since=since)
+            assert len(commits) == 4
+            assert sorted(one.key for one in undone if one.undone) == ["a", "b", "c"]
+            assert [await space.get(key) for key in "abc"] == [None] * 3
+
+    asyncio.run(run())
