@@ -20,23 +20,34 @@ _MOST_BYTES: Final = 1 << 20
 """Larger assignments stay as they are, since reading them would hold up other clients."""
 
 
-def by_stripes(assignments: Mapping[str, bytes]) -> Mapping[str, bytes]:
-    """Return the renumbered assignments of all members; malformed ones stay as they are."""
+def lines_by_topic(assignments: Mapping[str, bytes]) -> dict[bytes, int]:
+    """Return the number of lines of each topic whose partitions are assigned from 0 on.
+
+    Returns none if the assignments are malformed or too large.
+    """
     if sum(map(len, assignments.values())) > _MOST_BYTES:
-        return assignments
-    try:
-        found = {member: [*_topics(data)] for member, data in assignments.items() if data}
-    except struct.error:
-        return assignments
+        return {}
     assigned: dict[bytes, list[int]] = {}
-    for topics in found.values():
-        for topic, _, partitions in topics:
-            assigned.setdefault(topic, []).extend(partitions)
-    lines = {
+    try:
+        for data in filter(None, assignments.values()):
+            for topic, _, partitions in _topics(data):
+                assigned.setdefault(topic, []).extend(partitions)
+    except struct.error:
+        return {}
+    return {
         topic: len(partitions) // STRIPES
         for topic, partitions in assigned.items()
-        if sorted(partitions) == [*range(len(partitions))] and not len(partitions) % STRIPES
+        if sorted(partitions) == [*range(len(partitions))]
+        and not len(partitions) % STRIPES
+        and partitions
     }
+
+
+def by_stripes(assignments: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    """Return the renumbered assignments of all members; malformed ones stay as they are."""
+    if not (lines := lines_by_topic(assignments)):
+        return assignments
+    found = {member: _topics(data) for member, data in assignments.items() if data}
     changed = dict(assignments)
     for member, topics in found.items():
         data = bytearray(assignments[member])

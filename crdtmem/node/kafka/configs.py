@@ -6,9 +6,11 @@ space is refused, since every writer may change a topic, and only an admin a pol
 
 from __future__ import annotations
 
+import logging
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -78,6 +80,9 @@ _SETTINGS: Final[Mapping[str, _Setting]] = {
 }
 
 
+_log = logging.getLogger("crdtmem.kafka")
+
+
 def least_regions(caller: Caller, place: Place) -> int:
     """Return in how many regions a topic's records must be durable for ``acks=all``."""
     return limit_of(settings_of(caller.fields(place)), _IN_SYNC) or 1
@@ -92,6 +97,12 @@ def why_unordered(caller: Caller, kind: str = "compacted") -> str:
         "records of a key would lie in several partitions, so a table or a count would be wrong; "
         "use a cluster of one node, or a broker and `crdtmem bridge`"
     )
+
+
+@lru_cache(1_024)
+def warn_once(_replica: int, topic: str, why: str) -> None:
+    """Log why a topic is refused, since a running application may end without showing that."""
+    _log.warning("the topic %s is withheld from its application: %s", topic, why)
 
 
 def _deletes_events(caller: Caller, place: Place) -> bool:

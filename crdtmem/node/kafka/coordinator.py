@@ -158,13 +158,15 @@ class Coordinator:
         if group in self._groups:
             self._groups[group].stand_by(now_ms, is_standing_by)
 
-    def reassign(self, now_ms: int) -> None:
-        """Rebalance all groups, since topics have more partitions.
+    def reassign(self, now_ms: int, unless_lines: int | None = None) -> None:
+        """Rebalance the groups, since topics have more partitions.
 
         Some clients never notice new partitions by themselves, and others only after minutes.
+        ``unless_lines`` spares the groups whose assignments show no lack of so many lines.
         """
         for found in self._groups.values():
-            found.reassign(now_ms)
+            if unless_lines is None or found.lacks_lines(unless_lines):
+                found.reassign(now_ms)
 
     def drop(self, group: GroupId) -> None:
         """Forget a group. Its requests that wait get ``NOT_COORDINATOR``."""

@@ -42,6 +42,9 @@ _PAUSE_US: Final = 1_000_000
 _SPREADING_US: Final = 1_500_000
 """So long after this node, the others that a client may ask know of a new line too."""
 
+REMINDERS_MS: Final = (10_000, 40_000)
+"""So long after a new line, clients are told again: they may have asked a node that was late."""
+
 
 class Directory:
     """The writers and the live Kafka nodes of the cluster, as of the last ``refresh``."""
@@ -54,8 +57,10 @@ class Directory:
         # By replica: the generation, the dot of the record, and its content.
         self._announced: dict[int, tuple[int, int, Announcement]] = {}
         self._unregistered: set[int] = set()
-        self._grown_us = self._spread_lines = 0
-        self._told_lines: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+        self._grown_us = 0
+        # The number of lines that all nodes should know of by now, and of the reminders since.
+        self._notice = 0, 0
+        self._told: WeakKeyDictionary[object, tuple[int, int]] = WeakKeyDictionary()
         self.registered: set[int] = set()
         self.writers: list[int] = []
         """The writers whose numbers are final, in the order of their records."""
@@ -81,8 +86,8 @@ class Directory:
             if len(lines) > len(self.lines) > 0:
                 self._grown_us = now_us
             self.writers, self.lines = [one.writer for one in firsts], lines
-        if now_us - self._grown_us >= _SPREADING_US:
-            self._spread_lines = len(self.lines)
+        if (since_us := now_us - self._grown_us) >= _SPREADING_US:
+            self._notice = len(self.lines), sum([since_us >= 1_000 * ms for ms in REMINDERS_MS])
         self.others = [
             announced
             for replica, (generation, _, announced) in self._announced.items()
@@ -90,9 +95,9 @@ class Directory:
         ]
 
     def has_grown_for(self, client: object) -> bool:
-        """Return whether topics have got partitions since the last call for a client."""
-        told, self._told_lines[client] = self._told_lines.get(client), self._spread_lines
-        return bool(told and told < self._spread_lines)
+        """Return whether a client is to be told, or reminded, that topics have more partitions."""
+        told, self._told[client] = self._told.get(client, (0, 0)), self._notice
+        return told[0] > 0 and told < self._notice
 
     def _read_records(self) -> None:
         engine = self._node.memory.engine

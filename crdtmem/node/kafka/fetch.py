@@ -4,7 +4,7 @@ A fetch reads each line's events once, for all its stripes that stand near each 
 that is ahead of this node, as after a failover, waits: it gets no records, and its own position as
 the end. For a client that is behind, as many pages as its fetch took are read ahead.
 
-When topics have got partitions, a consumer that waits for records is told once that its leader has
+When topics have got partitions, a consumer that waits for records is told that its leader has
 changed. Nothing else makes franz-go ask for metadata: it assigns from its cache at a rebalance.
 """
 

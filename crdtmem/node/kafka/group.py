@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 from sortedcontainers import SortedList
 
 from crdtmem.lean_dataclass import lean_dataclass
-from crdtmem.node.kafka.assignments import by_stripes
+from crdtmem.node.kafka.assignments import by_stripes, lines_by_topic
 from crdtmem.node.kafka.wire.codes import Code
 
 GroupId: TypeAlias = tuple[str, str]
@@ -276,6 +276,12 @@ class Group:
     def reassign(self, now_ms: int) -> None:
         """Let the leader assign anew, for which it asks for the partitions again."""
         self._rebalance(now_ms)
+
+    def lacks_lines(self, count: int) -> bool:
+        """Return whether the leader has assigned a topic as if it had fewer lines."""
+        assignments = {name: member.assignment for name, member in self.members.items()}
+        is_consumer = self.protocol_type == "consumer"
+        return is_consumer and any(one < count for one in lines_by_topic(assignments).values())
 
     def dissolve(self) -> None:
         """Remove all members and deadlines; requests that wait are sent to another coordinator."""

@@ -28,7 +28,7 @@ from crdtmem.errors import LimitExceeded, Overloaded
 from crdtmem.node.access.rules import admit
 from crdtmem.node.containers import MOST_CONTAINERS
 from crdtmem.node.kafka.caller import FAILURES, Body, Caller
-from crdtmem.node.kafka.configs import least_regions, why_unordered
+from crdtmem.node.kafka.configs import least_regions, warn_once, why_unordered
 from crdtmem.node.kafka.events import OPENING, publication
 from crdtmem.node.kafka.load import Load
 from crdtmem.node.kafka.names import Place
@@ -302,7 +302,8 @@ def _require_settings_kept(caller: Caller, place: Place, batch: _Batch) -> None:
     if caller.line(0)[-1].writer != (own := caller.memory.replica_id):
         if not caller.service.directory.has_numbers([own]):
             raise Refusal(Code.NOT_LEADER_OR_FOLLOWER, "this node has no partitions yet")
-        raise Refusal(Code.POLICY_VIOLATION, why_unordered(caller))
+        warn_once(own, batch.sent.source[0], why := why_unordered(caller))
+        raise Refusal(Code.POLICY_VIOLATION, why)
 
 
 async def _commit(caller: Caller, batch: _Batch, terms: Body, load: Load) -> Committed:

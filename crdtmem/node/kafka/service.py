@@ -17,7 +17,7 @@ from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.node.access.places import Places
 from crdtmem.node.kafka.coordinator import Coordinator, GroupId
-from crdtmem.node.kafka.directory import Directory
+from crdtmem.node.kafka.directory import REMINDERS_MS, Directory
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import Announcement, Brokers, Claims
 from crdtmem.node.kafka.writer_log import Logs
@@ -72,7 +72,7 @@ class Service:
         self.known_offsets: BoundedDict[tuple[Place, str, int], int] = BoundedDict(_MOST_KNOWN)
         """By topic, group and partition, the offset that a client has last fetched or committed."""
         self._writers = 0
-        self._reassign_ms: int | None = None
+        self._reassign_ms: list[int] = []
         self._brokers: dict[str, Brokers] = {}
         self._sleepers: dict[Place, set[asyncio.Event]] = {}
 
@@ -138,14 +138,20 @@ class Service:
             self.node.runtime.subscriptions.append(self)
 
     def _follow_writers(self, at_ms: int) -> None:
-        """Rebalance the groups a moment after topics have got the partitions of a new line."""
+        """Rebalance the groups a moment after topics have got the partitions of a new line.
+
+        A group that lacks them after that is rebalanced again with each reminder.
+        """
         writers = max(len(self.directory.lines), 1)
         if writers != self._writers:
             is_known = self._writers and self.coordinator.groups()
-            self._writers, self._reassign_ms = writers, at_ms + _SETTLING_MS if is_known else None
-        elif self._reassign_ms is not None and at_ms >= self._reassign_ms:
-            self._reassign_ms = None
-            self.coordinator.reassign(at_ms)
+            delays_ms = (0, *REMINDERS_MS) if is_known else REMINDERS_MS if self._writers else ()
+            self._writers = writers
+            self._reassign_ms = [at_ms + _SETTLING_MS + one for one in delays_ms]
+        elif self._reassign_ms and at_ms >= self._reassign_ms[0]:
+            is_first = len(self._reassign_ms) > len(REMINDERS_MS)
+            del self._reassign_ms[0]
+            self.coordinator.reassign(at_ms, None if is_first else writers)
 
     def hand_out_answers(self) -> None:
         """Complete the requests that the coordinator has answered; each ticket is a future."""

@@ -5,11 +5,9 @@ The attribute ``topic`` of a stream holds the topic's settings, and makes an emp
 
 from __future__ import annotations
 
-import logging
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
@@ -17,7 +15,13 @@ from crdtmem.crdt.streams.topic import CLEANUP, RETENTION_MS, TOPIC, is_compacte
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden
 from crdtmem.node.kafka.caller import Body, Caller
-from crdtmem.node.kafka.configs import changed, described, why_not_compacted, why_unordered
+from crdtmem.node.kafka.configs import (
+    changed,
+    described,
+    warn_once,
+    why_not_compacted,
+    why_unordered,
+)
 from crdtmem.node.kafka.names import Place, place_of
 from crdtmem.node.kafka.placement import Brokers
 from crdtmem.node.kafka.shards import PASSED_ON
@@ -33,8 +37,6 @@ _OF_ALL_SHARDS: Final = 9
 _NAME: Final = itemgetter("name")
 _OF_STATE: Final = re.compile(r".*-(changelog|repartition)|(changelog|repartition)__.*")
 """The names under which Kafka Streams and Quix Streams keep the state of each partition."""
-
-_log = logging.getLogger("crdtmem.kafka")
 
 
 def brokers_for(caller: Caller) -> Brokers:
@@ -96,7 +98,7 @@ async def _open(caller: Caller, topic: str, create: bool, writers: set[int]) -> 
     """Create a topic if it is missing and the client asks for that, and add its writers."""
     place = caller.place(topic)
     if not create and (why := _why_state_is_withheld(caller, topic, place)):
-        _warn_once(caller.memory.replica_id, topic, why)
+        warn_once(caller.memory.replica_id, topic, why)
         raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION)
     if create and not await caller.exists(place):
         try:
@@ -128,12 +130,6 @@ def _why_state_is_withheld(
         return why_not_compacted(caller, place)
     is_read_first = topic.endswith("-repartition") and _holds_state(topic, settings)
     return why_unordered(caller, "repartition") if is_read_first else ""
-
-
-@lru_cache(1_024)
-def _warn_once(_replica: int, topic: str, why: str) -> None:
-    """Log why a topic is left out, since a running application may end without asking for that."""
-    _log.warning("the topic %s is withheld from its application: %s", topic, why)
 
 
 async def _await_numbers(caller: Caller, writers: Iterable[int]) -> None:

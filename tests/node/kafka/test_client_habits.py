@@ -6,7 +6,7 @@ import pytest
 
 from crdtmem.node.kafka import directory
 from crdtmem.node.kafka.wire.codes import Code
-from tests.node.kafka.broker import Brokers, play
+from tests.node.kafka.broker import Brokers, play, service_of
 
 
 def test_native_position_is_told_as_the_end_of_each_stripe_also_after_a_commit() -> None:
@@ -41,10 +41,11 @@ def test_commit_for_records_of_another_region_is_told_as_the_end_until_they_arri
     play(scene, "eu", "us")
 
 
-def test_waiting_consumer_is_sent_for_metadata_once_when_a_writer_adds_partitions(
+def test_waiting_consumer_is_sent_for_metadata_when_a_writer_adds_partitions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(directory, "_SPREADING_US", 0)
+    monkeypatch.setattr(directory, "REMINDERS_MS", (1 << 40, 1 << 40))
 
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client()
@@ -56,6 +57,10 @@ def test_waiting_consumer_is_sent_for_metadata_once_when_a_writer_adds_partition
         assert await code() == Code.NONE
         await brokers.start("us")
         assert await code(await brokers.client()) == Code.NONE
+        assert [await code(), await code()] == [Code.NOT_LEADER_OR_FOLLOWER, Code.NONE]
+        # The consumer may have asked a node that did not know of the partitions yet.
+        monkeypatch.setattr(directory, "REMINDERS_MS", (0, 1 << 40))
+        service_of(brokers.node()).advance()
         assert [await code(), await code()] == [Code.NOT_LEADER_OR_FOLLOWER, Code.NONE]
 
     play(scene)

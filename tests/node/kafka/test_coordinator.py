@@ -145,6 +145,18 @@ def test_first_rebalance_waits_and_only_the_leader_sees_the_members(bench: Bench
     assert bench.answer(waiting)["assignment"] == b"app-run-2"
 
 
+@pytest.mark.parametrize(("partitions", "state"), [(4, "PreparingRebalance"), (8, "Stable")])
+def test_reminder_rebalances_only_a_group_that_lacks_partitions(
+    bench: Bench, partitions: int, state: str
+) -> None:
+    (leader,) = bench.joined({})
+    listed = struct.pack(f">hih1si{partitions}i", 0, 1, 1, b"t", partitions, *range(partitions))
+    given = [{"member_id": leader, "assignment": listed}]
+    assert bench.code(bench.sync(leader, 1, assignments=given)) == Code.NONE
+    bench.coordinator.reassign(bench.now, unless_lines=2)
+    assert bench.state() == state
+
+
 def test_from_version_4_a_member_is_pending_until_it_joins_with_its_id(bench: Bench) -> None:
     told = bench.answer(bench.join(version=4))
     assert told["error_code"] == Code.MEMBER_ID_REQUIRED
