@@ -57,6 +57,8 @@ class TaskRequest:
         self._space = space
         self._register = register
         self._request = request
+        self.is_gone = False
+        """Whether the register was empty at the end of the wait."""
 
     async def send(self, timeout_ms: int) -> Awaited:
         """Write the request; return its answer, and the task that the answer grants.
@@ -78,6 +80,7 @@ class TaskRequest:
             if await self._cancel_claim():
                 return None, None
             held, task = await self._reads.settled(self._space, key, 0)
+        self.is_gone = held is None
         answer = None if held is None else held.get("answer")
         if answer is not None and "refused" in answer:
             raise error_from_code(answer["code"], answer["refused"], "", {})

@@ -419,7 +419,7 @@ class Tasks(Generic[R]):
         try:
             answer, held = await request.send(timeout_ms)
             if answer is None:
-                raise request.unanswered()
+                raise await self._why_unanswered(request, task)
         except (asyncio.CancelledError, CrdtmemError) as error:
             if not isinstance(error, ConditionFailed):
                 await request.withdraw_claim()
@@ -609,8 +609,15 @@ class Tasks(Generic[R]):
         request = await self._change_request(action, task, timeout_ms, **more)
         answer, _ = await request.send(timeout_ms)
         if answer is None:
-            raise request.unanswered()
+            raise await self._why_unanswered(request, task)
         return answer
+
+    async def _why_unanswered(self, request: TaskRequest, task: Task | str) -> CrdtmemError:
+        """Return the error for a change that has no answer at the end of its wait."""
+        # An answer is about the persons of its task, so an erasure takes both.
+        if request.is_gone and await self.get(name := str(task).partition(":")[0]) is None:
+            return _no_task(name)
+        return request.unanswered()
 
     def _check_can_request(self, timeout_ms: int) -> None:
         if self._in_transaction:

@@ -26,6 +26,7 @@ from crdtmem import (
 from crdtmem.api.export import to_json
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
+from crdtmem.api.tasks import requests
 from crdtmem.api.tasks.reads import RegisterTaskReads
 from crdtmem.client.client import Client
 from crdtmem.coordination import task_index
@@ -384,3 +385,27 @@ def test_wait_ends_when_its_task_is_erased_or_its_memory_is_closed() -> None:
             await other
 
     _embedded(scene)
+
+
+@pytest.mark.parametrize("change", ["remove", "done_and_claim"])
+def test_change_whose_answer_is_erased_says_that_the_task_is_gone(
+    monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    await_settled = requests.await_settled
+
+    async def run() -> None:
+        async with await Memory.open("memory:") as memory:
+            tasks = memory.space("jobs").tasks
+            task = await memory.session(about="kezia").space("jobs").tasks.add(1)
+            task = task if change == "remove" else await tasks.claim()
+
+            async def erase_first(reads: Any, space: Any, key: str, timeout_ms: int) -> Any:
+                await await_settled(reads, space, key, timeout_ms)
+                await memory.erase("kezia", reason="asked")
+                return await await_settled(reads, space, key, 0)
+
+            monkeypatch.setattr(requests, "await_settled", erase_first)
+            with pytest.raises(ConditionFailed, match="no task"):
+                await getattr(tasks, change)(task)
+
+    asyncio.run(run())
