@@ -701,9 +701,10 @@ def from_json(value: Any) -> Any:
             if tag == "$dict":
                 return {name: from_json(item) for name, item in body.items()}
         except (TypeError, ValueError, AttributeError) as error:
+            encoding = "write bytes in base64 with padding, and " if tag == "$bytes" else ""
             raise InvalidValue(
                 f"{value!r:.80} is no {tag}: {error}",
-                hint='write a dict with this key as {"$dict": …}',
+                hint=encoding + 'write a dict with this key as {"$dict": …}',
             ) from error
     return {name: from_json(item) for name, item in value.items()}
 

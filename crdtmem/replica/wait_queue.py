@@ -215,7 +215,8 @@ def not_covered() -> NotCovered:
     """Return the error for dots that were not joined before the deadline."""
     return NotCovered(
         "the writes that this operation stands on had not arrived here by its deadline",
-        hint="wait longer, or use the node that has them; a read may leave at_least out",
+        hint="wait longer, or use the node that has them; a read may leave out at_least, "
+        "which over HTTP is X-Context",
     )
 
 

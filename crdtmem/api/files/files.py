@@ -15,7 +15,7 @@ from typing import Final
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.files.merge_anew import correct_merge
-from crdtmem.api.files.paths import clean_path, file_path, is_below
+from crdtmem.api.files.paths import clean_path, file_path, is_below, parents_of
 from crdtmem.api.files.reader import FileReader, StoredRecord
 from crdtmem.api.files.records import FileInfo, FileRecord, RecordEntry, content_hash, resolve
 from crdtmem.api.files.writer import FileWriter, RecordChanged, retry_if_changed
@@ -169,9 +169,14 @@ class Files:
 
     async def _existing(self, path: str) -> Sequence[FileRecord]:
         found = [held.record for held in await self._at(path) if held.record.exists]
-        if not found:
-            raise _unknown(path)
-        return found
+        if found:
+            return found
+        if await self.reader.is_folder(path):
+            raise UnknownName(
+                f"{path!r:.80} is a folder",
+                hint="list its files, over HTTP with …/files?folder=, or view it",
+            )
+        raise _unknown(path)
 
     async def _at(self, path: str) -> Sequence[StoredRecord]:
         """Return the files at a path; a text that two regions edited at once is merged first."""
@@ -203,11 +208,20 @@ class Files:
 
         Raises ``ConditionFailed`` if the path is a folder, or leads through a file.
         """
+        return await self._change(file_path(path), lambda old: _merged(base, content, old), base)
+
+    async def _write_or_refuse(
+        self, path: str, content: str | bytes, base: str | bytes | None
+    ) -> FileInfo:
+        """Write as ``write`` does, but raise ``ConditionFailed`` where that makes a conflict."""
 
         def changed(old: str | bytes | None) -> str | bytes:
-            if isinstance(base, str) and isinstance(old, str) and isinstance(content, str):
-                return merge(base, content, old)
-            return content
+            if old is None or base is None or not _overwrites_unseen_change(base, old, content):
+                return _merged(base, content, old)
+            raise ConditionFailed(
+                f"{path!r:.80} differs from the base, and binary contents do not merge",
+                hint="read it again, or leave out the base to replace it",
+            )
 
         return await self._change(file_path(path), changed, base)
 
@@ -302,7 +316,7 @@ class Files:
 
     async def _check_no_parent_is_file(self, path: str) -> None:
         """Raise ``ConditionFailed`` if one of the parent folders of a path exists as a file."""
-        above = [path[:end] for end, letter in enumerate(path) if letter == "/"]
+        above = parents_of(path)
         found = await asyncio.gather(*map(self.reader.existing_at, above))
         for folder, held in zip(above, found, strict=True):
             if held:
@@ -344,6 +358,12 @@ class Files:
         return written
 
 
+def _merged(base: str | bytes | None, content: str | bytes, old: str | bytes | None) -> str | bytes:
+    if isinstance(base, str) and isinstance(old, str) and isinstance(content, str):
+        return merge(base, content, old)
+    return content
+
+
 def _overwrites_unseen_change(base: str | bytes, old: str | bytes, new: str | bytes) -> bool:
     """Return whether writing ``new`` would overwrite a change that was made since ``base``.
 
@@ -363,23 +383,23 @@ def listing_entry(records: Sequence[FileRecord]) -> FileInfo:
     return FileInfo(latest.path, records[0].id, latest.is_text, None, None)
 
 
-def _unknown(path: str) -> UnknownName:
+def _unknown(path: str, what: str = "file or folder") -> UnknownName:
     return UnknownName(
-        f"no file or folder is called {path!r:.80}", hint="list the files to see their names"
+        f"no {what} is called {path!r:.80}", hint="list the files to see their names"
     )
 
 
 def _new_file(path: str, old: str | bytes | None, content: str | bytes) -> str | bytes:
     if old is not None:
-        raise ConditionFailed(f"{path!r:.80} exists", hint="write() replaces a file")
+        raise ConditionFailed(f"{path!r:.80} exists", hint="to replace it, write the whole file")
     return content
 
 
 def _text(path: str, old: str | bytes | None) -> str:
     if old is None:
-        raise _unknown(path)
+        raise _unknown(path, "file")
     if isinstance(old, bytes):
-        raise InvalidValue(f"{path!r:.80} is no text", hint="write() replaces a binary file")
+        raise InvalidValue(f"{path!r:.80} is no text", hint="to change it, write the whole file")
     return old
 
 

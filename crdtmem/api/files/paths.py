@@ -59,3 +59,8 @@ def conflict_path(path: str, hashed: str) -> str:
 def is_below(path: str, folder: str) -> bool:
     """Return whether a clean path lies in a clean folder, at any depth."""
     return not folder or path.startswith(f"{folder}/")
+
+
+def parents_of(path: str) -> list[str]:
+    """Return the folders that a clean path lies in, without the root."""
+    return [path[:end] for end, letter in enumerate(path) if letter == "/"]

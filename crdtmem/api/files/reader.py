@@ -20,6 +20,7 @@ from crdtmem.api.files.records import (
     RecordEntry,
     blob_key,
     content_hash,
+    is_file_key,
     is_record,
     linked_id,
     resolve,
@@ -120,6 +121,12 @@ class FileReader:
         keys = await keys_of(*place, prefix=f"{path}//", limit=_USUAL_KEYS)
         if len(keys) == _USUAL_KEYS:
             keys = await keys_of(*place, prefix=f"{path}//")
+        return sorted(_ids(dict(zip(keys, await self._values(keys), strict=True))))
+
+    async def ids_within(self, path: str) -> list[str]:
+        """Return the ids of the files that lie or lay at a path or below it, sorted."""
+        keys = await keys_of(self._backend, self._space, "register", prefix=f"{path}/")
+        keys = [key for key in keys if is_file_key(key)]
         return sorted(_ids(dict(zip(keys, await self._values(keys), strict=True))))
 
     async def at(self, path: str) -> list[StoredRecord]:

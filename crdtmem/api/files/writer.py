@@ -182,6 +182,7 @@ class FileWriter:
         self, path: str, hashed: str, held: Sequence[StoredRecord]
     ) -> tuple[str, StoredRecord | None]:
         """Return the id for a new file: a deleted one of the same path may come back."""
+        self._check_path(path)
         known = {one.record.id: one for one in held}
         attempt = 0
         while True:
@@ -217,6 +218,15 @@ class FileWriter:
         """Raise ``InvalidValue`` or ``LimitExceeded`` for a content that cannot be written."""
         _check_size(path, content)
 
+    def _check_path(self, path: str) -> None:
+        """Raise ``LimitExceeded`` if the id or the link of a path would be too long for a key."""
+        size, most = len(path.encode()), self._backend.limits.key_bytes - len(link_key("", ""))
+        if size > most:
+            raise LimitExceeded(
+                f"the path {path!r:.80} has {size:,} bytes, the limit is {most:,}",
+                hint="choose a shorter path, or raise limits.key_bytes",
+            )
+
     def record(self, held: StoredRecord | None, value: dict[str, Any], file: str = "") -> Operation:
         """Return the write of a record, which holds only if no other write came in between."""
         seen = frozenset[int]() if held is None else held.dots
@@ -234,6 +244,7 @@ class FileWriter:
     def links(self, path: str, file: str) -> Iterator[Operation]:
         """Yield the write by which a file is found at a path that its id does not name."""
         if not file.startswith(f"{path}//"):
+            self._check_path(path)
             yield Operation(self._space, REGISTER, link_key(path, file), "set", ({"file": file},))
 
     def binary(self, file: str, content: bytes, seen: frozenset[int] | None = None) -> Operation:

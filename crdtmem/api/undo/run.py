@@ -16,10 +16,11 @@ from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.bridge_records import BRIDGES, is_record
-from crdtmem.api.files.records import is_file_key
+from crdtmem.api.files.records import file_of, is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backends_of, tenant_of
+from crdtmem.api.undo.files import ReturningFiles
 from crdtmem.api.undo.find import AuthorKeys, Key, Progress, find_keys
 from crdtmem.api.undo.keys import KeyPlanner
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
@@ -190,6 +191,7 @@ class _Run:
         self._tenant_of = tenant_of
         self._dry_run = dry_run
         self._ordered: dict[SpaceName, bool] = {}
+        self._returning = ReturningFiles(memory, writes, self._plan_key)
 
     async def undo(self, names: list[list[Key]]) -> list[Undone]:
         """Undo groups of keys that share space and name; return what was done with each key."""
@@ -228,10 +230,15 @@ class _Run:
         """Return a plan for each key of a group; a file is undone whole or not at all."""
         plans = [await self._plan_key(*key) for key in keys]
         reasons = [left.reason for plan in plans for left in plan.left]
-        if reasons and is_file_key(keys[0][1]):
+        space, key, _ = keys[0]
+        reason = reasons[0] if reasons and is_file_key(key) else ""
+        if not reason and (file := file_of(key)) and any(plan.undone for plan in plans):
+            of_record = dict(zip(keys, plans, strict=True)).get((space, file, REGISTER))
+            reason = await self._returning.refusal(space, file, of_record)
+        if reason:
             # The record of a file describes its content exactly, so both stay.
             for plan in plans:
-                plan.left += [NotUndone(field, reasons[0]) for field in plan.undone]
+                plan.left += [NotUndone(field, reason) for field in plan.undone]
                 plan.steps, plan.removals, plan.undone = [], [], []
         return plans
 

@@ -795,7 +795,8 @@ def _too_large_error(limit: int) -> Refusal:
     return Refusal(
         "body_too_large",
         f"the body exceeds {limit} bytes",
-        hint="split it into several requests",
+        hint="split it into several requests, write a large content as a blob, or raise the "
+        "setting limits.frame_bytes",
         Connection="close",
     )
 
@@ -836,7 +837,8 @@ def _validation_error(what: str, error: ValidationError) -> CrdtmemError:
     ]
     first = faults[0]
     where = ".".join(first["where"])
-    if error.errors(include_url=False)[0]["type"] == "union_tag_invalid":
+    cause = error.errors(include_url=False)[0]
+    if cause["type"] == "union_tag_invalid" and cause["ctx"]["discriminator"] != "'view'":
         # The same code as the verbs use for an unknown operation or datatype.
         return UnknownName(
             f"{where + ': ' if where else ''}{first['what']}",

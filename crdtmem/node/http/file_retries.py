@@ -5,6 +5,9 @@ id of the one that writes the file's record, so the change and its id are stored
 cannot simply run again, since the passage or the file that it names may be gone. It first asks for
 the id, by a transaction that changes nothing.
 
+Only a transaction that writes stores its id. So a request that has no such last record, as a purge
+or a write of the present content, ends by setting and deleting a register that names no file.
+
 Invariants: a change that was interrupted before its last record is carried out by its retry;
 nothing but the files is stored in the space.
 """
@@ -26,6 +29,7 @@ from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.long_requests import SeveralCommits
 from crdtmem.replica.transaction import Committed, Operation, Options
 
+_NO_FILE: Final = "//"
 _NOTHING_SEEN: Final = Options(observed=frozenset())
 
 
@@ -44,15 +48,23 @@ class _KeyedFiles(Files):
 
     async def was_written(self) -> bool:
         """Return whether the id is used; then wait until that write is as durable as requested."""
-        nothing = [Operation(self._space, REGISTER, "//", "delete", (), _NOTHING_SEEN)]
+        nothing = [Operation(self._space, REGISTER, _NO_FILE, "delete", (), _NOTHING_SEEN)]
         is_used = (await self._keyed._commit_steps(nothing, locally=True)).repeated
         if is_used and self._keyed.options.durability != "local":
             await self._keyed._commit_steps(nothing)
         return is_used
 
     async def was_overtaken(self) -> bool:
-        """Return whether this attempt found nothing to do, since one beside it had done it."""
+        """Return whether this attempt failed because one beside it had made the change."""
         return not self._is_written and await self.was_written()
+
+    async def use_up_id(self) -> bool:
+        """Store the id, unless the change has; return whether another attempt was first."""
+        if self._is_written:
+            return False
+        place = self._space, REGISTER, _NO_FILE
+        steps = [Operation(*place, "set", (True,)), Operation(*place, "delete")]
+        return (await self._keyed._commit_steps(steps)).repeated
 
     async def _at(self, path: str) -> Sequence[StoredRecord]:
         # It may write the correction of a merge, which is not the caller's change.
@@ -73,7 +85,7 @@ class _KeyedFiles(Files):
 def _is_record(step: Operation) -> bool:
     """Return whether a step writes a file's record: unlike a link, it names what it replaces."""
     replaces = step.options is not None and step.options.observed is not None
-    return replaces and step.datatype == REGISTER and is_file_key(step.key)
+    return replaces and (step.datatype, step.name) == (REGISTER, "set") and is_file_key(step.key)
 
 
 async def change_once(
@@ -96,4 +108,4 @@ async def change_once(
             if await files.was_overtaken():
                 return None, True
             raise
-        return (None, True) if await files.was_overtaken() else (result, False)
+        return (None, True) if await files.use_up_id() else (result, False)

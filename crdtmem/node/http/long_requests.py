@@ -86,10 +86,12 @@ class BoundedEvents(RequestBackend):
             self._bytes += sum([weigh(one.value) + weigh(one.headers) for one in page.events])
         most, most_bytes = MOST_EVENTS // self._weight, (MOST_MIB << 20) // self._weight
         if self._events > most or self._bytes > most_bytes:
-            raise LimitExceeded(
-                f"this request would read over {most:,} events, or {most_bytes:,} bytes of them",
-                hint="ask for the last events only, or read the stream in pages",
-            )
+            said = f"this request would read over {most:,} events, or {most_bytes:,} bytes of them"
+            hint = "ask for the last events only, or read the stream in pages"
+            if self._weight > 1 and not self._keyed:
+                said += f": each is in {self._weight:,} windows, and {MOST_EVENTS:,} count in all"
+                hint = "pass a larger step_ms, or read the stream in pages"
+            raise LimitExceeded(said, hint=hint)
         # A page that is in memory comes without a turn of the event loop.
         await asyncio.sleep(0)
         return page

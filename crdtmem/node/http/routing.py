@@ -36,6 +36,7 @@ OCTETS: Final = "application/octet-stream"
 _VARIABLE: Final = "{}"
 _REST: Final = "/rest"
 """The step of a variable such as ``{path...}``, which takes all segments that are left."""
+_SLASH_HINT: Final = "write a slash within a key or the path of a file as %2F; "
 _ADVICE_BY_PATH: Final = {"/v1/ping/": ": a client of mem0 needs the path /mem0 in its host"}
 """Appended to the message for some unknown paths, since mem0's clients do not show the hint."""
 
@@ -141,10 +142,11 @@ class Router:
         if methods is None:
             methods, variables = _search(self._tree, path.split("/")[1:])
         if methods is None or not path.startswith("/"):
+            slashes = _SLASH_HINT if path.startswith("/v1/spaces/") else ""
             raise Refusal(
                 "unknown_path",
                 f"unknown path {path!r:.200}{_ADVICE_BY_PATH.get(path, '')}",
-                hint="see /docs or /openapi.json for all paths and datatypes",
+                hint=f"{slashes}see /docs or /openapi.json for all paths and datatypes",
             )
         route = methods.get(method)
         if route is None and method == "HEAD" and "GET" in methods and not methods["GET"].streams:

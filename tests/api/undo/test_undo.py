@@ -321,6 +321,65 @@ def test_file_returns_with_its_record_or_stays_as_it_is(memory: SyncMemory) -> N
     assert ada.files.read("b.txt") == "one\nBAD\nthree\n"
 
 
+@pytest.mark.parametrize("batch", [1, 64])
+@pytest.mark.parametrize(
+    ("deeds", "expected", "is_left"),
+    [
+        ("ada write a 1, bot delete a, ada write a 2", {"a": "2"}, True),
+        ("ada write a 1, bot delete a, bot write a 2", {"a": "1"}, False),
+        ("ada write a 1, bot delete a, ada write a 2, bot delete a", {"a": "2"}, True),
+        ("ada write a 1, bot delete a, ada write a 2, ada rename a b", {"a": "1", "b": "2"}, False),
+        ("ada write d 1, bot rename d e, ada write d/x 2", {"d/x": "2", "e": "1"}, True),
+        ("ada write d/x 1, bot delete d, ada write d 2", {"d": "2"}, True),
+        (
+            "ada write a 1, ada write b 2, bot rename a c, bot rename b a, bot rename c b",
+            {"a": "1", "b": "2"},
+            False,
+        ),
+        (
+            "ada write a 1, ada write b 2, bot delete b, bot rename a b, ada write a 3",
+            {"a": "3", "b": "1"},
+            True,
+        ),
+    ],
+)
+def test_file_returns_only_to_a_path_that_is_free_after_the_undo(
+    memory: SyncMemory,
+    monkeypatch: pytest.MonkeyPatch,
+    batch: int,
+    deeds: str,
+    expected: dict[str, str],
+    is_left: bool,
+) -> None:
+    for name in ("_FIRST_BATCH", "_LARGEST_BATCH"):
+        monkeypatch.setattr(f"crdtmem.api.undo.run.{name}", batch)
+    space, since = f"{batch} {deeds}", _moment()
+    for author, method, *arguments in map(str.split, deeds.split(",")):
+        getattr(memory.session(author=author).space(space).files, method)(*arguments)
+    undone = memory.undo(author="bot", since=since, space=space)
+    files = memory.space(space).files
+    assert {file.path: files.read(file.path) for file in files.list()} == expected
+    assert any("has taken the path" in why for one in undone for why in one.left) == is_left
+
+
+def test_large_file_that_cannot_return_keeps_its_content(memory: SyncMemory) -> None:
+    ada, bot = (memory.session(author=name).space("large").files for name in ("ada", "bot"))
+    since, size = _moment(), DEFAULT_LIMITS.value_bytes
+    ada.write("a", b"1" * size)
+    bot.write("a", b"2" * size)
+    bot.rename("a", "b")
+    ada.write("a", "new")
+    memory.undo(author="bot", since=since, space="large")
+    assert (ada.read("a"), ada.read("b") == b"2" * size) == ("new", True)
+    ada.rename("a", "c")
+    memory.undo(author="bot", since=since, space="large")
+    assert ada.read("a") == b"1" * size
+    bot.write("a", b"3" * size)
+    ada.rename("a", "d")
+    memory.undo(author="bot", since=since, space="large")
+    assert ada.read("d") == b"3" * size
+
+
 @pytest.mark.slow
 def test_undo_returns_no_value_that_has_expired_or_was_erased(memory: SyncMemory) -> None:
     ada = memory.session(author="ada", about="alice").space("gone")

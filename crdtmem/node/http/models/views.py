@@ -11,7 +11,11 @@ from pydantic import Field
 
 from crdtmem.api.streams import views, windows
 from crdtmem.api.streams.event_time import EventTime
+from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.requests import Body
+
+MOST_WINDOWS: Final = 1_000
+"""The windows of one answer."""
 
 Length: TypeAlias = Annotated[int, Field(ge=1, lt=1 << 50)]
 Distance: TypeAlias = Annotated[int, Field(ge=0, lt=1 << 50)]
@@ -63,7 +67,10 @@ class _WindowsView(Body):
     by: Literal["key", "kind", "author", "region", ""] = Field(
         "key", description="What has windows of its own; empty for all events together."
     )
-    keep: int = Field(1_000, ge=1, le=1_000, description="The number of the latest windows.")
+    keep: int | None = Field(
+        None, ge=1, le=MOST_WINDOWS,
+        description=f"Only so many of the latest windows. Without it, 413 beyond {MOST_WINDOWS:,}.",
+    )  # fmt: skip
     time: NamedTime | None = Field(None, description="By default the time of publication counts.")
 
 
@@ -120,5 +127,12 @@ def fold_of(body: AnyView) -> views.Fold[Any]:
     if isinstance(body, _WindowsView):
         given["fold"] = views.count_events if body.fold is None else fold_of(body.fold)
         given["time"] = body.time and EventTime(**body.time.model_dump())
+        # One more than an answer may have shows that there are too many.
+        given["keep"] = body.keep or MOST_WINDOWS + 1
+        if isinstance(body, SessionWindowsView) and body.time and not views.merge_of(given["fold"]):
+            raise InvalidValue(
+                "with a time, a late event may link two sessions, and this fold cannot join them",
+                hint="leave out the time, or choose another fold",
+            )
     fold: views.Fold[Any] = VIEWS[body.view](**given) if given else VIEWS[body.view]
     return fold

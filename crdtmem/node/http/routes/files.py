@@ -12,14 +12,14 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import Field, WithJsonSchema
 
-from crdtmem.api.files.files import Files
+from crdtmem.api.files.files import Files, listing_entry
+from crdtmem.api.files.paths import file_path
 from crdtmem.api.files.records import FileInfo
 from crdtmem.api.versions import KeyHistory
 from crdtmem.errors import InvalidToken, InvalidValue
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.file_retries import change_once
-from crdtmem.node.http.long_requests import SeveralCommits
 from crdtmem.node.http.models.requests import Body, QueryModel
 from crdtmem.node.http.models.responses import AnswerModel, DotText, Gap
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITING, ReadQuery
@@ -88,7 +88,8 @@ class WriteFile(Body):
     base: Content | None = Field(
         None,
         description="The content that the writer started from. Only the difference is then "
-        "written to a text, so that the changes of other writers stay.",
+        "written to a text, so that the changes of other writers stay. 409 if a binary file "
+        "differs from it.",
     )
 
 
@@ -123,7 +124,7 @@ class RenameFile(Body):
 
 
 class PurgeFiles(Body):
-    """Frees the memory of the deleted files in a folder. A retry purges again."""
+    """Frees the memory of the deleted files in a folder."""
 
     operation: Literal["purge"]
 
@@ -152,6 +153,7 @@ class FileContent(AnswerModel):
     """The content of a file."""
 
     content: Content
+    hash: str | None = Field(description="For `expect` of a delete; null as in a listing.")
 
 
 class FileView(AnswerModel):
@@ -199,9 +201,9 @@ async def _files(exchange: HttpExchange, as_of: str | None = None) -> Files:
 
 
 async def _reply_with_content(
-    exchange: HttpExchange, name: str, content: str | bytes
+    exchange: HttpExchange, name: str, content: str | bytes, **further: Any
 ) -> web.StreamResponse:
-    reply = partial(exchange.reply, {name: content})
+    reply = partial(exchange.reply, {name: content, **further})
     is_quick = len(content) <= _QUICKLY_ENCODED
     return reply() if is_quick else await exchange.face.node.runtime.compute(reply)
 
@@ -219,7 +221,9 @@ async def _list(exchange: HttpExchange) -> web.StreamResponse:
 async def _read(exchange: HttpExchange) -> web.StreamResponse:
     """Return the content of a file."""
     files = await _files(exchange, exchange.query().as_of)
-    return await _reply_with_content(exchange, "content", await files.read(exchange.key))
+    records = await files._existing(file_path(exchange.key))
+    content, hashed = await files.reader.content(records), listing_entry(records).hash
+    return await _reply_with_content(exchange, "content", content, hash=hashed)
 
 
 async def _view(exchange: HttpExchange) -> web.StreamResponse:
@@ -262,7 +266,7 @@ async def _write(exchange: HttpExchange) -> web.StreamResponse:
     body: WriteFile = await exchange.body()
     content = _content(exchange, body.content)
     base = None if body.base is None else _content(exchange, body.base)
-    write = partial(Files.write, path=exchange.key, content=content, base=base)
+    write = partial(Files._write_or_refuse, path=exchange.key, content=content, base=base)
     return _changed(exchange, *await change_once(exchange, write))
 
 
@@ -271,10 +275,8 @@ async def _change(exchange: HttpExchange) -> web.StreamResponse:
     body: FileChange = await exchange.body()
     path = exchange.key
     if isinstance(body, PurgeFiles):
-        await exchange.join_context()
-        with SeveralCommits(exchange).session() as session:
-            purged = await session.space(*exchange.space).files.purge(path)
-        return exchange.reply({"file": None, "purged": purged, "repeated": False})
+        purged, repeated = await change_once(exchange, partial(Files.purge, folder=path))
+        return exchange.reply({"file": None, "purged": purged or 0, "repeated": repeated})
     given = body.model_dump(exclude={"operation", "content"})
     if isinstance(body, CreateFile):
         given["content"] = _content(exchange, body.content)

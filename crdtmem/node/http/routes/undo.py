@@ -17,6 +17,7 @@ from crdtmem.node.http.models.requests import Body, Labels
 from crdtmem.node.http.models.responses import AnswerModel
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITE_REFUSALS
 from crdtmem.node.http.routing import Route
+from crdtmem.replica.transaction import Transaction
 from crdtmem.wall_clock import now_us
 
 _UNDOING: Final = (
@@ -36,7 +37,7 @@ class UndoWrites(Body):
         "2026-03-01T12:30, 16:20 or 2h (ago)."
     )
     space: Labels | None = Field(
-        None, description="Only in this space; by default in all that the API key covers."
+        None, description="Only in this space, not below it; by default in all of the API key."
     )
     limit: int = Field(
         1_000, ge=0, le=10_000, description="The most keys to list. All are undone in any case."
@@ -60,6 +61,7 @@ class UndoAnswer(AnswerModel):
 
     keys: list[UndoneKey] = Field(description="Those with fields that are left come first.")
     count: int = Field(description="The number of all keys, also of those beyond `limit`.")
+    count_left: int = Field(description="How many of these have fields that are `left`.")
     since_us: int = Field(description="The moment that `since` was taken for.")
     cut: list[list[str]] = Field(
         description="The spaces whose history begins later, so that what the author deleted or "
@@ -76,6 +78,9 @@ async def _undo(exchange: HttpExchange, *, dry_run: bool) -> web.StreamResponse:
     space = None if body.space is None else tuple(body.space)
     since_us = max(parse_moment(body.since, now_us()), 0) if type(body.since) is str else body.since
     exchange.require("written_keys", (space,))
+    if not dry_run:
+        # Else the undo would list the refusal of its author with each key.
+        exchange.require("commit", (None, Transaction(author=exchange.write_options().author)))
     with concerning([space] if space else ()):
         await exchange.join_context()
     backend, cut = SeveralCommits(exchange), list[SpaceName]()
@@ -88,6 +93,7 @@ async def _undo(exchange: HttpExchange, *, dry_run: bool) -> web.StreamResponse:
     return await exchange.reply_long({
         "keys": [one.as_value() for one in listed],
         "count": len(undone),
+        "count_left": sum([bool(one.left) for one in undone]),
         "since_us": since_us,
         "cut": [list(name) for name in dict.fromkeys(cut)],
     })  # fmt: skip

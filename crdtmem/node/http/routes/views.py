@@ -17,12 +17,12 @@ from crdtmem.api.streams.views import Summary
 from crdtmem.api.streams.windows import Window
 from crdtmem.crdt.streams.summary import is_summary, summary_key
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import ConditionFailed
+from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.long_requests import MOST_EVENTS, MOST_MIB, BoundedEvents
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.models.responses import AnswerModel
-from crdtmem.node.http.models.views import AnyView, TimeWindowsView, fold_of
+from crdtmem.node.http.models.views import MOST_WINDOWS, AnyView, TimeWindowsView, fold_of
 from crdtmem.node.http.routes.streams import EventAnswer
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
@@ -137,6 +137,11 @@ async def _view(exchange: HttpExchange) -> web.StreamResponse:
         overlap = -(-body.size_ms // body.step_ms)
     await exchange.join_context()
     value = await _stream(exchange, BoundedEvents(exchange, overlap)).view(fold)
+    if body.view.endswith("_windows") and len(value) > MOST_WINDOWS:
+        raise LimitExceeded(
+            f"this view has over {MOST_WINDOWS:,} windows",
+            hint='pass keep for the latest ones only, or make fewer: longer ones, or "by": ""',
+        )
     shown = await exchange.face.node.runtime.compute(partial(_shown, body, value))
     return await exchange.reply_long(shown)
 

@@ -28,18 +28,20 @@ def test_file_is_written_edited_and_read_now_and_in_the_past(tmp_path: Path) -> 
         first = await ask("POST", body={"operation": "create", "content": "Rome\n"})
         await ask("POST", body={"operation": "insert", "line": 1, "text": "Oslo"})
         await ask("PUT", body={"content": "Bern\nRome\n", "base": "Rome\n"})
-        assert await ask("GET") == {"content": "Bern\nRome\nOslo\n"}
+        last = await ask("GET")
+        assert last["content"] == "Bern\nRome\nOslo\n"
         assert await ask("GET", "/view", query="?first=2&last=2") == {"text": "     2\tRome"}
         assert await served.good("GET", f"{_FILES}/%2F/view") == {"text": "notes/\nnotes/plan.md"}
         page = await ask("GET", "/history", query="?limit=1")
         rest = await ask("GET", "/history", query=f"?cursor={page['cursor']}")
         assert (len(rest["versions"]), rest["cursor"]) == (2, None)
-        assert await ask("GET", query=f"?as_of={page['cursor']}") == {"content": "Rome\n"}
+        past = await ask("GET", query=f"?as_of={page['cursor']}")
+        assert past == {"content": "Rome\n", "hash": first["file"]["hash"]}
         changed = await ask("DELETE", query=f"?expect={first['file']['hash']}")
         assert changed["code"] == "condition_failed"
         assert (await ask("PUT", body={"content": "a", "base": 7}))["code"] == "invalid_value"
         assert await served.node.memory.mentions("Oslo", about="kim")
-        await ask("DELETE")
+        await ask("DELETE", query=f"?expect={last['hash']}")
         assert (await ask("GET"))["code"] == "unknown_name"
         assert (await served.good("POST", f"{_FILES}/notes", {"operation": "purge"}))["purged"] == 1
 
@@ -74,7 +76,7 @@ def test_repeated_changes_of_a_file_count_once(tmp_path: Path) -> None:
                 assert await files.read("trip.md") == "Oslo\nBern\n"
             attempts = [served.good(*change, Idempotency_Key=str(number)) for _ in range(2)]
             assert sorted(one["repeated"] for one in await asyncio.gather(*attempts)) == [0, 1]
-        assert await served.good("GET", moved) == {"content": bytes(1_100_000)}
+        assert (await served.good("GET", moved))["content"] == bytes(1_100_000)
         await files.write("trip.md", "Later")
         for number, change in enumerate(changes):
             assert (await served.good(*change, Idempotency_Key=str(number)))["repeated"]
@@ -106,5 +108,51 @@ def test_retry_finishes_the_delete_of_a_folder_that_was_interrupted(
         refused, finished, repeated = [(await served.ask(*request)).value for _ in range(3)]
         assert refused["state_left"] == "what the request has written until now stays"
         assert (finished["repeated"], repeated["repeated"], await files.list()) == (False, True, [])
+
+    run(tmp_path, scene)
+
+
+def test_retry_of_a_request_without_a_last_record_leaves_later_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("crdtmem.node.http.file_retries.FILES_PER_WRITE", 2)
+
+    async def scene(served: Served) -> None:
+        team = served.node.memory.space("team")
+        requests = [
+            ("PUT", _PLAN, {"content": "a"}),
+            ("POST", _PLAN, {"operation": "str_replace", "old": "a", "new": "a"}),
+            ("POST", f"{_FILES}/%2F", {"operation": "purge"}),
+            ("DELETE", f"{_FILES}/full", None),
+        ]
+        for is_retry, content in enumerate("ab"):
+            for path in ("notes/plan.md", "full/1", "full/2"):
+                await team.files.write(path, content)
+            for number, request in enumerate(requests):
+                answer = await served.good(*request, Idempotency_Key=str(number))
+                assert answer["repeated"] == is_retry
+        assert [await team.files.read(one.path) for one in await team.files.list()] == ["b"] * 3
+        assert len(await team.files.history("notes/plan.md")) == 2
+        assert (await team.files.purge(), await team.get("//")) == (2, None)
+
+    run(tmp_path, scene)
+
+
+def test_refusals_of_file_routes_name_a_way_out(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        files = served.node.memory.space("team").files
+        await files.write("notes/plan.md", b"1")
+        for method, path, body, status, said in [
+            ("GET", f"{_FILES}/notes", None, 404, "?folder="),
+            ("PUT", f"{_FILES}/notes/trip.md", {"content": ""}, 404, "%2F"),
+            ("PUT", f"{_FILES}/{'a' * 1_201}", {"content": ""}, 413, "shorter path"),
+            ("POST", _PLAN, {"operation": "rename", "new": "a" * 1_201}, 413, "shorter path"),
+            ("PUT", _PLAN, {"content": {"$bytes": "!!"}}, 400, "base64"),
+            ("PUT", _PLAN, {"content": to_json(b"3"), "base": to_json(b"2")}, 409, "base"),
+        ]:
+            answer = await served.ask(method, path, body)
+            assert (answer.status, said in answer.value["hint"]) == (status, True), answer.value
+        await served.good("PUT", _PLAN, {"content": to_json(b"2"), "base": to_json(b"1")})
+        assert [await files.read(one.path) for one in await files.list()] == [b"2"]
 
     run(tmp_path, scene)

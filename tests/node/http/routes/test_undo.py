@@ -33,6 +33,8 @@ def test_undo_does_what_its_preview_lists_within_the_rights_of_a_key(tmp_path: P
         assert (await served.ask("POST", "/v1/undo", _OF_EVE, reader)).status == 403
         foreign = await served.ask("POST", "/v1/undo", {**_OF_EVE, "space": ["other"]}, writer)
         assert (foreign.status, await team.get("city")) == (403, "planted")
+        as_bob = await served.ask("POST", "/v1/undo", _OF_EVE, {**writer, "X-Author": "bob"})
+        assert (as_bob.status, preview.value["count"], preview.value["count_left"]) == (403, 2, 1)
         asked = {"author": "eve", "since": preview.value["since_us"], "limit": 1}
         done = await served.ask("POST", "/v1/undo", asked, writer)
         assert done.value == {**preview.value, "keys": preview.value["keys"][:1]}

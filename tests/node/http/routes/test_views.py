@@ -45,6 +45,10 @@ def test_windows_have_the_value_of_their_fold_and_an_audit_its_answers(tmp_path:
         assert (day["day"], [one["dot"] for one in day["events"]]) == ("2026-03-29", [second.dot])
         unknown = await served.ask("POST", f"{_CALLS}/view", {**days, "zone": "Nowhere"})
         assert unknown.code == "invalid_value"
+        sessions = {"view": "session_windows", "gap_ms": 1, "time": {}, "fold": body["fold"]}
+        for wrong in ({"view": "CountBy"}, {**days, "fold": {"view": "CountBy"}}, sessions):
+            refused = await served.ask("POST", f"{_CALLS}/view", wrong)
+            assert (refused.status, "merge=" in refused.value["hint"]) == (400, False)
         audited = await served.ask("GET", "/v1/spaces/team/audit/run")
         fits_description("audit", audited, "GET", "/v1/spaces/{space}/audit/{key}")
         call, result = audited.value["events"]
@@ -63,6 +67,12 @@ def test_view_and_audit_beyond_their_bounds_are_refused(
 
         for number in range(12):
             await served.node.memory.space("team").stream("calls").publish(number, key="run")
+        await served.node.memory.space("team").stream("calls").publish(0, key="other")
+        with monkeypatch.context() as patch:
+            for module in ("models", "routes"):
+                patch.setattr(f"crdtmem.node.http.{module}.views.MOST_WINDOWS", 1)
+            asked: list[dict[str, Any]] = [{}, {"keep": 1}, {"by": ""}]
+            assert [await status(view="topic_windows", **one) for one in asked] == [413, 200, 200]
         monkeypatch.setattr(long_requests, "MOST_EVENTS", 50)
         assert await status(view="time_windows", size_ms=1_000) == 200
         assert await status(view="time_windows", size_ms=1_000, step_ms=100) == 413

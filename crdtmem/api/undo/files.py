@@ -1,0 +1,125 @@
+"""Keeps an undo from returning a file to a path that another file has taken meanwhile.
+
+Two files at one path are read as one text, so the return would change another author's file. A
+path is also taken by a file below it, or by one in place of a parent folder. What counts is where
+the other files lie after the undo, so the answer does not depend on the order of its batches.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from crdtmem.api.backend import InternalBackend
+from crdtmem.api.files.paths import is_below, parents_of
+from crdtmem.api.files.reader import FileReader
+from crdtmem.api.files.records import FileRecord, RecordEntry, resolve
+from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, writes_undone_by
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import REGISTER
+
+PlanKey = Callable[[SpaceName, str, int], Awaitable[UndoPlan]]
+
+
+class _Move(NamedTuple):
+    """The path of a file now, and after the undo; empty where it does not exist."""
+
+    now: str
+    then: str
+
+
+class _Obstacles(NamedTuple):
+    """Whether a file stays in the way of a return, and those that the undo has to move first."""
+
+    is_taken: bool
+    leaving: tuple[str, ...] = ()
+
+
+class ReturningFiles:
+    """Checks the paths to which one undo returns deleted and renamed files."""
+
+    def __init__(self, memory: InternalBackend, writes: AuthorWrites, plan_key: PlanKey) -> None:
+        self._memory = memory
+        self._writes = writes
+        self._plan_key = plan_key
+        self._of_leaving: dict[tuple[SpaceName, str], _Obstacles] = {}
+
+    async def refusal(self, space: SpaceName, file: str, plan: UndoPlan | None) -> str:
+        """Return why a file cannot return; empty if it can. ``plan`` is that of its record."""
+        plan = plan or await self._plan_key(space, file, REGISTER)
+        if plan.left:
+            # The blobs of a large file stay with its record.
+            return plan.left[0].reason
+        found, seen = [await self._obstacles(space, file, plan)], {file}
+        while found:
+            obstacles = found.pop()
+            if obstacles.is_taken:
+                return f"another file has taken the path {_restored_path(file, plan)!r} since"
+            for other in set(obstacles.leaving) - seen:
+                seen.add(other)
+                if (space, other) not in self._of_leaving:
+                    its_plan = await self._plan_key(space, other, REGISTER)
+                    self._of_leaving[space, other] = await self._obstacles(space, other, its_plan)
+                found.append(self._of_leaving[space, other])
+        return ""
+
+    async def _obstacles(self, space: SpaceName, file: str, plan: UndoPlan) -> _Obstacles:
+        reader, path = FileReader(self._memory, space, None), _restored_path(file, plan)
+        if not path or (await _move(reader, file, plan)).now == path:
+            return _Obstacles(False)
+        others = await reader.ids_within(path)
+        for parent in parents_of(path):
+            others += await reader.ids_at(parent)
+        leaving: list[str] = []
+        for other in sorted(set(others) - {file}):
+            its_plan = await self._plan_key(space, other, REGISTER)
+            move = await _move(reader, other, its_plan)
+            if _collide(move.then, path):
+                if its_plan.left or await self._came_later(space, other, file):
+                    return _Obstacles(True)
+            elif move.then and _collide(move.now, path):
+                leaving.append(other)
+        return _Obstacles(False, tuple(leaving))
+
+    async def _came_later(self, space: SpaceName, other: str, file: str) -> bool:
+        """Return whether ``other`` was written after the author took ``file`` away.
+
+        If not, it is the earlier of two that return, or both lay there at once before.
+        """
+        return (await self._orders(space, other))[0] > (await self._orders(space, file))[1]
+
+    async def _orders(self, space: SpaceName, file: str) -> tuple[int, int]:
+        """Return the orders of a record's last version that stays, and of the version after it."""
+        kept = following = 0
+        cursor: str | None = None
+        while True:
+            page = await self._memory.history(space, REGISTER, file, after=cursor, limit=1_000)
+            for version in page.versions:
+                mark = writes_undone_by(version)
+                is_undo = mark is not None and mark.author == self._writes.author
+                if not is_undo and not self._writes.include(version):
+                    kept = following = version.order
+                elif following == kept:
+                    following = version.order
+            if (cursor := page.cursor) is None:
+                return kept, following
+
+
+async def _move(reader: FileReader, file: str, plan: UndoPlan) -> _Move:
+    held = await reader.held(file)
+    now = _path_of(None if held is None else held.record)
+    return _Move(now, _restored_path(file, plan) if plan.undone else now)
+
+
+def _restored_path(file: str, plan: UndoPlan) -> str:
+    """Return the path of the record that a plan writes; empty if the file then does not exist."""
+    values = [step.operation.arguments[0] for step in plan.steps if step.operation.name == "set"]
+    return _path_of(resolve(file, [RecordEntry(at, "", one) for at, one in enumerate(values)]))
+
+
+def _path_of(record: FileRecord | None) -> str:
+    return record.path if record is not None and record.exists else ""
+
+
+def _collide(one: str, path: str) -> bool:
+    return bool(one) and (one == path or is_below(one, path) or is_below(path, one))
