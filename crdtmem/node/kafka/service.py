@@ -34,6 +34,10 @@ _MOST_KNOWN: Final = 50_000
 _SETTLING_MS: Final = 1_500
 """By then other nodes tell of new partitions too, and librdkafka's cached metadata is outdated."""
 
+_LONG_POLL_MS: Final = 10_000
+"""By then a consumer has begun another fetch, and got its reminder. An earlier rebalance would make
+franz-go close that connection, and assign from its old metadata again."""
+
 _POLL_S: Final = 0.02
 
 
@@ -140,14 +144,14 @@ class Service:
     def _follow_writers(self, at_ms: int) -> None:
         """Rebalance the groups a moment after topics have got the partitions of a new line.
 
-        A group that lacks them after that is rebalanced again with each reminder.
+        A group that lacks them after that is rebalanced again after each reminder.
         """
         writers = max(len(self.directory.lines), 1)
         if writers != self._writers:
-            is_known = self._writers and self.coordinator.groups()
-            delays_ms = (0, *REMINDERS_MS) if is_known else REMINDERS_MS if self._writers else ()
+            later_ms = [one + _LONG_POLL_MS for one in REMINDERS_MS] if self._writers else []
+            delays_ms = [_SETTLING_MS] if self._writers and self.coordinator.groups() else []
             self._writers = writers
-            self._reassign_ms = [at_ms + _SETTLING_MS + one for one in delays_ms]
+            self._reassign_ms = [at_ms + one for one in delays_ms + later_ms]
         elif self._reassign_ms and at_ms >= self._reassign_ms[0]:
             is_first = len(self._reassign_ms) > len(REMINDERS_MS)
             del self._reassign_ms[0]
