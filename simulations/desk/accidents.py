@@ -216,6 +216,8 @@ async def undo(scene: Scene, node_is_back: Awaitable[None]) -> None:
         async with staff.desk("admin", [region], _PATIENCE_MS) as desk:
             await desk.track("wait", desk.memory.wait_for(written, timeout_ms=_PATIENCE_MS))
             try:
+                if region == there and not await staff.preview_undo(desk, planted.author, since):
+                    raise SafetyViolation("undo", f"the preview lacks all of {planted.author}")
                 await desk.track("undo", desk.session.undo(author=planted.author, since=since))
             except HistoryGap:
                 continue  # This node was away or joined late; another one has the history.

@@ -7,18 +7,20 @@ Customers are made up. Their number stays the same, since a new one follows each
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import count, cycle
 from random import Random
 from typing import Any, Final
 
 from crdtmem import Client, CrdtmemError
 from crdtmem.cli.demo.cluster import REGIONS
-from simulations.desk.app import COST, TOPICS, Desk, Shift, user_of
+from simulations.desk.app import COST, SPACE, TOPICS, Desk, Shift, user_of
 from simulations.desk.chats import chat
 from simulations.desk.console import (
     DONE_TASKS,
@@ -211,6 +213,13 @@ class Staff:
         """Return a page of the console of a desk's node, as the operator sees it."""
         address = self._regions.address(desk.memory.region)
         return await desk.track("page", open_page(address, self._keys["operator"], path))
+
+    async def preview_undo(self, desk: Desk, author: str, since: datetime) -> int:
+        """Return how many keys of the desk an undo would change, by the HTTP API."""
+        address = self._regions.address(desk.memory.region)
+        asked = {"author": author, "since": since.isoformat(), "space": [SPACE], "limit": 0}
+        asking = open_page(address, self._keys["operator"], "/v1/undo/preview", asked)
+        return int(json.loads(await desk.track("undo", asking))["count"])
 
     async def read_thread(self, desk: Desk, mail: str) -> None:
         """Open a customer's thread. Raises ``SafetyViolation`` unless it shows its messages."""
