@@ -31,7 +31,7 @@ from crdtmem.api.wire.values import (
     encode_write_options,
 )
 from crdtmem.api.wire.verb_reads import VerbReads
-from crdtmem.api.wire.verbs import VERBS
+from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.failover import Calls, Nodes
 from crdtmem.crdt.batch import SpaceName
@@ -65,7 +65,6 @@ if TYPE_CHECKING:
     from crdtmem.client.change_feed import ClientFeed
     from crdtmem.replica.select.selection import Query
 
-_KEYS_PER_GET: Final = 10_000
 _RESENT_BYTES: Final = 64 * 1024
 """A larger transaction is sent again only if the node does not know it."""
 
@@ -242,8 +241,8 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         keys = listed(keys, "keys")
         found: list[Any] = []
         wait_ms = 0 if at_least is None else timeout_ms
-        for start in range(0, len(keys), _KEYS_PER_GET):
-            part = tuple(keys[start : start + _KEYS_PER_GET])
+        for start in range(0, len(keys), KEYS_PER_GET):
+            part = tuple(keys[start : start + KEYS_PER_GET])
 
             async def ask(
                 connection: NodeConnection, deadline_s: float, left_ms: int, part: Any = part

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from random import Random
 from typing import Any
 
@@ -44,7 +45,7 @@ def started(record: Record) -> Iterator[Product]:
 def play(record: Record, names: Iterable[str], first_seed: int = 0, **fixed: Any) -> None:
     """Play some rules on a new cluster; ``fixed`` takes the place of what steps would draw."""
     with started(record) as product:
-        for number, name in enumerate([*names, *LAST]):
+        for number, name in enumerate(chain(names, LAST)):
             Step(product, Random(f"{first_seed} {number}"), **fixed).play(name)
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, NamedTuple
 
 Space = tuple[str, ...]
@@ -244,7 +245,10 @@ class Model:
             if place.datatype in _WITH_SIBLINGS and _is_written_since(writes, dropped, returned):
                 self.places[place].append(Write(REMOVED, "", "", 0, hides=returned))
             for word, tag in self.tags_in([one.value for one in dropped]).items():
-                tag.is_undone = word not in self.tags_in([one.value for one in rest])
+                # Two authors may have stated the same sentence, each as a fact of its own.
+                alike = [held for at, held in self.places.items() if at[:2] == place[:2]]
+                left = chain(*alike) if place.datatype == "fact" else rest
+                tag.is_undone = word not in self.tags_in([one.value for one in left])
             if place.datatype == "log" and was_empty and self.live(place):
                 # A removed entry returns at the end of its log.
                 self.places[place] = self.places.pop(place)

@@ -126,7 +126,7 @@ class Step:
         if self.turns is None:
             return self.rng.choice(choices)
         caller = inspect.currentframe().f_back
-        line = caller.f_code, caller.f_lasti
+        line = caller.f_code, caller.f_lasti, len(choices)
         self.turns[line] += 1
         return choices[self.turns[line] % len(choices)]
 

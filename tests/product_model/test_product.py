@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -84,13 +85,27 @@ def test_product_agrees_with_its_model_after_each_rule() -> None:
     assert record.packed > 50
 
 
+def _until_all_choices_are_used(turns: Counter[Any]) -> Iterator[str]:
+    """Yield each rule until it has taken each of its choices, which ``Step.one_of`` counts."""
+    for name in [one for one in RULES if one not in COSTLY]:
+        before = turns.copy()
+        for number in range(7):
+            yield name
+            used = (turns - before).items()
+            # A second step meets the state that the first has left.
+            if number and all(count >= choices for (*_, choices), count in used):
+                break
+    # These have further choices once their keys hold something.
+    yield from ["write_file"] * 7 + ["change_set"] * 7
+    yield from sorted(COSTLY)
+
+
 @pytest.mark.slow
 def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> None:
     record = Record(KNOWN_FAULTS, [Socket])
     CALLED.clear()
-    # Each rule takes its choices in turn, until it has used them all.
-    names = [name for name in RULES if name not in COSTLY for _ in range(7)]
-    play(record, [*names, *sorted(COSTLY)], labels=SHOP, key=None, turns=Counter())
+    turns = Counter()
+    play(record, _until_all_choices_are_used(turns), labels=SHOP, key=None, turns=turns)
     play(Record(KNOWN_FAULTS, [Socket], shards=True), ["erase_visitor", "split_shard"])
     lacking = sorted(VERBS.keys() - verbs) + sorted(public_methods() - CALLED)
     assert not lacking, "add rules for these to tests/product_model/rules"

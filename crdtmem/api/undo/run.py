@@ -191,6 +191,8 @@ class _Run:
         self._tenant_of = tenant_of
         self._dry_run = dry_run
         self._ordered: dict[SpaceName, bool] = {}
+        # The ``id`` of each step that the current attempt has committed.
+        self._committed: set[int] = set()
         self._returning = ReturningFiles(memory, writes, self._plan_key)
 
     async def undo(self, names: list[list[Key]]) -> list[Undone]:
@@ -201,15 +203,15 @@ class _Run:
         for attempt in range(_ATTEMPTS):
             if attempt:
                 plans = await self._plan(keys)
-            committed: set[int] = set()
+            self._committed = set()
             try:
                 if not self._dry_run:
-                    await self._write(plans, committed)
+                    await self._write(plans)
                 return list(_outcomes(keys, plans))
             except (ConditionFailed, *_REFUSED) as error:
                 if len(names) > 1:
                     # One of them is refused, or was written meanwhile.
-                    return await self._undo_singly(names, planned, committed)
+                    return await self._undo_singly(names, planned, self._committed)
                 if not isinstance(error, ConditionFailed) or "erasure" in error.details:
                     # What was erased does not return. Soon the history does not show it either.
                     return list(_outcomes(keys, plans, error.message))
@@ -282,18 +284,15 @@ class _Run:
             self._ordered[space] = policy.trust_ordered
         return self._ordered[space]
 
-    async def _write(self, plans: list[UndoPlan], committed: set[int]) -> None:
-        """Write the steps of all plans, in one transaction if their trust and size allow it.
-
-        Adds the ``id`` of each committed step to ``committed``, for the case of a refusal.
-        """
+    async def _write(self, plans: list[UndoPlan]) -> None:
+        """Write the steps of all plans, in one transaction if their trust and size allow it."""
         shared = [plan for plan in plans if not plan.once]
         steps = [step for plan in shared for step in plan.steps]
         steps += [step for plan in shared for step in plan.removals]
         start = 0
         for transaction, end in self._transactions(steps):
             await self._session.commit(transaction)
-            committed.update(map(id, steps[start:end]))
+            self._committed.update(map(id, steps[start:end]))
             start = end
         for plan in plans:
             if plan.once:
@@ -302,7 +301,7 @@ class _Run:
                 for number, (transaction, _) in enumerate(self._transactions(steps)):
                     transaction.operation_id = b"undo/%d/" % number + named.digest()[:_ID_BYTES]
                     await self._session.commit(transaction)
-                committed.update(map(id, steps))
+                self._committed.update(map(id, steps))
 
     def _transactions(self, steps: list[UndoStep]) -> Iterator[tuple[Transaction, int]]:
         """Yield the transactions of some steps, each with the index of the step after it."""

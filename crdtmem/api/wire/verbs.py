@@ -36,6 +36,9 @@ MOST_NAMES: Final = 100_000
 _MOST_KEYS: Final = 1_000_000
 _LONGEST_WAIT_MS: Final = 24 * 3_600_000
 
+KEYS_PER_GET: Final = 10_000
+"""The most keys of one ``get``."""
+
 
 class Access(Enum):
     """What an API key needs to call a verb; ``node.access.rules`` has the check of each."""

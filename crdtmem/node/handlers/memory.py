@@ -46,7 +46,7 @@ from crdtmem.api.wire.values import (
     packed_outcomes,
     require,
 )
-from crdtmem.api.wire.verbs import DATATYPE, TIMEOUT
+from crdtmem.api.wire.verbs import DATATYPE, KEYS_PER_GET, TIMEOUT
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
@@ -122,7 +122,6 @@ _STEPS_PER_FACT: Final = 10
 _FACT_CODE_SLICE: Final = (FactType.code,)
 _MANY_RESULTS: Final = 1_000
 _MANY_DOTS: Final = 10_000
-_KEYS_PER_GET: Final = 10_000
 _KEYS_UNMEASURED: Final = 64
 """An answer with at most this many values is within its limit, however large each value is."""
 
@@ -586,8 +585,8 @@ class _MemoryVerbs:
 
     def _values(self, space: Any, keys: Any) -> list[Any]:
         """Return the values of registers, still frozen: they may only be encoded."""
-        if type(keys) is not tuple or len(keys) > _KEYS_PER_GET:
-            require(False, f"a list of up to {_KEYS_PER_GET} keys")
+        if type(keys) is not tuple or len(keys) > KEYS_PER_GET:
+            require(False, f"a list of up to {KEYS_PER_GET} keys")
         replica = self._memory.engine.replica
         try:
             table = replica.state.tables.get((space, REGISTER))

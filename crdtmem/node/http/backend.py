@@ -20,11 +20,13 @@ from crdtmem.api.places import AnySpace, space_name
 from crdtmem.api.select import Item, Selected, encode_query
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verb_reads import VerbReads
-from crdtmem.api.wire.verbs import VERBS
+from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.placement import Placement
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.replica.facts.index import HeldScope
@@ -104,8 +106,11 @@ class RequestBackend(VerbReads):
         timeout_ms: int = 10_000,
     ) -> list[Any]:
         """Return the values of many registers, ``None`` for each that holds nothing."""
-        body = (space_name(space), tuple(keys), encode_context(at_least), timeout_ms)
-        values: list[Any] = await self._exchange.ask("get", body)
+        name, when = space_name(space), (encode_context(at_least), timeout_ms)
+        values: list[Any] = []
+        for part in sliced(keys, KEYS_PER_GET):
+            # The verb returns the stored values themselves, with tuples for lists.
+            values += map(thaw, await self._exchange.ask("get", (name, tuple(part), *when)))
         return values
 
     async def changes(

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import Overloaded
+from crdtmem import Overloaded, Policy
 from crdtmem.api.export import to_json
 from crdtmem.node.http.exchange import HttpExchange
 from tests.node.http.description import fits_description
@@ -48,8 +48,15 @@ def test_file_is_written_edited_and_read_now_and_in_the_past(tmp_path: Path) -> 
     run(tmp_path, scene)
 
 
-def test_files_are_listed_in_pages(tmp_path: Path) -> None:
+@pytest.mark.parametrize("resolver", ["latest", "keep_all"])
+def test_files_are_listed_in_pages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, resolver: str
+) -> None:
+    for module in ("http.backend", "handlers.memory"):
+        monkeypatch.setattr(f"crdtmem.node.{module}.KEYS_PER_GET", 2)
+
     async def scene(served: Served) -> None:
+        await served.node.memory.space("team").set_policy(Policy(resolver=resolver))
         for path in ("a/1", "a/2", "a/3", "b"):
             await served.node.memory.space("team").files.write(path, path)
         first = await served.good("GET", f"{_FILES}?folder=a&limit=2")
