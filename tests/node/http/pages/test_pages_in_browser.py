@@ -49,7 +49,7 @@ def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> No
             alarm = tab.get_by_text(f"{FAR}/{FAR}-1 has not answered")
             await alarm.wait_for()
             assert await tab.get_by_text("What to do: start it again").is_visible()
-            lost = tab.get_by_role("row", name=FAR)
+            lost = tab.get_by_role("row", name=f"{FAR}-1 does not")
             assert "1 change, for" in await lost.inner_text()
             regions.join()
             await tab.get_by_text("All 3 members hold the same state.").wait_for()

@@ -127,7 +127,14 @@ func (s ibm) administer(brokers []string, topic, group string) {
 	check(admin.CreateTopic(made, &detail, false))
 	seen["partitions"] = len(must(admin.DescribeTopics([]string{made}))[0].Partitions)
 	retentions := []string{awaited(listed, hour)}
-	check(admin.AlterConfig(sarama.TopicResource, made, map[string]*string{"retention.ms": &day}, false))
+	// The request may go to a stand-in that the new topic has not reached yet.
+	awaited(func() string {
+		err := admin.AlterConfig(sarama.TopicResource, made, map[string]*string{"retention.ms": &day}, false)
+		if err != nil {
+			return err.Error()
+		}
+		return "altered"
+	}, "altered")
 	retentions = append(retentions, awaited(described, day))
 	removal := map[string]sarama.IncrementalAlterConfigsEntry{
 		"retention.ms": {Operation: sarama.IncrementalAlterConfigsOperationDelete},
