@@ -113,6 +113,7 @@ def test_restarted_node_removes_entries_that_expired_while_it_was_down(node: Nod
                 return (await code.history()).versions[-1].removed
 
             await eventually_answered(is_removed, "the removal of the expired entry")
+            assert [one.removed for one in (await code.history()).versions] == [False, True]
 
     asyncio.run(scenario())
 

@@ -43,7 +43,8 @@ _SPREADING_US: Final = 1_500_000
 """So long after this node, the others that a client may ask know of a new line too."""
 
 REMINDERS_MS: Final = (10_000, 40_000)
-"""So long after a new line, clients are told again: they may have asked a node that was late."""
+"""So long after a new line, clients are told again: a rebalance may have closed the connection
+that was to get the notice, or they may have asked a node that was late."""
 
 
 class Directory:

@@ -198,9 +198,9 @@ class WriterLog:
     def starts(self) -> list[int]:
         """Return the offset after the last event of each stripe that was cut or deleted."""
         gone, begin = self._gone(), self._logs.leading_cuts(self.place, self.line)
-        starts: list[int] = []
         if not begin and not gone.has(DELETED):
             return [0] * STRIPES
+        starts = []
         for stripe, deleted in enumerate(self._lasts_gone(gone, DELETED)):
             cuts = {writer: gone.last_cut(writer, stripe, cut) for writer, cut in begin.items()}
             last = max(deleted, self.line.offset(cuts))
