@@ -8,7 +8,7 @@ no list, so each one is either added there, added to ``INTERNAL``, or given an u
 
 To write the list of a release, unpack its wheel, and run this file with the packages in it::
 
-    PYTHONPATH=/tmp/unpacked python tests/compatibility/offered.py >tests/compatibility/0.4.0.txt
+    PYTHONPATH=/tmp/unpacked python tests/compatibility/offered.py >tests/compatibility/0.5.0.txt
 """
 
 from __future__ import annotations
@@ -70,41 +70,6 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
-SpreadFacts SyncSpreadFacts
-Space SyncSpace: spread_facts
-SyncSpreadFacts: __getitem__
-SpreadFacts SyncSpreadFacts: count delete_all get_all group_of of recall
-AgentMemory Conversation Extractor Memories ModelExtractor NewFact
-AgentMemory: __aenter__ __enter__ await_learning close of wait_for_learning
-Assembled: degraded events left_out quoted
-Conversation: aafter abefore acall_tool after astore before call_tool store tools
-EventsRead Summary: events
-Extractor: extract name version
-LeftOut
-LeftOut: as_value id other_id reason text
-Limits: operation_ids
-Memories: prompt text
-ModelExtractor: __call__ extract using version
-NewFact: contradicts repeats replaces text
-Policy: task_handover tasks_hours
-Recalled: degraded filtered trusted
-Recollection: turns
-Stream SyncStream: subscribe work
-Task: holder is_new
-crdtmem.integrations.langgraph.CrdtSaver: aget_delta_channel_history
-crdtmem.integrations.langchain.CrdtMemory
-crdtmem.integrations.langchain.CrdtMemory: awrap_model_call wrap_model_call
-Conversation: afind aremember find remember
-crdtmem.integrations.adk.CrdtMemory
-crdtmem.integrations.adk.CrdtMemory: add_events_to_memory add_memory add_session_to_memory
-crdtmem.integrations.adk.CrdtMemory: after_model_callback before_model_callback delete_memory
-crdtmem.integrations.adk.CrdtMemory: on_event_callback search_memory
-crdtmem.integrations.openai.CrdtMemory
-crdtmem.integrations.openai.CrdtMemory: for_run
-crdtmem.integrations.pydantic_ai.CrdtMemory
-crdtmem.integrations.pydantic_ai.CrdtMemory: after_run for_run get_toolset prepare_model_request
-crdtmem.integrations.pydantic_ai.CrdtMemory: wrap_tool_execute
-simulations.stage.Stage: allow_large_values is_acknowledged write_noise
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 

@@ -27,17 +27,31 @@ from typing import NamedTuple
 from tests.compatibility.offered import is_own
 
 HARNESS = {
-    "tests.access.keyed", "tests.client.served", "tests.facts.regions", "tests.folder.machines",
-    "tests.integrations.mcp.serving", "tests.kafka.broker", "tests.memories", "tests.node.cluster",
-    "tests.node.faces", "tests.node.inside", "tests.node.linked", "tests.node.processes",
-    "tests.readme", "tests.server.serving", "tests.sessions.machines", "tests.shards.fleet",
+    "tests.integrations.folder.machines", "tests.integrations.mcp.serving",
+    "tests.integrations.sessions.machines", "tests.node.kafka.broker", "tests.support.cluster",
+    "tests.support.faces", "tests.support.inside", "tests.support.keyed", "tests.support.linked",
+    "tests.support.memories", "tests.support.processes", "tests.support.readme",
+    "tests.support.regions", "tests.support.served_memory", "tests.support.serving",
+    "tests.support.shard_fleet",
 }  # fmt: skip
 """The modules through which tests reach the product; so does the ``conftest`` of each folder."""
 
-TOOLS = {"tests.capabilities", "tests.conftest", "tests.servers", "tests.waiting"}
+TOOLS = {
+    "tests.conftest",
+    "tests.support.capabilities",
+    "tests.support.servers",
+    "tests.support.waiting",
+}
 """Modules that stay as they are too, but do not count as reaching the product."""
 
-NOT_OF_THE_API = {"bench", "compatibility", "deploy", "model", "product", "simulations"}
+NOT_OF_THE_API = {
+    "bench",
+    "compatibility",
+    "deploy",
+    "product_model",
+    "simulations",
+    "specification",
+}
 """The folders that test the release's own tools, files and models."""
 
 _INTERNAL_ATTRIBUTE = re.compile(r"engine|runtime|setattr|_(?!_|asdict$|replace$|fields$)\w+")

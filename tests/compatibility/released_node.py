@@ -16,7 +16,13 @@ from typing import Any, Self
 from tests.support.capabilities import RELEASES
 from tests.support.servers import cached
 
-WHEELS = {"0.1.0": ".", "0.2.0": "8046874e", "0.3.0": "701c2d05", "0.4.0": "2f31c4f0"}
+WHEELS = {
+    "0.1.0": ".",
+    "0.2.0": "8046874e",
+    "0.3.0": "701c2d05",
+    "0.4.0": "2f31c4f0",
+    "0.5.0": "7fb3c19c",
+}
 """The folder of each release's wheel, oldest first. Since 0.2.0 it is named after the commit."""
 
 LAST_RELEASE = list(WHEELS)[-1]

@@ -35,10 +35,10 @@ from tests.integrations.environments import environment_of
 from tests.support.capabilities import ROOT
 from tests.tools import outcomes
 
-QUICK = ("tests/api/", "tests/facts/", "tests/server/")
-"""The release's folders for ``--quick``, which leaves out slow tests and those with processes."""
+QUICK = ("tests/api/", "tests/node/http/routes/", "tests/node/http/test_")
+"""The release's paths for ``--quick``, which leaves out slow tests and those with processes."""
 
-_WAITING = ("tests/facts/test_judging.py", "tests/server/test_deadlines.py")
+_WAITING = ("tests/api/facts/test_judging.py", "tests/node/http/test_connection_deadlines.py")
 """``--quick`` also leaves out these files, which mostly wait for the clock."""
 
 _PLUGIN = Path(expected_differences.__file__)
@@ -70,6 +70,8 @@ def _with_imports_of(home: Path, source: str) -> str:
     """Point a helper's imports from ``tests.support`` at the release's modules of those names."""
 
     def in_release(found: re.Match[str]) -> str:
+        if (home / "tests" / "support" / f"{found[1]}.py").is_file():
+            return found[0]
         paths = sorted(home.glob(f"tests/**/{found[1]}.py"), key=lambda path: len(path.parts))
         return ".".join(paths[0].relative_to(home).with_suffix("").parts) if paths else found[0]
 

@@ -17,7 +17,7 @@ from tests.tools import outcomes
 FILE = "tests/api/test_planted.py"
 PLANTED = {
     "tests/__init__.py": "",
-    "tests/memories.py": "import crdtmem\nfrom crdtmem import inner\nopened = crdtmem.Memory\n",
+    "tests/support/memories.py": "import crdtmem\nfrom crdtmem import inner\nopened = crdtmem.Memory\n",
     "tests/helpers.py": """
 from crdtmem import Memory
 from crdtmem.gone import Kernel
@@ -30,7 +30,7 @@ import subprocess
 import pytest
 from crdtmem import Memory, inner
 from tests.helpers import kernel, memory
-from tests.memories import opened
+from tests.support.memories import opened
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_public(number): assert Memory().double(number) == 2 * number
@@ -78,7 +78,9 @@ def test_rule_chooses_the_tests_that_use_only_offered_names(tmp_path: Path) -> N
     assert reduced.count("\n") == PLANTED[FILE].count("\n")
     assert not any(word in reduced for word in ("inner", "kernel", "state", "assert False"))
     assert "Kernel" not in (tmp_path / "tests/helpers.py").read_text()
-    assert (tmp_path / "tests/memories.py").read_text() == PLANTED["tests/memories.py"]
+    assert (tmp_path / "tests/support/memories.py").read_text() == PLANTED[
+        "tests/support/memories.py"
+    ]
 
 
 def test_checkout_without_history_is_reported_as_a_skip(
@@ -128,7 +130,7 @@ def entry(*, reason: str = "Squares.", **names: list[str]) -> str:
 SQUARES = {"crdtmem/__init__.py": PRODUCT.format("number**2")}
 WITHOUT_INNER = {
     "crdtmem/__init__.py": PRODUCT.format("2 * number").replace("inner", "renamed"),
-    "tests/memories.py": PLANTED["tests/memories.py"].replace("inner", "renamed"),
+    "tests/support/memories.py": PLANTED["tests/support/memories.py"].replace("inner", "renamed"),
 }
 
 
@@ -144,8 +146,8 @@ WITHOUT_INNER = {
         ({}, entry(tests=[f"{FILE}::test_public[3*]"]), False, "no test is called"),
         ({}, entry(tests=[f"{FILE}::test_patched"]), False, "no public test"),
         (WITHOUT_INNER, "", False, "cannot import name 'inner'"),
-        (WITHOUT_INNER, entry(helpers=["tests/memories.py"]), True, "5 passed"),
-        ({}, entry(helpers=["tests/memories.py"]), False, "no longer differs"),
+        (WITHOUT_INNER, entry(helpers=["tests/support/memories.py"]), True, "5 passed"),
+        ({}, entry(helpers=["tests/support/memories.py"]), False, "no longer differs"),
     ],
 )
 def test_run_passes_only_if_exactly_the_listed_tests_fail(

@@ -81,8 +81,8 @@ class Released(Door):
         # A client of 0.4.0 turns an empty error into a failure.
         if options.get("error") == "" and self.name == "0.4.0":
             raise NotOffered
-        # Clients of releases show a turn and the fact that was learned from it as two hits.
-        if method == "recall" and parts_of(call).space == CHATS:
+        # Clients before 0.5.0 show a turn and the fact that was learned from it as two hits.
+        if method == "recall" and parts_of(call).space == CHATS and self.name < "0.5":
             raise NotOffered
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
@@ -106,7 +106,7 @@ class Released(Door):
             return Answer(answer, partial(_without_floor, answer))
         if self.name < "0.4":
             return Answer(answer, lambda found: _without_replaced(_known(answer, found)))
-        if method == "recall":
+        if method == "recall" and self.name == "0.4.0":
             return Answer(answer, lambda found: _known(answer, _without_guesses(found)))
         return Answer(answer, partial(_known, answer))
 
