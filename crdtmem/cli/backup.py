@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Awaitable
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +15,6 @@ from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import call_with_progress
 from crdtmem.client.client import Client
 from crdtmem.crdt.counted import counted, size_text
-from crdtmem.errors import InvalidValue, StoreCorrupt
 from crdtmem.store import open_store
 
 
@@ -55,22 +53,15 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     later writes from its peers. If all nodes are restored, one of them has to found the cluster
     again: see `crdtmem node --help`, --found.
 
+    A killed node leaves its last writes in STORE-wal. Move that file away together with the old
+    store: the command refuses to restore beside it.
+
     \b
     crdtmem restore /backups/monday.db crdtmem.db
     """
-    if store.exists():
-        raise InvalidValue(f"{store} exists", hint="name a new file, or move the old store away")
-    from crdtmem.store.files import replacing
+    from crdtmem.store.restore import restore
 
-    try:
-        with backup.open("rb") as read, replacing(store, suffix=".partial") as copy:
-            shutil.copyfileobj(read, copy)
-            copy.flush()
-            records = _verified(Path(copy.name))
-    finally:
-        # SQLite's own files beside the copy.
-        for leftover in store.parent.glob(f"{store.name}.partial*"):
-            leftover.unlink(missing_ok=True)
+    records = restore(backup, store)
     text = f"{store}: {counted(records, 'record')}; start it with --store sqlite:///{store}"
     print_result({"store": f"sqlite:///{store}", "records": records}, text, as_json=as_json)
 
@@ -96,18 +87,3 @@ def downgrade_command(store: str, as_json: bool) -> None:
         opened.downgrade()
     report = {"store": opened.url, "features": sorted(opened.features)}
     print_result(report, f"{opened.where}: version 0.4.0 opens it now", as_json=as_json)
-
-
-def _verified(path: Path) -> int:
-    """Verify the copy; return its number of records. Raises ``StoreCorrupt``."""
-    opened = open_store(f"sqlite:///{path}", read_only=True)
-    try:
-        report = opened.verify()
-    finally:
-        opened.close()
-    if not report.sound:
-        raise StoreCorrupt(
-            f"the backup is damaged: {report.problems[0]}",
-            hint=f"{len(report.problems)} problems; use another backup",
-        )
-    return report.records

@@ -8,13 +8,10 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from crdtmem.errors import InvalidValue
 from crdtmem.store.error_translation import IO_ERRORS, store_error
-from crdtmem.store.files import replacing
 from crdtmem.store.identity_check import BootState
+from crdtmem.store.new_store import new_store
 from crdtmem.store.sql.database import BOOT, metadata_seal
-
-_PARTIAL = ".partial"
 
 
 def write_backup(
@@ -22,19 +19,17 @@ def write_backup(
 ) -> None:
     """Let ``fill`` write a store into a new file, mark it as a backup, and name it ``target``.
 
-    Raises ``InvalidValue`` if ``target`` exists, and ``StoreError`` with its path. ``needed_bytes``
+    Raises as ``new_store`` does, and ``StoreError`` with the path of ``target``. ``needed_bytes``
     is the size of the whole copy.
     """
-    if target.exists():
-        raise InvalidValue(f"{target} exists", hint="give a new path for the backup")
     try:
-        with replacing(target, suffix=_PARTIAL) as file:
-            fill(Path(file.name))
-            with closing(sqlite3.connect(file.name, isolation_level=None)) as copy:
+        with new_store(target) as draft:
+            fill(draft)
+            with closing(sqlite3.connect(draft, isolation_level=None)) as copy:
                 _mark_as_backup(copy)
     except IO_ERRORS as error:
         # SQLite has removed what it wrote, so the error needs the size of the whole copy.
-        failure = store_error(error, "writing a backup", f"{target}{_PARTIAL}", needed_bytes())
+        failure = store_error(error, "writing a backup", str(target), needed_bytes())
         raise type(failure)(
             failure.message,
             hint="name a file in an existing directory with room for it; the store goes on",

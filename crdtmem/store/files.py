@@ -168,6 +168,11 @@ def replacing(path: Path, *, mode: int = _PRIVATE, suffix: str = "") -> Iterator
             with suppress(OSError):  # The first error names the cause.
                 new.unlink()
             raise
+    sync_name(path)
+
+
+def sync_name(path: Path) -> None:
+    """Make the new name of a file survive a power loss, if its folder can be synced."""
     try:
         sync_directory(path.parent)
     except OSError as error:

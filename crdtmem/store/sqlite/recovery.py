@@ -37,6 +37,7 @@ from crdtmem.store.identity_check import (
     judge,
     take_fingerprint,
 )
+from crdtmem.store.new_store import require_own_wal
 from crdtmem.store.sql.checkpoint import SqlCheckpoints
 from crdtmem.store.sql.database import BOOT, REVISION
 from crdtmem.store.sql.log import SqlLog
@@ -57,7 +58,7 @@ def prepare_files(path: Path, mark: MarkFile | None, *, read_only: bool) -> Fing
     """Do step 1, and take the fingerprint before SQLite opens the file.
 
     Raises ``OSError``, and ``StoreCorrupt`` for a WAL without its database: SQLite would delete the
-    WAL if an empty database were created.
+    WAL if an empty database were created, and would apply it to a backup.
     """
     wal = wal_path(path)
     in_flight = wal.exists() and wal.stat().st_size > 0
@@ -69,6 +70,7 @@ def prepare_files(path: Path, mark: MarkFile | None, *, read_only: bool) -> Fing
             )
         if not path.exists():
             create_private(path)
+    require_own_wal(path)
     if in_flight and not read_only:
         rewrite_durably(wal)
     return take_fingerprint(path, mark)

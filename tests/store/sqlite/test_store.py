@@ -161,7 +161,7 @@ def test_backup_includes_concurrent_writes(tmp_path: Path) -> None:
     copy.close()
     assert store.verify().sound
     store.close()
-    assert not (tmp_path / "copy.db.partial").exists()
+    assert not (tmp_path / "copy.db.unfinished").exists()
 
 
 def test_read_only_open_of_killed_store_changes_nothing(tmp_path: Path) -> None:
