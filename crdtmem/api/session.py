@@ -343,10 +343,26 @@ class Session:
                 hint="it has author, trust, durability, timeout_ms, after and about; "
                 "space.facts.of(user=…) selects the facts of one user",
             )
-        if changes.get("after") is not None:
-            changes["after"] = Context.of(changes["after"])
+        for name in ("after", "made_from"):
+            if changes.get(name) is not None:
+                changes[name] = Context.of(changes[name])
         fields = {name: getattr(self.options, name) for name in WriteOptions.__slots__}
         return Session(self._backend, WriteOptions(**{**fields, **changes}))
+
+    def made_from(self, context: AnyContext) -> Session:
+        """Return a session for data that was read at a context, such as a model's answer to it.
+
+        An erasure that the context lacks applies to the session's writes, so slow work cannot bring
+        erased data back. A write about the erased person, or to an erased key, raises
+        ``ConditionFailed`` with ``details["is_erased"]``. At a node that the erasure has not
+        reached yet, the write succeeds and is erased when the erasure arrives.
+
+        Pass the ``context`` of the first read, or ``memory.joined()`` from before it. Only the
+        latter covers all shards, so use that if the write may go to another shard than the read.
+        """
+        read, earlier = Context.of(context), self.options.made_from
+        both = read if earlier is None else Context(read.vector.meet(earlier.vector))
+        return Session(self._backend, replace(self.options, made_from=both))
 
     def transaction(self, *, operation_id: bytes | str | None = None) -> OpenTransaction:
         """Build a transaction in an ``async with`` block; it commits when the block ends.
@@ -362,6 +378,8 @@ class Session:
 
     async def commit(self, transaction: Transaction) -> Committed:
         """Commit a ``Transaction`` object; ``transaction`` is simpler."""
+        if self.options.made_from is not None:
+            transaction.note_read(self.options.made_from)
         return await self._track_context(transaction, self.options)
 
     async def undo(
@@ -461,6 +479,9 @@ class MemoryProtocol(Backend, Protocol):
 
     def session(self, **options: Unpack[SessionOptions]) -> Session:
         """Return a session with an author, trust or other options: see ``Session.session``."""
+
+    def made_from(self, context: AnyContext) -> Session:
+        """Return a session whose writes cannot undo a later erasure: see ``Session.made_from``."""
 
     def transaction(
         self, *, operation_id: bytes | str | None = None

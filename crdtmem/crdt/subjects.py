@@ -27,7 +27,7 @@ from crdtmem.crdt.entries import Entry, Field, Metadata, Stamp, ascending
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
 
 SUBJECTS: Final = "s"
@@ -40,6 +40,12 @@ CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.
 
 A replica refuses the transaction if one of its subjects was erased after that time.
+"""
+
+MADE_FROM: Final = "$made_from"
+"""The metadata of a transaction with the context at which its data was read.
+
+The writing replica checks it and stores it nowhere: see ``replica.subjects.stale_writes``.
 """
 
 MANY_SUBJECTS: Final = "(many persons)"
@@ -234,6 +240,11 @@ def is_by_erasure(stamp: Stamp, *, is_removal: bool) -> bool:
     metadata key on a value, or in a transaction with an author, the result is false.
     """
     return is_removal and stamp.metadata.get(ERASES) is True and not stamp.author
+
+
+def is_refused_as_erased(error: BaseException) -> bool:
+    """Return whether a write was refused because its data is older than an erasure."""
+    return isinstance(error, ConditionFailed) and "is_erased" in error.details
 
 
 def subjects_of(given: Any) -> tuple[str, ...]:

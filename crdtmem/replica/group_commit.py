@@ -47,7 +47,8 @@ class Pending:
 
     ``needs`` and ``after`` are dots and a vector to be joined before it is staged. If it has to
     wait for them, ``erasures`` is how many this replica had joined by then. Staging sets the
-    ``results`` of its operations, and its ``count`` dots from ``first`` on.
+    ``results`` of its operations, and its ``count`` dots from ``first`` on. ``made_from`` is the
+    context at which its data was read, if it names one.
     """
 
     ticket: Any
@@ -59,6 +60,7 @@ class Pending:
     first: int = 0
     count: int = 0
     erasures: int = 0
+    made_from: VersionVector | None = None
 
     def gather_needs(self) -> None:
         """Add the dots that the transaction's operations observed to ``needs``."""

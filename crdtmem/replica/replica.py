@@ -37,7 +37,7 @@ from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.shelved_entries import SHELVING_LABELS, may_shelve
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.subjects import SUBJECTS
+from crdtmem.crdt.subjects import MADE_FROM, SUBJECTS
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -77,7 +77,8 @@ from crdtmem.replica.staging.single import only_put_of, put_slots, stage_single
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.user_facts import route_facts
 from crdtmem.replica.subjects.derived_writes import check_sources, has_sources
-from crdtmem.replica.subjects.erased import ErasedSubjects
+from crdtmem.replica.subjects.erased import ErasedSubjects, Removals
+from crdtmem.replica.subjects.stale_writes import check_context, detach_context
 from crdtmem.replica.superseded_dots import SupersededDots
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.replica.wait_queue import (
@@ -183,6 +184,8 @@ class Replica(ReadSide):
         if after and self.shard is not None:
             after = self.shard.lowered(after, self.state.vector)
         pending = Pending(ticket, transaction, deadline_us, after or {})
+        if MADE_FROM in transaction.metadata:
+            detach_context(pending)
         pending.gather_needs()
         if not pending.covered(self.state.vector):
             pending.erasures = len(self.erased.erasures)
@@ -367,12 +370,12 @@ class Replica(ReadSide):
                 # The transactions before it would have to wait while it is staged.
                 self._queue.appendleft(pending)
                 break
-            if has_sources(pending.transaction):
+            if pending.made_from is not None or has_sources(pending.transaction):
                 if self._has_staged_erasure(flight, batch):
-                    # The sources can be checked against that erasure only once it is published.
+                    # The write can be checked against that erasure only once it is published.
                     self._queue.appendleft(pending)
                     break
-                if refusal := check_sources(pending.transaction, self.erased, flight.overlay):
+                if refusal := self._refusal_by_erasure(pending, flight):
                     flight.refused.append((pending.ticket, refusal))
                     continue
             stamps = self.clock.tick(now_us)
@@ -396,6 +399,13 @@ class Replica(ReadSide):
                 break
         if batch is not None:
             self._close(flight, batch, tips, remote)
+
+    def _refusal_by_erasure(self, pending: Pending, flight: Flight) -> CrdtmemError | None:
+        """Return the refusal of a write whose data has been erased since it was read."""
+        if has_sources(pending.transaction):
+            if refusal := check_sources(pending.transaction, self.erased, flight.overlay):
+                return refusal
+        return check_context(pending, self.erased)
 
     def _turn_away(self, flight: Flight, pending: Pending, shard: Shard) -> bool:
         """Refuse a write to another shard's tenant; return whether it is not to be staged.
@@ -554,6 +564,8 @@ class Replica(ReadSide):
             quota_check.add_to_ledger()
         self.superseded.note(stage.segments, self.state)
         count = batch.next - stage.first
+        if type(pending.transaction) is Removals and count:
+            self.erased.note_shown(pending.transaction.erasures, self.state.vector)
         flight.weight += count + 1
         dot = pack_dot(self.identity.replica, stage.first)
         pending.results, pending.first, pending.count = results, dot, count
@@ -753,10 +765,14 @@ class Replica(ReadSide):
             if pending.ticket is not None and self.erased.hits_unrecorded_erasure(
                 pending.transaction
             ):
-                effects.append(Reply(pending.ticket, error=erased_meanwhile_error()))
+                effects.append(self._refuse_as_erased(pending))
             else:
                 self._queue.append(pending)
         return effects
+
+    def _refuse_as_erased(self, pending: Pending) -> Reply:
+        error = check_context(pending, self.erased) or erased_meanwhile_error()
+        return Reply(pending.ticket, error=error)
 
     def _wake(self, now_us: int) -> list[Effect]:
         """Queue transactions whose dots have arrived; refuse those past their deadline."""
@@ -764,7 +780,7 @@ class Replica(ReadSide):
         for pending in ready:
             has_api_key_ended = pending.transaction.has_api_key_ended
             if self.erased.is_erased_while_waiting(pending):
-                effects.append(Reply(pending.ticket, error=erased_meanwhile_error()))
+                effects.append(self._refuse_as_erased(pending))
             elif has_api_key_ended is not None and has_api_key_ended():
                 effects.append(Reply(pending.ticket, error=key_ended_meanwhile_error()))
             else:

@@ -43,6 +43,7 @@ from crdtmem.crdt.prolonging import PROLONGING, PROLONGS
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.summary import is_unmarked_summary
 from crdtmem.crdt.subjects import (
+    MADE_FROM,
     MANY_SUBJECTS,
     SUBJECT_ERASURE,
     SUBJECTS,
@@ -140,7 +141,8 @@ class WriteOptions:
 
     ``durability`` is ``local``, ``region``, ``majority`` or ``all`` (regions). ``timeout_ms``
     bounds every wait. ``after`` is a context to join before the write. ``about`` names the persons
-    whose data is written: see ``crdt.subjects``.
+    whose data is written: see ``crdt.subjects``. ``made_from`` is the context at which that data
+    was read: see ``Session.made_from``.
     """
 
     author: str = ""
@@ -150,6 +152,7 @@ class WriteOptions:
     after: Context | None = None
     operation_id: bytes | None = None
     about: str | Sequence[str] = ()
+    made_from: Context | None = None
 
     def __post_init__(self) -> None:
         make_fields_plain(self, "author", "trust", "durability", "timeout_ms")
@@ -159,6 +162,8 @@ class WriteOptions:
     def transaction(self, operation_id: bytes | None = None) -> Transaction:
         """Return an empty transaction with these options."""
         metadata = {SUBJECTS: self.about} if self.about else NO_METADATA
+        if self.made_from is not None:
+            metadata = {MADE_FROM: str(self.made_from), **metadata}
         return Transaction(
             author=self.author, trust=self.trust, operation_id=operation_id, metadata=metadata
         )
@@ -174,7 +179,7 @@ class Options:
     short names (``c`` confidence, ``s`` subject tags, ``v`` evidence, ``o`` origin dot). ``vector``
     is the embedding of the written text, which replicas add and clients cannot set: see
     ``recall.shared_vectors``. ``whole_key``: the other entries of the key then expire no earlier
-    than this one.
+    than this one. ``made_from``: the context at which the data was read, for the whole transaction.
     """
 
     observed: frozenset[int] | None = None
@@ -183,6 +188,7 @@ class Options:
     metadata: Metadata = field(default_factory=dict)
     vector: tuple[str, float, bytes] | None = None
     whole_key: bool = False
+    made_from: Context | None = None
 
     def entry_metadata(self) -> Metadata:
         """Return the metadata that entries of this operation carry, by short names."""
@@ -201,6 +207,14 @@ def with_added_subjects(operation: Operation, persons: Collection[str]) -> Opera
     options = operation.options or _NO_OPTIONS
     metadata = with_persons(options.metadata, persons)
     return replace(operation, options=replace(options, metadata=metadata))
+
+
+def made_from(operation: Operation, context: Context | None) -> Operation:
+    """Return the operation with the context at which its data was read, unless it names one."""
+    options = operation.options or _NO_OPTIONS
+    if context is None or options.made_from is not None:
+        return operation
+    return replace(operation, options=replace(options, made_from=context))
 
 
 @hashable_dataclass(slots=True)
@@ -518,10 +532,18 @@ class Transaction:
         self._last = None
         self.steps.append(operation)
         options = operation.options
+        if options is not None and options.made_from is not None:
+            self.note_read(options.made_from)
         if options is not None and options.whole_key and options.expires_at_us is not None:
             self._prolong(operation, options.expires_at_us)
         elif self._prolonged:
             self._prolonged.pop(_exact_place(operation), None)
+
+    def note_read(self, context: Context) -> None:
+        """Note a context at which data of this transaction was read: see ``Session.made_from``."""
+        if MADE_FROM in self.metadata:
+            context = Context(context.vector.meet(Context.parse(self.metadata[MADE_FROM]).vector))
+        self.metadata = {**self.metadata, MADE_FROM: str(context)}
 
     def _prolong(self, operation: Operation, until_us: int) -> None:
         """Make a step prolong the whole key that an operation writes; one step does so per key."""
@@ -654,6 +676,8 @@ class Transaction:
             )
         if self.metadata:
             self.metadata = _finalized_metadata(self.metadata, limits)
+            if MADE_FROM in self.metadata:
+                Context.parse(self.metadata[MADE_FROM])
             if SUBJECTS in self.metadata:
                 self._keep_subjects_off_lasting_steps()
 

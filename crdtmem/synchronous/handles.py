@@ -2145,6 +2145,18 @@ class SyncSession(Shell):
         ``transaction``.
         """
 
+    def made_from(self, context: AnyContext) -> SyncSession:
+        """Return a session for data that was read at a context, such as a model's answer to it.
+
+        An erasure that the context lacks applies to the session's writes, so slow work cannot bring
+        erased data back. A write about the erased person, or to an erased key, raises
+        ``ConditionFailed`` with ``details["is_erased"]``. At a node that the erasure has not
+        reached yet, the write succeeds and is erased when the erasure arrives.
+
+        Pass the ``context`` of the first read, or ``memory.joined()`` from before it. Only the
+        latter covers all shards, so use that if the write may go to another shard than the read.
+        """
+
     def transaction(self, *, operation_id: bytes | str | None = None) -> SyncOpenTransaction:
         """Build a transaction in an ``with`` block; it commits when the block ends.
 
@@ -2498,6 +2510,9 @@ class SyncMemoryProtocol(Shell):
 
     def session(self, **options: Unpack[SessionOptions]) -> SyncSession:
         """Return a session with an author, trust or other options: see ``Session.session``."""
+
+    def made_from(self, context: AnyContext) -> SyncSession:
+        """Return a session whose writes cannot undo a later erasure: see ``Session.made_from``."""
 
     def transaction(
         self, *, operation_id: bytes | str | None = None

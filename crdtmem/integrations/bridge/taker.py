@@ -28,6 +28,7 @@ from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.crdt.entries import WRITTEN
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     ConditionFailed,
@@ -419,7 +420,7 @@ def _mark_rejected(item: SourceItem, error: Exception) -> SourceItem:
     If it was already marked, then writing the rejection itself has failed, and the copy is stripped
     of its key, value and headers. If it was already stripped, ``error`` is raised.
     """
-    if isinstance(error, ConditionFailed) and error.details.get("is_erased"):
+    if is_refused_as_erased(error):
         return replace(item, refusal=_ERASED)
     if not item.refusal:
         return replace(item, refusal=str(error))

@@ -496,6 +496,8 @@ class HttpExchange:
             self.timeout_ms(),
             headers.get("X-About", ""),
         )
+        if (read := headers.get("X-Made-From")) is not None:
+            options = replace(options, made_from=Context.parse(read))
         after, key = self.at_least(), headers.get("Idempotency-Key")
         if after is None and key is None:
             return options

@@ -68,6 +68,10 @@ _HEADERS: Final[Mapping[str, tuple[str, dict[str, Any]]]] = {
         "The persons whose data is written, separated by commas. A comma in a name is `%2C`.",
         {"type": "string"},
     ),
+    "X-Made-From": (
+        "The context at which the written data was read. A later erasure of it refuses the write.",
+        _TOKEN,
+    ),
     "X-Durability": (
         "Where the write must be durable before the node answers.",
         {"type": "string", "enum": list(DURABILITIES), "default": "local"},

@@ -4,6 +4,7 @@
 * ``eraser``: searches the state after each new erasure, and queues the removals.
 * ``index``: finds the entries of a subject without reading those of other subjects.
 * ``derived_writes``: refuses a write, such as a task's result, whose source was erased meanwhile.
+* ``stale_writes``: refuses a write whose data was read before an erasure.
 * ``mentions``: searches for entries by subject, author or words, to show what could be erased.
 * ``unmarked_copies``: finds copies of a subject's entries that versions before 0.4.0 wrote.
 

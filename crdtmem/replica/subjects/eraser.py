@@ -71,15 +71,21 @@ class SubjectEraser:
         if found is None:
             self._search = None
             self.swept |= self._sought
-        return erasure_transactions(found or (), self._limits)
+        if not found:
+            return []
+        new = sorted(self._sought - self.swept)
+        self._erased.note_shown(new, state.vector)
+        return erasure_transactions(found, self._limits, new)
 
     def _removals(self, state: State) -> Generator[list[Operation], None, None]:
         """Yield the operations that remove the erased entries, a slice at a time."""
         erasures = list(self._erased.erasures.values())
         new = [one for one in erasures if one.id not in self.swept]
-        if not any(one.places or one.authors or one.keeps for one in new):
-            state = yield from pausing(self._index.about_erased(erasures), list[Operation]())
-        yield from self._erased.removals(state)
+        # Marked entries go first, so that they are not shown during the walk.
+        marked = yield from pausing(self._index.about_erased(erasures), list[Operation]())
+        yield from self._erased.removals(marked)
+        if any(one.places or one.authors or one.keeps for one in new):
+            yield from self._erased.removals(state)
 
     def flag_late_arrivals(self, flight: Flight) -> None:
         """Store the flag ``LATE`` with a group commit that may bring erased data back to disk."""

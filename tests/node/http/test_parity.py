@@ -96,6 +96,7 @@ _NAMED_OTHERWISE: Final = {
     "task": "claim", "stream": "key", "operation_id": "Idempotency-Key",
     # In one method or verb.
     "MemoryProtocol.session.author": "X-Author", "MemoryProtocol.session.trust": "X-Trust",
+    "MemoryProtocol.made_from.context": "X-Made-From",
     "MemoryProtocol.session.about": "X-About", "MemoryProtocol.session.after": "X-Context",
     "MemoryProtocol.session.durability": "X-Durability", "MemoryProtocol.receipt.identity": "id",
     "MemoryProtocol.commit.transaction": "operations", "MemoryProtocol.mentions.since": "since_us",

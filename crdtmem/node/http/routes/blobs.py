@@ -39,7 +39,14 @@ BLOB_HELD_BYTES: Final = 4 * 1024 * 1024
 
 _PIECE_BYTES: Final = 512 * 1024
 _RANGE: Final = re.compile(r"bytes=(\d{0,15})-(\d{0,15})", re.ASCII)
-_WRITE_HEADERS: Final = (*READ_HEADERS, "X-Author", "X-Trust", "X-About", "X-Durability")
+_WRITE_HEADERS: Final = (
+    *READ_HEADERS,
+    "X-Author",
+    "X-Trust",
+    "X-About",
+    "X-Made-From",
+    "X-Durability",
+)
 
 
 class BlobQuery(QueryModel):

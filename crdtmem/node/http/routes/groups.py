@@ -334,7 +334,8 @@ ROUTES: Final = (
     Route(
         "POST", f"{_CONSUMER}/commit", "groups_commit", "Commit a batch, with any other writes.",
         _commit, description="The request may be repeated. After an error, `take` again.",
-        answer=CommittedBatch, body=CommitBatch, headers=(*_WRITE_HEADERS, "X-About"), **_WRITING,
+        answer=CommittedBatch, body=CommitBatch, **_WRITING,
+        headers=(*_WRITE_HEADERS, "X-About", "X-Made-From"),
     ),
     Route(
         "POST", f"{_CONSUMER}/fail", "groups_fail", "Count a failed attempt at an event.", _fail,

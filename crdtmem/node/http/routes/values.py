@@ -51,6 +51,7 @@ WRITE_HEADERS: Final = (
     "X-Author",
     "X-Trust",
     "X-About",
+    "X-Made-From",
     "X-Durability",
     "Idempotency-Key",
 )
