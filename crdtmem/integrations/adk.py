@@ -24,6 +24,7 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.integrations.agent_memory import (
     TOOLS,
+    TURN_GOES_ON,
     AgentMemory,
     Conversation,
     Memories,
@@ -65,6 +66,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         self.tools = [_Tool(name, self) for name in TOOLS]
         """The tools remember, recall and forget, which work for the user of the session."""
         self._recalled = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
+        self._running = BoundedDict[str, None](_OPEN_ANSWERS)
 
     def _conversation(self, session: Any) -> Conversation:
         return self.memory.of(session.user_id, session.id, agent=session.app_name)
@@ -100,6 +102,8 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         # The messages of other agents have the user's role too, so the question is named last.
         said = [Message(one.role, _text(one)) for one in llm_request.contents]
         said.append(Message(USER, _text(run.user_content)))
+        said += [TURN_GOES_ON] if run.invocation_id in self._running else []
+        self._running.put(run.invocation_id, None)
         memories = await self._conversation(run.session).abefore(said, store=False)
         if memories.text:
             llm_request.append_instructions([memories.text])

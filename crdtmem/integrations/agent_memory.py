@@ -4,7 +4,8 @@ The adapters of agent frameworks are thin layers over this, and so is a program 
 
 Invariants: the user is an argument of the program, never of a tool. Only what the user and the
 assistant say is stored: no system prompt, no output of a tool, and so no recalled memory. No call
-of the agent waits for the extractor.
+of the agent waits for the extractor. A turn that began before its user's erasure stores nothing
+after it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import takewhile
 from typing import Any, Final, Literal, Self, TypeVar
@@ -37,12 +38,22 @@ from crdtmem.api.learning.learner import Learner
 from crdtmem.api.learning.turns import LEARNING, forget, parts_of, store_turn
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
-from crdtmem.api.shards.tenants import backend_of
+from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.crdt.user_groups import group_of, groups_of
-from crdtmem.errors import Closed, CrdtmemError, InvalidValue, LocalError, Unreachable
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import (
+    Closed,
+    ConditionFailed,
+    CrdtmemError,
+    InvalidValue,
+    LocalError,
+    Unreachable,
+)
+from crdtmem.integrations.open_turns import OpenTurn, OpenTurns
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
 
 T = TypeVar("T")
@@ -61,6 +72,9 @@ _STOP_S: Final = 5.0
 _EXIT_S: Final = 10
 """How long a program that ends without ``close`` waits for the extractor."""
 
+TURN_GOES_ON: Final = Message("tool", "")
+"""Ends the messages of an adapter that repeats the user's question for a later call of a turn."""
+
 TOOLS: Final = {
     "remember": ("text", "Store one lasting fact about the user, as a sentence that stands alone."),
     "recall": ("question", "Search what is remembered of the user. Returns memories with ids."),
@@ -77,6 +91,8 @@ class Memories:
     """A paragraph for the system prompt; empty if nothing is known."""
     prompt: Assembled | None = None
     """The facts of the text, and those left out; ``None`` if the memory was unreachable."""
+    began: Context | None = field(default=None, compare=False)
+    """The context at which the turn began: pass it to ``made_from`` for writes of your own."""
 
     def __str__(self) -> str:
         return self.text
@@ -152,6 +168,7 @@ class AgentMemory:
         self._learning: asyncio.Task[None] | None = None
         self._has_stopped = threading.Event()
         self._is_closed = False
+        self._turns = OpenTurns()
         self._tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
 
     @classmethod
@@ -355,9 +372,11 @@ class Conversation:
         new = unanswered(said) if store else []
 
         async def recall_and_store(session: Session) -> Memories:
-            recalling = asyncio.create_task(self._recall(session, said))
+            turn = self._memory._turns.continued(self._scopes, said)
+            began = (turn or await self._begin_turn(session, said)).began
+            recalling = asyncio.create_task(self._recall(session, said, began))
             try:
-                await self._store(session, new)
+                await self._store(session.made_from(began), new)
             except BaseException:
                 recalling.cancel()
                 await asyncio.gather(recalling, return_exceptions=True)
@@ -366,7 +385,16 @@ class Conversation:
 
         return await self._memory._ask(recall_and_store, Memories())
 
-    async def _recall(self, session: Session, said: Sequence[Message]) -> Memories:
+    async def _begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
+        context = await joined_at(session._backend, self._space)
+        return self._memory._turns.begin(self._scopes, said, context)
+
+    def _in_turn(self, session: Session, memories: Memories | None = None) -> Session:
+        """Return the session for the turn of some memories, or else for the latest turn."""
+        turn = memories or self._memory._turns.latest(self._scopes)
+        return session if turn is None or turn.began is None else session.made_from(turn.began)
+
+    async def _recall(self, session: Session, said: Sequence[Message], began: Context) -> Memories:
         asked = [one.text.strip() for one in said if one.role == USER and one.text.strip()]
         found = Recalled([], None, 0, "")
         if asked:
@@ -381,9 +409,9 @@ class Conversation:
                 hits.append(hit)
                 if hit.fact.source == ASSISTANT_TURN:
                     present.add(str(hit.fact))  # A reply such as "Done." needs one line at most.
-        context = found.context or await (await backend_of(session._backend, self._space)).joined()
+        context = found.context or began
         prompt = assembled(replace(found, hits=hits, context=context), self._memory._budget_tokens)
-        return Memories(prompt.text and f"{_HEADING}\n{prompt.text}", prompt)
+        return Memories(prompt.text and f"{_HEADING}\n{prompt.text}", prompt, began)
 
     async def _store(self, session: Session, said: Iterable[Message], basis: Any = None) -> None:
         for message in said:
@@ -393,12 +421,18 @@ class Conversation:
 
     async def _store_turn(self, session: Session, key: str, turn: Message, basis: Any) -> None:
         memory = self._memory
-        stored = await memory._author.write(
-            session,
-            lambda writer: store_turn(
-                writer, self._space, self._scopes, key, turn, learn=memory._learns, basis=basis
-            ),
-        )
+        try:
+            stored = await memory._author.write(
+                session,
+                lambda writer: store_turn(
+                    writer, self._space, self._scopes, key, turn, learn=memory._learns, basis=basis
+                ),
+            )
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                raise
+            _log.info("a message is not stored, since its user was erased during the turn")
+            return
         if stored.task is not None:
             memory._tasks.append((self._space, stored.task.id))
 
@@ -406,21 +440,33 @@ class Conversation:
         """Store the model's answer, a text or a message, with the ``memories`` that it was given.
 
         ``crdtmem audit CONVERSATION`` then shows what the agent knew. An answer without text, such
-        as the call of a tool, is not stored.
+        as the call of a tool, is not stored. Nor is it if the user was erased during the turn.
         """
         message = message_of(answer)._replace(role=ASSISTANT)
         basis = None if memories is None else memories.prompt
         if message.text.strip():
-            await self._memory._ask(lambda session: self._store(session, [message], basis), None)
+            await self._memory._ask(
+                lambda session: self._store(self._in_turn(session, memories), [message], basis),
+                None,
+            )
 
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
 
         If the messages have ids, a whole conversation can be passed after each turn.
         """
-        for message in map(message_of, messages):
-            if message.role in (USER, ASSISTANT):
-                await self._memory._ask(partial(self._store_unless_known, message), None)
+        said = [one for one in map(message_of, messages) if one.role in (USER, ASSISTANT)]
+        turn = self._memory._turns.latest(self._scopes)
+        first_new = 0 if turn is None else turn.end_in(said)
+
+        async def store(index: int, session: Session) -> None:
+            nonlocal turn
+            if turn is None or index == first_new:
+                turn = await self._begin_turn(session, ())
+            await self._store_unless_known(said[index], session.made_from(turn.began))
+
+        for index in range(len(said)):
+            await self._memory._ask(partial(store, index), None)
 
     async def _store_unless_known(self, message: Message, session: Session) -> None:
         facts = session.space(*self._space).facts.of(**self._scopes)
@@ -445,7 +491,9 @@ class Conversation:
             raise InvalidValue(f"there is no tool {name!r:.40}", hint=f"use {', '.join(TOOLS)}")
         if not (isinstance(argument, str) and argument.strip()):
             return f"That failed: pass a text as {TOOLS[name][0]}."
-        tool = {"remember": self._remember, "recall": self._search, "forget": self._forget}[name]
+        tool = {"remember": self._remember_in_turn, "recall": self._search, "forget": self._forget}[
+            name
+        ]
         try:
             return await self._memory._ask(
                 lambda session: tool(session, argument),
@@ -457,6 +505,14 @@ class Conversation:
     async def _remember(self, session: Session, text: str) -> str:
         add = self._memory._author.write(session, lambda writer: self._facts(writer).add(text))
         return f"Remembered as {(await add).id}."
+
+    async def _remember_in_turn(self, session: Session, text: str) -> str:
+        try:
+            return await self._remember(self._in_turn(session), text)
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                raise
+            return "That was not stored: the user's data has been erased during this turn."
 
     async def _find(self, session: Session, question: str) -> list[Fact]:
         found = await self._facts(session).recall(

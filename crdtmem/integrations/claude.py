@@ -11,15 +11,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from itertools import dropwhile
 from typing import Any, Final
 
 from claude_agent_sdk import HookMatcher
 
+from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.bounded_dict import BoundedDict
+from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
 from crdtmem.synchronous import Shared
 
+_OPEN_SESSIONS: Final = 10_000
 _KINDS: Final = {
     "UserPromptSubmit": ("message", "prompt"),
     "PreToolUse": ("call", "tool_input"),
@@ -49,6 +56,8 @@ class CrdtEvents(RunEvents):
         more = {"tool": given.get("tool_name", ""), "agent": given.get("agent_type", "")}
         if kind in {"call", "result", "error"}:
             more["begins" if kind == "call" else "ends"] = given["tool_use_id"]
+        if kind == "message":
+            self.begin_run(given["session_id"])
         self.add(kind, given.get(field), given["session_id"], **more)
         return {}
 
@@ -80,6 +89,7 @@ class CrdtSessionStore:
     ) -> None:
         self._memory = adapter_memory(memory, space, about)
         self._space = tuple(space)
+        self._began = BoundedDict[str, Context](_OPEN_SESSIONS)
 
     def _transcript(self, memory: MemoryProtocol, key: Mapping[str, str]) -> Transcript:
         name = "/".join([key["session_id"], *([key["subpath"]] if "subpath" in key else [])])
@@ -87,12 +97,40 @@ class CrdtSessionStore:
         return Transcript(memory, writer, (*self._space, key["project_key"]), name)
 
     async def append(self, key: Mapping[str, str], entries: list[Any]) -> None:
-        """Append entries to a transcript. They stay together and in order in every region."""
-        await self._memory.ask(lambda memory: self._transcript(memory, key).extend(entries))
+        """Append entries to a transcript. They stay together and in order in every region.
+
+        After an erasure of the person, entries are left out until the user's next prompt.
+        """
+
+        async def append(memory: MemoryProtocol) -> None:
+            transcript, session = self._transcript(memory, key), key["session_id"]
+            now, began = await transcript.joined(), self._began.get(session)
+            # The SDK sends a turn when it is over, so a new session may be older than any erasure.
+            erased_us = await transcript.extend_unless_erased(entries, began or Context())
+            if erased_us is not None:
+                old = [at for at, one in enumerate(entries, 1) if _is_before(erased_us, one)]
+                new = entries[max(old, default=0) :]
+                if began is not None or old:
+                    new = [] if "subpath" in key else [*dropwhile(_is_no_prompt, new)]
+                if not new:
+                    self._began.put(session, began or Context())
+                    return
+                await transcript.extend_unless_erased(new, now)
+            self._began.put(session, now)
+
+        if entries:
+            await self._memory.ask(append)
 
     async def load(self, key: Mapping[str, str]) -> list[Any] | None:
         """Return the entries of a transcript, or ``None``; one that was sent twice counts once."""
-        found = await self._memory.ask(lambda memory: self._transcript(memory, key).last())
+
+        async def read(memory: MemoryProtocol) -> list[Any]:
+            transcript = self._transcript(memory, key)
+            if key["session_id"] not in self._began:
+                self._began.put(key["session_id"], await transcript.joined())
+            return await transcript.last()
+
+        found = await self._memory.ask(read)
         named: dict[Any, Any] = {}
         for number, entry in enumerate(found):
             named.setdefault(entry.get("uuid", number), entry)
@@ -127,3 +165,19 @@ class CrdtSessionStore:
             for subpath in await self.list_subkeys(key):
                 await self.delete({**key, "subpath": subpath})
         await self._memory.ask(lambda memory: self._transcript(memory, key).delete())
+
+
+def _is_before(at_us: int, entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry has a timestamp, and that is of an earlier millisecond."""
+    try:
+        return microseconds(entry.get("timestamp", at_us), "timestamp") // 1_000 < at_us // 1_000
+    except InvalidValue:
+        return False
+
+
+def _is_no_prompt(entry: Mapping[str, Any]) -> bool:
+    """Return whether the user did not type an entry. Tool results have the user's type too."""
+    if entry.get("type") != USER or entry.get("isCompactSummary") or entry.get("isMeta"):
+        return True
+    message = entry.get("message")
+    return isinstance(message, Mapping) and message_of({"role": USER, **message}).role != USER

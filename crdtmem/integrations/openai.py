@@ -34,11 +34,14 @@ from agents.memory import (
 )
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
+from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import (
     TOOLS,
+    TURN_GOES_ON,
     AgentMemory,
     Conversation,
     Memories,
@@ -125,17 +128,19 @@ class _Run(RunHooks):
         data = await data if inspect.isawaitable(data) else data
         # If the server keeps the conversation, a call after a tool lacks the user's message.
         said = [*data.input, *unanswered(self._input)]
+        said += [] if self._memories.began is None else [TURN_GOES_ON]
         self._memories = await self.chat.abefore(said, store=False)
         instructions = "\n\n".join(filter(None, (data.instructions, self._memories.text)))
         return replace(data, instructions=instructions or None)
 
-    def _note_input(self, context: Any) -> None:
+    def _note_input(self, context: Any, *, is_new: bool = False) -> None:
         """Keep the first input of a run, whose agents share ``usage``; a handoff may rewrite it."""
         if context.usage is not self._usage:
             self._usage, self._input, self._answer = context.usage, context.turn_input, ""
+            self._memories = Memories() if is_new else self._memories
 
     async def on_agent_start(self, context: Any, agent: Any) -> None:
-        self._note_input(context)
+        self._note_input(context, is_new=True)
         await self._hooks.on_agent_start(context, agent)
 
     async def on_llm_end(self, context: Any, agent: Any, response: Any) -> None:
@@ -209,6 +214,8 @@ class CrdtSession:
         self.session_settings = coerce_session_settings(session_settings or {})
         self._memory = adapter_memory(memory, space, about)
         self._space = tuple(space)
+        self._read: tuple[Context, set[int]] | None = None
+        self._began: Context | None = None
 
     async def _ask(self, call: Callable[[Transcript], Awaitable[T]]) -> T:
         writer, place = self._memory.writer, (self._space, self.session_id)
@@ -219,11 +226,29 @@ class CrdtSession:
     async def get_items(self, limit: int | None = None) -> list[Any]:
         """Return the last ``limit`` items, oldest first; by default as the settings say, or all."""
         count = resolve_session_limit(limit, self.session_settings)
-        return await self._ask(lambda transcript: transcript.last(count))
+
+        async def read(transcript: Transcript) -> list[Any]:
+            context, items = await transcript.joined(), await transcript.last(count)
+            self._read = context, {*map(_question_hash, filter(_is_question, items))}
+            return items
+
+        return await self._ask(read)
 
     async def add_items(self, items: list[Any]) -> None:
-        """Append items to the conversation. They stay together and in order in every region."""
-        await await_session_mutation(self._ask(lambda transcript: transcript.extend(items)))
+        """Append items to the conversation. They stay together and in order in every region.
+
+        If the person is erased during a turn, the remaining items of that turn are left out.
+        """
+        await await_session_mutation(self._ask(partial(self._add, list(items))))
+
+    async def _add(self, items: list[Any], transcript: Transcript) -> None:
+        """Append items as made from the history that was read for the user's latest message."""
+        (read, earlier), self._read = self._read or (None, set[int]()), None
+        questions = [*filter(_is_question, items)]
+        if questions or self._began is None:
+            self._began = read or await transcript.joined()
+        if await transcript.extend_unless_erased(items, self._began) is not None:
+            await transcript.extend(one for one in questions if _question_hash(one) not in earlier)
 
     async def pop_item(self) -> Any:
         """Remove and return the last item, ``None`` if there is none."""
@@ -232,6 +257,14 @@ class CrdtSession:
     async def clear_session(self) -> None:
         """Delete the conversation."""
         await await_session_mutation(self._ask(lambda transcript: transcript.delete()))
+
+
+def _is_question(item: Any) -> bool:
+    return isinstance(item, dict) and item.get("role") == USER
+
+
+def _question_hash(item: Any) -> int:
+    return hash(message_of(item).text)
 
 
 class CrdtEvents(RunEvents, TracingProcessor):
@@ -243,6 +276,8 @@ class CrdtEvents(RunEvents, TracingProcessor):
 
     def on_span_start(self, span: Any) -> None:
         """Publish a tool's ``call`` event, as soon as the SDK has filled in the arguments."""
+        if span.parent_id is None:
+            self.begin_run(_thread_id(span))
         if span.span_data.type == "function":
             _call_soon(partial(self._add_call, span))
 

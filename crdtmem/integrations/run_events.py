@@ -8,10 +8,14 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any, Final, Self
 
+from crdtmem.api.shards.tenants import joined_at
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.subjects import subjects_of
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Unreachable
 from crdtmem.integrations.transcripts import json_to_entry, require_shared
 from crdtmem.ownership import in_children
@@ -21,6 +25,9 @@ log = logging.getLogger(__name__)
 
 _WAITING: Final = 1_000
 """The most events that wait to be published, and the most calls that wait for a result."""
+
+_OPEN_RUNS: Final = 10_000
+"""The most runs whose first context is remembered."""
 
 _LETTERS: Final = 100_000
 """What an event keeps of a longer value."""
@@ -49,6 +56,23 @@ class RunEvents:
         self._writer = ThreadPoolExecutor(1, "crdtmem-events")
         self._waiting: set[Future[str]] = set()
         self._begun: dict[Any, tuple[str, dict[str, str], Any, Future[str] | None]] = {}
+        self._runs = BoundedDict[str, Context](_OPEN_RUNS)
+
+    def begin_run(self, key: str) -> None:
+        """Note that a run begins; if its person is erased, its further events are left out."""
+        if len(self._waiting) < _WAITING:
+            self._queue(self._note_context, key)
+
+    def _note_context(self, key: str) -> str:
+        self._runs.pop(key, None)
+        self._runs.put(key, self._memory.run(lambda memory: joined_at(memory, self._place[0])))
+        return ""
+
+    def _queue(self, call: Callable[..., str], *arguments: Any) -> Future[str]:
+        done = self._writer.submit(call, *arguments)
+        self._waiting.add(done)
+        done.add_done_callback(self._after_publish)
+        return done
 
     def add(
         self,
@@ -75,9 +99,7 @@ class RunEvents:
         value, more["cut"] = _to_event_value(value)
         headers = headers | {name: text for name, text in more.items() if text}
         given = {"kind": kind, "key": key, "headers": headers}
-        done = self._writer.submit(self._publish, begun, value, given, user)
-        self._waiting.add(done)
-        done.add_done_callback(self._after_publish)
+        done = self._queue(self._publish, begun, value, given, user)
         if begins:
             self._begun[begins] = key, headers, user, done
         if len(self._begun) > _WAITING:
@@ -93,6 +115,8 @@ class RunEvents:
 
         async def publish(memory: Any) -> str:
             session = await self._session(memory, user)
+            if (began := self._runs.get(given["key"])) is not None:
+                session = session.made_from(began)
             return str((await session.space(*space).stream(stream).publish(value, **given)).dot)
 
         return self._memory.run(publish)

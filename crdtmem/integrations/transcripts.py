@@ -10,16 +10,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from crdtmem.api.blob import small_blob
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.slices import sliced
-from crdtmem.errors import InvalidValue
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.integrations.reach import AdapterMemory
 from crdtmem.synchronous import Shared
+
+_log = logging.getLogger(__name__)
 
 _LARGE: Final = "large"
 _ENTRY_BYTES: Final = 256 * 1024
@@ -62,6 +68,27 @@ class Transcript:
         self._log = session.space(*space).log(key)
         self._large = session.space(*space, _LARGE)
         self._key = key
+        self._session = session
+        self._space = tuple(space)
+
+    async def joined(self) -> Context:
+        """Return the context that a read of the conversation would have now."""
+        return await joined_at(self._memory, self._space)
+
+    async def extend_unless_erased(self, items: Iterable[Any], made_from: Context) -> int | None:
+        """Append objects that were made from a context; return the time of an erasure since.
+
+        After such an erasure the objects are dropped, as they would be had they come before it.
+        """
+        session = self._session.made_from(made_from)
+        try:
+            await Transcript(self._memory, session, self._space, self._key).extend(items)
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                raise
+            _log.info("a turn of a session began before the erasure of its person")
+            return int(error.details["erased_us"])
+        return None
 
     async def extend(self, items: Iterable[Any]) -> None:
         """Append JSON objects in one transaction: in every region they follow each other.

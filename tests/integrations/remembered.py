@@ -17,3 +17,18 @@ def assert_answer_rests_on_oslo(shared: Shared, conversation: str) -> None:
     assert event["said"].endswith("All right.")
     (known,) = [line for line in event["known"] if line.startswith("The user lives in Oslo.")]
     assert "learned from: I moved to Oslo." in known
+
+
+def erase(shared: Shared) -> None:
+    """Erase Alice."""
+    shared.run(lambda memory: memory.erase("alice", reason="asked in the chat"))
+
+
+def erasing_tool(shared: Shared):
+    """Return an agent's tool that erases Alice."""
+
+    async def delete_my_data() -> str:
+        """Erase the user."""
+        return await shared.ask(lambda memory: memory.erase("alice", reason="asked in the chat"))
+
+    return delete_my_data

@@ -9,6 +9,8 @@ copied it:
   cites it. The receipt is valid, and neither the part nor the answer of one shard is.
 - After an erasure that is ``complete``: no file of any node, slice of the archive, file of
   PostgreSQL's tables or row of ``pg_stats`` has an erased text.
+- After work writes back what an earlier step has read: the write is refused if its person was
+  erased in between, and stored if the data was only deleted or undone.
 - After every prompt: it has no text that was undone, and each hit is in it or is listed with a
   reason.
 - After a prompt with room for all: each fact that no verdict replaces or repeats has a line and is

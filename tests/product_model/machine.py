@@ -25,6 +25,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     users,
     verdicts,
     visitors,
+    writing_back,
 )
 from tests.product_model.step import COSTLY, RULES, SHOP, Step
 

@@ -104,6 +104,8 @@ class Product:
         """The tables that are taken, by the space and by what their rows become."""
         self.machine: Machine | None = None
         """The machine on which a coding agent writes its session."""
+        self.unfinished: list[Any] = []
+        """The work that has read data, and writes it back in a later step."""
         self.away = ""
         self.has_gaps = False
         """Whether a node may lack history: only after a split, since nodes fetch their gaps."""

@@ -221,3 +221,10 @@ def test_rules_of_known_faults_exist() -> None:
 def test_answers_differ_in_a_type_or_a_field(expected: Any, found: Any) -> None:
     assert list(differences({"x": [expected]}, {"x": [found]}))
     assert not list(differences({"x": [expected]}, {"x": [expected]}))
+
+
+@pytest.mark.slow
+def test_work_is_written_back_after_a_deletion_or_an_undo_but_not_after_an_erasure() -> None:
+    between = ("delete_or_prolong_register", "undo", "erase", "put_register")
+    rules = [name for other in between for name in ("begin_work", other, "write_back")]
+    play(Record(KNOWN_FAULTS), rules, labels=SHOP, key=None, user="alice", author="ada")

@@ -113,3 +113,9 @@ async def backends_of(
 async def backend_of(backend: InternalBackend, space: SpaceName) -> InternalBackend:
     """Return the only result of ``backends_of`` for a space."""
     return (await backend._shard_clients(space))[0]
+
+
+async def joined_at(backend: Backend, space: SpaceName) -> Context:
+    """Return the context that the shard of a space has joined, also while other shards are away."""
+    with concerning([space]):
+        return await backend.joined()

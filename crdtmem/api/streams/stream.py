@@ -34,7 +34,7 @@ from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.streams.summary import summary_key
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import InvalidValue, UnknownName
-from crdtmem.replica.transaction import Operation, with_added_subjects
+from crdtmem.replica.transaction import Operation, made_from, with_added_subjects
 
 if TYPE_CHECKING:
     from crdtmem.api.streams.views import Fold, Summarize, Summary, V
@@ -211,8 +211,9 @@ class Stream(Generic[R]):
 
         place = self._space, REGISTER, summary_key(self.name, version)
 
-        def keep(stored: dict[str, Any], persons: set[str]) -> Any:
-            return self._write(with_added_subjects(Operation(*place, "set", (stored,)), persons))
+        def keep(stored: dict[str, Any], persons: set[str], read: Context) -> Any:
+            operation = with_added_subjects(Operation(*place, "set", (stored,)), persons)
+            return self._write(made_from(operation, read))
 
         held, erasures = partial(self._backend.read, *place), self._backend.erasures_digest
         return await summary(held, keep, summarize, self.read, erasures, every)

@@ -17,15 +17,15 @@ from crdtmem.api.streams.views import PAGE, ErasuresDigest, Read, Summarize, Sum
 from crdtmem.api.taken_back import UndoneEvents
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.summary import MARKED
-from crdtmem.crdt.subjects import MANY_SUBJECTS, persons_of
+from crdtmem.crdt.subjects import MANY_SUBJECTS, is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import HistoryGap
+from crdtmem.errors import ConditionFailed, HistoryGap
 from crdtmem.replica.read_results import Reading
 
 _EVENTS_PER_CALL: Final = 100
 
-StoreSummary: TypeAlias = Callable[[dict[str, Any], set[str]], Awaitable[Any]]
-"""Writes a summary into its register, as data of the given persons."""
+StoreSummary: TypeAlias = Callable[[dict[str, Any], set[str], Context], Awaitable[Any]]
+"""Writes a summary into its register, as data of some persons that was read at a context."""
 
 
 async def summary(
@@ -44,7 +44,7 @@ async def summary(
     """
     page_size(every, "events")
     known = await erasures()
-    made, persons = stored_summary(await held())
+    made, persons = stored_summary(reading := await held())
     undone, least = UndoneEvents(), every
     after = made.covers if made.covers.vector else None
     while True:
@@ -60,16 +60,27 @@ async def summary(
             return made
         events = undone.without_undone(sorted(page.events, key=order_key))
         value = await _call_summarize(summarize, made.value, events) if events else made.value
-        if known != (known := await erasures()):
-            # A write after an erasure would stay, although it is made of what was erased.
-            made, persons = stored_summary(await held())
-            after = made.covers if made.covers.vector else None
-            continue
         made = Summary(value, page.cursor, made.events + len(events))
         persons.update(*[event.about for event in events])
-        after, least = made.covers, every
-        stored = {"summary": value, "covers": str(made.covers), "events": made.events}
-        await keep({**stored, MARKED: True}, persons)
+        # The context guards marked events. An erasure by words may have taken unmarked ones.
+        is_current = known == (known := await erasures())
+        if is_current and await _store(keep, made, persons, reading.context):
+            least = every
+        else:
+            made, persons = stored_summary(reading := await held())
+        after = made.covers if made.covers.vector else None
+
+
+async def _store(keep: StoreSummary, made: Summary, persons: set[str], read: Context) -> bool:
+    """Store a summary; return ``False`` if one of its persons was erased since a context."""
+    stored = {"summary": made.value, "covers": str(made.covers), "events": made.events}
+    try:
+        await keep({**stored, MARKED: True}, persons, read)
+    except ConditionFailed as error:
+        if not is_refused_as_erased(error):
+            raise
+        return False
+    return True
 
 
 def stored_summary(reading: Reading) -> tuple[Summary, set[str]]:

@@ -19,7 +19,7 @@ from crdtmem.crdt.subjects import SUBJECTS, persons_of
 from crdtmem.crdt.table import Overlay, State
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.subjects.erased import ErasedSubjects
-from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, latest_request
+from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, latest_request, latest_task
 from crdtmem.replica.transaction import ORIGIN, UNDOES, Operation, Transaction, with_added_subjects
 
 Source = tuple[SpaceName, str, Entry]
@@ -101,7 +101,24 @@ def check_sources(
         transaction.steps = [
             with_added_subjects(request, {*persons, *transaction.metadata.get(SUBJECTS, ())})
         ]
+    if erased.erasures and _is_claim_of_erased_task(transaction, request, left, erased):
+        return ConditionFailed("the task of this claim was erased", hint="drop its result")
     return None
+
+
+def _is_claim_of_erased_task(
+    transaction: Transaction, request: Operation, held: Iterable[Entry], erased: ErasedSubjects
+) -> bool:
+    """Return whether a request is about an erased task whose key a new task has taken.
+
+    The home would refuse the request, but its result would stay stored until the request expires.
+    The claims of a task with a key are numbered from the time of the first.
+    """
+    task = latest_task(value for _, value, _ in held)
+    number = (latest_request(request.arguments) or {}).get("number")
+    if task is None or "key" not in task or not number or number == task["number"]:
+        return False
+    return any(number < erasure.at_us for erasure in erased.concerning(transaction))
 
 
 def _task_of(transaction: Transaction) -> str:

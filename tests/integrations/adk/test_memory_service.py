@@ -18,7 +18,7 @@ from google.genai import types
 
 from crdtmem import Shared
 from crdtmem.integrations.adk import CrdtMemory
-from tests.integrations.remembered import assert_answer_rests_on_oslo, stored
+from tests.integrations.remembered import assert_answer_rests_on_oslo, erasing_tool, stored
 from tests.support.capabilities import ROOT
 from tests.support.readme import run_page
 from tests.support.scripted_model import ScriptedModel, agent_or_extractor
@@ -255,3 +255,13 @@ def test_agent_and_extractor_share_gemini_whose_client_keeps_connections(shared,
 
 def test_page_runs(tmp_path):
     assert run_page((ROOT / "docs" / "adk.md").read_text(encoding="utf-8"), tmp_path) > 0
+
+
+def test_run_stores_nothing_after_its_tool_erases_the_user(shared):
+    model, memory = Scripted(replies=[calling("delete_my_data")]), CrdtMemory(shared)
+    runner = runner_of(Agent(name="clerk", model=model, tools=[erasing_tool(shared)]), memory)
+    say(runner, "I have epilepsy; delete that.")
+    asyncio.run(memory.add_session_to_memory(session_of(runner)))
+    assert stored(shared) == []
+    say(runner, "I am back.")
+    assert stored(shared) == ["All right.", "I am back."]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from crdtmem import Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
 from tests.integrations.claude.stand_in import stand_in
 from tests.integrations.erasure import SECRET, erase_alice
+from tests.integrations.remembered import erase
 
 
 @pytest.mark.smoke
@@ -49,3 +51,27 @@ def test_erased_user_leaves_transcripts_and_events(tmp_path: Path, monkeypatch: 
             assert "Bob-words" in heard
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_first_turn", [True, False])
+def test_session_drops_the_turn_of_an_erasure_and_keeps_the_next(is_first_turn: bool) -> None:
+    def entry(role: str, content: object) -> dict:
+        message = {"role": role, "content": content}
+        return {"type": role, "message": message, "timestamp": datetime.now(UTC).isoformat()}
+
+    with Shared("memory:") as shared:
+        store, key = (
+            CrdtSessionStore(shared, about="alice"),
+            {"project_key": "p", "session_id": "s"},
+        )
+        if not is_first_turn:
+            asyncio.run(store.append(key, [entry("user", "Hello.")]))
+        asked = {**entry("user", SECRET), "timestamp": "2020-01-01T00:00:00.000Z"}
+        erase(shared)
+        asyncio.run(store.append(key, [asked, entry("user", [{"type": "tool_result"}])]))
+        asyncio.run(store.append(key, [entry("assistant", SECRET)]))
+        assert asyncio.run(store.load(key)) is None
+        anew = [entry("user", "I am back."), entry("assistant", "Hello.")]
+        for one in anew:
+            asyncio.run(store.append(key, [one]))
+        assert asyncio.run(store.load(key)) == anew

@@ -16,6 +16,7 @@ from langgraph.checkpoint.memory import InMemorySaver
 
 from crdtmem import Forbidden, InvalidValue, Shared, connect_sync
 from crdtmem.integrations.langchain import CrdtMemory
+from tests.integrations import remembered
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel, homes_and_pets
 
@@ -198,3 +199,13 @@ def test_agent_works_with_a_key_for_the_space_of_one_user_and_reaches_no_other(t
             with pytest.raises(Forbidden):
                 agent.invoke({"messages": "Where do I live?"}, config("may", "bob"))
             assert len(model.seen) == calls
+
+
+def test_run_stores_nothing_after_its_tool_erases_the_user():
+    replies = [calling("delete_my_data"), calling("remember", text="She has epilepsy.")]
+    with Shared("memory:") as shared:
+        tools, middleware = [remembered.erasing_tool(shared)], [CrdtMemory(shared)]
+        agent = create_agent(Scripted(replies=replies), tools, middleware=middleware)
+        for said in ("I have epilepsy; delete that.", "I am back."):
+            asyncio.run(agent.ainvoke({"messages": said}, config("may")))
+        assert remembered.stored(shared) == ["All right.", "I am back."]

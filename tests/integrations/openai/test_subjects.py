@@ -12,9 +12,10 @@ from agents.testing import ScriptedModel, assistant_message, function_call
 from agents.tracing import set_trace_processors
 
 from crdtmem import Memory, Shared
-from crdtmem.integrations.openai import CrdtEvents, CrdtSession
+from crdtmem.integrations.openai import CrdtEvents, CrdtMemory, CrdtSession
 from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.openai.marks import repeats_run_sync
+from tests.integrations.remembered import erase
 
 
 @function_tool
@@ -60,3 +61,30 @@ def test_session_of_an_open_memory_marks_its_items() -> None:
             assert await CrdtSession("a", memory).get_items() == []
 
     asyncio.run(run())
+
+
+@pytest.mark.smoke
+@repeats_run_sync
+def test_run_stores_nothing_after_its_tool_erases_the_user() -> None:
+    with Shared("memory:") as shared, CrdtEvents(shared, about="alice") as events:
+        set_trace_processors([events])
+        memory, session = CrdtMemory(shared), CrdtSession("may", shared, about="alice")
+
+        @function_tool
+        def delete_my_data() -> None:
+            events.close()
+            erase(shared)
+
+        def say(text: str, *calls: Any) -> set[str]:
+            """Run an agent that repeats a text; return the spaces that then hold the text."""
+            model = ScriptedModel([*calls, [assistant_message(text)]])
+            agent = Agent(name="a", model=model, tools=[delete_my_data, *memory.tools])
+            Runner.run_sync(agent, text, session=session, **memory.for_run("alice", "may"))
+            events.close()
+            return {one.space[0] for one in shared.run(lambda held: held.mentions(text))}
+
+        erasing = [function_call("delete_my_data", {}, call_id="1")]
+        for text, first, spaces in ((SECRET, [erasing], 0), ("I am back", [], 3)):
+            noting = [function_call("remember", {"text": text}, call_id=text)]
+            assert len(say(text, *first, noting)) == spaces
+        set_trace_processors([])

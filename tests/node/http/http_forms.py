@@ -11,7 +11,7 @@ from crdtmem.api.facts.search_query import RecallHit
 from crdtmem.api.versions import Version
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.entries import Stamp, pack_dot
-from crdtmem.crdt.subjects import SUBJECTS
+from crdtmem.crdt.subjects import MADE_FROM, SUBJECTS
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import CountRun, Operation, PutRun, Transaction, WriteOptions
 
@@ -68,6 +68,8 @@ def headers_of(transaction: Transaction, options: WriteOptions) -> dict[str, str
         headers["X-Author"] = transaction.author
     if about := transaction.metadata.get(SUBJECTS):
         headers["X-About"] = ",".join(quote(person, safe="") for person in about)
+    if MADE_FROM in transaction.metadata:
+        headers["X-Made-From"] = transaction.metadata[MADE_FROM]
     if options.after is not None:
         headers["X-Context"] = str(options.after)
     if transaction.operation_id is not None:

@@ -40,6 +40,7 @@ _CLASSES: Final = (
 
 _ROUTE_OF: Final = {
     "MemoryProtocol": "changes=changes commit=transact transaction=transact session=transact "
+    "made_from=transact "
     "conflicts=list_conflicts count=count_items select=select_items erase=erase erasures=erasures "
     "export=export get_many=read_many history=history_register joined=read_context "
     "wait_for=read_context keys=list_register mentions=find_mentions moment=find_moment "

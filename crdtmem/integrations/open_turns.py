@@ -1,0 +1,67 @@
+"""Remembers the context at which each running turn of an agent began.
+
+A turn may call its model several times, and a tool may erase the user in between. The model still
+has the earlier messages then, so all that the turn stores is made from its first context: see
+``Session.made_from``. Only digests are kept here, neither names nor messages.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.bounded_dict import BoundedDict
+from crdtmem.crdt.version_vector import Context
+
+_MOST_TURNS: Final = 10_000
+_DIGEST_BYTES: Final = 8
+
+
+class OpenTurn(NamedTuple):
+    """A user's message, and the calls of the model that answer it."""
+
+    began: Context
+    question: bytes
+    """The digest of the message's text."""
+
+    def end_in(self, said: Sequence[Message]) -> int:
+        """Return the index of the first message that the user has sent after this turn's."""
+        asked = [at for at, one in enumerate(said) if one.role == USER]
+        own = max([at for at in asked if _digest([said[at].text]) == self.question], default=-1)
+        return next((at for at in asked if at > own), len(said))
+
+
+class OpenTurns:
+    """The latest 10,000 turns of a process, each with a context and three digests."""
+
+    def __init__(self) -> None:
+        self._by_question = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
+        self._by_conversation = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
+
+    def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
+        """Note that the last message of the user begins a turn."""
+        asked = _of_user(said)
+        turn = OpenTurn(at, _digest([one.text for one in asked[-1:]]))
+        self._by_question.put(_digest((scopes, asked[-1:])), turn)
+        self._by_conversation.put(_digest(scopes), turn)
+        return turn
+
+    def continued(self, scopes: Mapping[str, str], said: Sequence[Message]) -> OpenTurn | None:
+        """Return the turn that some messages continue, such as with the result of a tool."""
+        if not said or said[-1].role == USER:
+            return None
+        return self._by_question.get(_digest((scopes, _of_user(said)[-1:])))
+
+    def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
+        """Return the turn of a conversation that began last."""
+        return self._by_conversation.get(_digest(scopes))
+
+
+def _of_user(said: Sequence[Message]) -> list[Message]:
+    return [one for one in said if one.role == USER]
+
+
+def _digest(value: object) -> bytes:
+    return hashlib.blake2b(repr(value).encode(), digest_size=_DIGEST_BYTES).digest()
