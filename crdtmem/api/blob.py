@@ -343,7 +343,9 @@ def _descriptor_in(reading: Reading) -> dict[str, Any] | None:
         return None
     found = blob_descriptor(reading.value)
     if found is None:
-        latest = max(reading.siblings, key=lambda one: (one.order, one.dot))
+        # Under a trust order, the list lacks the siblings of lower trust.
+        shown = reading.value if type(reading.value) is list else []
+        latest = max(reading.siblings, key=lambda one: (one.value in shown, one.order, one.dot))
         found = blob_descriptor(latest.value)
     if found is None:
         raise InvalidValue("the key holds a value that is no blob", hint="read it with get(key)")

@@ -473,15 +473,25 @@ def _slot_operations(
         for entry in live:
             yield "set", (entry[1],), entry, len(live) > 1
     elif kind.name in ("flag", "flag_disable_wins"):
-        yield "enable", (), live[-1], False
+        yield "enable", (), _representative(live, reader), False
     else:
         yield from _counter_operations(kind, slot, reader)
+
+
+def _rank(entry: Entry, reader: SpaceReader) -> int:
+    """Return the trust of an entry if its space orders trust, else 0."""
+    return entry[2].trust if reader.trust_ordered else 0
+
+
+def _representative(entries: Iterable[Entry], reader: SpaceReader) -> Entry:
+    """Return the entry whose author and trust a record gets that stands for several."""
+    return max(entries, key=lambda entry: (_rank(entry, reader), canonical_order(entry)))
 
 
 def _counter_operations(
     kind: DataType, slot: Slot, reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
-    latest = max(as_siblings(slot), key=canonical_order)
+    latest = _representative(as_siblings(slot), reader)
     value = kind.value(slot, reader)
     if kind.name == "bounded_counter":
         stranded = sum(value.get("stranded", {}).values())
@@ -500,7 +510,7 @@ def _field_operations(
     if kind.name in ("set", "set_remove_wins"):
         for field in sorted(place, key=str):
             if kind.exists({field: place[field]}, reader):
-                entry = max(reader.live(place[field]), key=canonical_order)
+                entry = _representative(reader.live(place[field]), reader)
                 yield "add", (field_element(field),), entry, False
         return
     if kind.name == "fact":
@@ -511,7 +521,8 @@ def _field_operations(
         return
     entries = [entry for slot in place.values() for entry in reader.live(slot)]
     if kind.name == "document":
-        for entry in visible(entries):
+        # An import refuses an update that follows one of higher trust.
+        for entry in sorted(visible(entries), key=lambda entry: _rank(entry, reader)):
             yield "update", (update_of(entry),), entry, False
         return
     for entry in sorted(entries, key=canonical_order):
@@ -525,9 +536,11 @@ def _fact_operations(
     place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
         live = sorted(reader.live(place[field]), key=canonical_order)
-        if other_of(field):
-            # The verdict that rules is the last, and the two siblings of a conflict are one write.
+        if field != CLAIM:
+            # The label or verdict that rules is the last.
             live.sort(key=lambda entry: entry[2].trust)
+        if other_of(field):
+            # The two siblings of a conflict are one write.
             live = list({(pack(one[1]), one[2].order): one for one in live}.values())
         for entry in live if field == CLAIM or other_of(field) else live[-1:]:
             changes = part_of(str(field), entry[1])
@@ -539,16 +552,22 @@ def _map_operations(
 ) -> Iterator[_ExportedOperation]:
     """Yield the operations of every member, according to its datatype."""
     members: dict[tuple[tuple[str, ...], int], Any] = {}
+    ranks: dict[tuple[tuple[str, ...], int], int] = {}
     for field, slot in place.items():
         member = parse_field(field)
         if member is None:
             continue
         at = (member.path, member.datatype)
+        if reader.trust_ordered:
+            trust = max(entry[2].trust for entry in as_siblings(slot))
+            ranks[at] = max(trust, ranks.get(at, trust))
         if member.field is None:
             members[at] = slot
         else:
             members.setdefault(at, {})[member.field] = slot
-    for (path, code), inner in sorted(members.items(), key=lambda item: item[0]):
+    # An import refuses a member that hides one of higher trust, so that one follows it.
+    for path, code in sorted(members, key=lambda at: (ranks.get(at, 0), at)):
+        inner = members[path, code]
         kind = DATATYPES_BY_CODE.get(code)
         if kind is None or not kind.exists(inner, reader):
             continue

@@ -165,7 +165,7 @@ class Space(Generic[R]):
         """The files of this space: texts that merge by words, and binary files."""
         from crdtmem.api.files.files import Files
 
-        return Files(self._backend, self.name, self._commit)
+        return Files(self._backend, self.name, self._commit, trust=self._trust)
 
     def handle(self, datatype: str, key: str) -> Handle[R]:
         """Return the handle of a key whose datatype is given by name, such as ``"counter"``.

@@ -324,6 +324,7 @@ class _Trial:
     replica = 1
     author = ""
     restores = False
+    trust_ordered = False
     evicted = frozenset[int]()
     joined: Mapping[int, int] = {}
     now_us = 0

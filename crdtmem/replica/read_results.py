@@ -105,6 +105,11 @@ class SpaceReader:
         )
 
     @property
+    def trust_ordered(self) -> bool:
+        """Whether readers see only the siblings of the highest trust."""
+        return self.policy.trust_ordered
+
+    @property
     def lists_one(self) -> bool:
         """Whether a single value reads as a list: with ``keep_all``, or an unknown resolver."""
         return self.unknown_resolver or self.policy.resolver == "keep_all"

@@ -1143,7 +1143,8 @@ class SyncFiles(Shell):
     path above the root raises ``InvalidValue``.
 
     Methods that need an existing file raise ``UnknownName`` if there is none. Writes raise
-    ``LocalError`` in a transaction, and for the files of ``as_of``.
+    ``LocalError`` in a transaction, and for the files of ``as_of``. In a ``trust_ordered`` space
+    they raise ``Forbidden`` for a file of higher trust.
     """
 
     def read(self, path: str) -> str | bytes:

@@ -52,6 +52,7 @@ class HarnessReader:
     """A ``Reader`` at one moment, with the default resolver."""
 
     lists_one = False
+    trust_ordered = False
     evicted = frozenset[int]()
 
     def __init__(self, now_us: int = 0) -> None:
@@ -96,7 +97,7 @@ class HarnessView:
         self._overlay = Overlay(replica.state)
         self._table = replica.state.table(SPACE, datatype.code)
         self._stamp = stamp
-        self._trust_ordered = trust_ordered or datatype.trust_ordered
+        self.trust_ordered = trust_ordered or datatype.trust_ordered
         self.restores = False
 
     @property
@@ -139,7 +140,7 @@ class HarnessView:
         return tuple(
             dot
             for dot, _, stamp in entries
-            if not self._trust_ordered or stamp.trust <= self._stamp.trust
+            if not self.trust_ordered or stamp.trust <= self._stamp.trust
         )
 
     def put(

@@ -24,7 +24,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import AnyContext
-from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
+from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, UnknownName
 from crdtmem.replica.transaction import Operation
 
 _LEVELS: Final = 2
@@ -82,7 +82,8 @@ class Files:
     path above the root raises ``InvalidValue``.
 
     Methods that need an existing file raise ``UnknownName`` if there is none. Writes raise
-    ``LocalError`` in a transaction, and for the files of ``as_of``.
+    ``LocalError`` in a transaction, and for the files of ``as_of``. In a ``trust_ordered`` space
+    they raise ``Forbidden`` for a file of higher trust.
     """
 
     def __init__(
@@ -92,12 +93,13 @@ class Files:
         commit: CommitSteps | None,
         *,
         as_of: AnyContext | None = None,
+        trust: int = 0,
     ) -> None:
         self._backend = backend
         self._space = space
         self.reader = FileReader(backend, space, as_of)
         """Internal: reads the stored records and contents."""
-        self.writer = FileWriter(backend, space, commit, self.reader)
+        self.writer = FileWriter(backend, space, commit, self.reader, trust)
         """Internal: writes the stored records and contents."""
 
     # ------------------------------------------------------------------ reading
@@ -273,6 +275,11 @@ class Files:
                 await self.writer.remove(held, links.get(record.id, ()))
             except RecordChanged:
                 # It was changed in this moment, and so is no deleted file any more.
+                continue
+            except Forbidden as error:
+                if "trust" not in error.details:
+                    raise
+                # An author of higher trust has deleted it.
                 continue
             removed += 1
         return removed

@@ -47,6 +47,9 @@ async def correct_merge(
     dots = frozenset(writers)
     if dots in _checked or {*writers.values()} == {content_hash(woven)}:
         return []
+    if writer.trust > held.trust and await reader.orders_trust():
+        # A mere read would give the file the reader's trust, and lock its authors out.
+        return []
     concurrent_texts = await reader.concurrent_texts(file, writers)
     # Other programs may have edited the document alone.
     if concurrent_texts is not None and concurrent_texts.joined == woven:

@@ -3,15 +3,20 @@
 Several files may lie at one path after concurrent changes: two machines created it with different
 contents, or renamed two files to one name. They are read as one file, which holds the lines of all
 texts (``api.texts.words``). Of binary files the latest is read. The next write makes them one.
+
+In a ``trust_ordered`` space, only the most trusted files of a path count, and of each file only the
+most trusted records and binary contents.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import reduce
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.files.paths import is_below
@@ -26,6 +31,7 @@ from crdtmem.api.files.records import (
     resolve,
 )
 from crdtmem.api.listing import keys_of
+from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backend_of, concerning
 from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.api.texts.words import union
@@ -51,12 +57,16 @@ class StoredRecord(NamedTuple):
     """A file's record as it was read from its register.
 
     ``dots`` identify the register's entries, for a conditional write. ``about`` names the persons
-    whose data the file is.
+    whose data the file is, and ``trust`` is the highest of its entries.
     """
 
     record: FileRecord
     dots: frozenset[int]
     about: frozenset[str]
+    trust: int = 0
+
+
+_Written = TypeVar("_Written", StoredRecord, "EntryView")
 
 
 class CompetingContent(NamedTuple):
@@ -103,16 +113,33 @@ class FileReader:
 
     # ------------------------------------------------------------------ records
 
+    async def orders_trust(self) -> bool:
+        """Return whether the policy of the space is ``trust_ordered``."""
+        policy, _ = await find_policy(self._backend, self._space)
+        return policy.trust_ordered
+
+    async def _trusted(self, competing: Sequence[_Written]) -> Sequence[_Written]:
+        """Return the competing entries or files that count under the policy of the space."""
+        trusts = {one.trust for one in competing}
+        if len(trusts) > 1 and await self.orders_trust():
+            return [one for one in competing if one.trust == max(trusts)]
+        return competing
+
     async def held(self, file: str) -> StoredRecord | None:
         """Return a file's record by its id."""
         async with self._busy:
             reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        said = [RecordEntry(one.order, one.dot, one.value) for one in reading.siblings]
-        record = resolve(file, said)
+        trusted = await self._trusted(reading.siblings)
+        record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in trusted])
         if record is None:
             return None
+        if len(trusted) < len(reading.siblings) and record.is_text and not record.blobs:
+            # The text may contain an edit that was concurrent with the first trusted one.
+            record = replace(record, size=None, hash=None)
         dots = frozenset([entry[0] for entry in reading.entries])
-        return StoredRecord(record, dots, persons_of(reading.entries))
+        return StoredRecord(
+            record, dots, persons_of(reading.entries), max(one.trust for one in trusted)
+        )
 
     async def ids_at(self, path: str) -> list[str]:
         """Return the ids of the files that lie or lay at a path, sorted."""
@@ -132,7 +159,9 @@ class FileReader:
     async def at(self, path: str) -> list[StoredRecord]:
         """Return the files at a path, deleted ones too, sorted by id."""
         found = await asyncio.gather(*[self.held(file) for file in await self.ids_at(path)])
-        return [held for held in found if held is not None and held.record.path == path]
+        here = [held for held in found if held is not None and held.record.path == path]
+        trusted = await self._trusted([held for held in here if held.record.exists])
+        return [held for held in here if not held.record.exists or held in trusted]
 
     async def existing_at(self, path: str) -> list[StoredRecord]:
         """Return the files that exist at a path, sorted by id."""
@@ -153,15 +182,16 @@ class FileReader:
         files = _ids(values)
         far = sorted(files - values.keys())
         values |= dict(zip(far, await self._values(far), strict=True))
-        if self._as_of is not None:
-            read = await asyncio.gather(*[self.held(file) for file in files])
-            records = [held.record for held in read if held is not None]
-        else:
-            contested = await self._contested()
-            said = {file: contested.get(file) or [_only(values[file])] for file in files}
-            resolved = [resolve(file, entries) for file, entries in said.items()]
-            records = [record for record in resolved if record is not None]
-        below = [record for record in records if is_below(record.path, folder)]
+        # The value of a register is its present one, and hides its siblings.
+        singly = files if self._as_of is not None else files & await self._contested()
+        read = await asyncio.gather(*map(self.held, singly))
+        records = [resolve(file, [_only(values[file])]) for file in files - singly]
+        records += [held.record for held in read if held is not None]
+        below = [one for one in records if one is not None and is_below(one.path, folder)]
+        counts = Counter(record.path for record in below if record.exists)
+        shared = await asyncio.gather(*[self.at(path) for path in counts if counts[path] > 1])
+        below = [record for record in below if counts[record.path] <= 1]
+        below += [held.record for at_path in shared for held in at_path]
         return sorted(below, key=lambda record: (record.path, record.id))
 
     async def links(self) -> dict[str, list[str]]:
@@ -177,12 +207,10 @@ class FileReader:
     async def _values(self, keys: list[str]) -> list[Any]:
         return await self._backend.get_many(self._space, keys) if keys else []
 
-    async def _contested(self) -> dict[str, list[RecordEntry]]:
-        """Return the entries of each record that has several."""
+    async def _contested(self) -> set[str]:
+        """Return the keys of the registers that have several entries."""
         return {
-            conflict.key: [
-                RecordEntry(one["order"], one["dot"], one["value"]) for one in conflict.siblings
-            ]
+            conflict.key
             for conflict in await self._backend.conflicts(self._space, merged=True)
             if conflict.datatype == "register"
         }
@@ -220,7 +248,7 @@ class FileReader:
         reading = await self._backend.read(self._space, BINARY, file, as_of=self._as_of)
         return [
             CompetingContent(_as_bytes(entry.value), entry)
-            for entry in sorted(reading.siblings, key=_order_key)
+            for entry in sorted(await self._trusted(reading.siblings), key=_order_key)
         ]
 
     async def versions(self, file: str) -> list[CompetingContent]:
@@ -230,7 +258,7 @@ class FileReader:
         """
         reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
         found: list[CompetingContent] = []
-        for entry in sorted(reading.siblings, key=_order_key):
+        for entry in sorted(await self._trusted(reading.siblings), key=_order_key):
             value = entry.value
             if not is_record(value) or not value.get("exists", True):
                 continue

@@ -20,19 +20,16 @@ several records, and these rules, the same on every replica, read them as one:
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from crdtmem.api.files.paths import clean_path
+from crdtmem.crdt.file_keys import HASH_LETTERS, ID_LETTERS
+from crdtmem.crdt.file_keys import file_of as file_of
+from crdtmem.crdt.file_keys import is_blob_key as is_blob_key
+from crdtmem.crdt.file_keys import is_file_key as is_file_key
 from crdtmem.errors import InvalidValue
-
-_HASH_LETTERS: Final = 32
-_ID_LETTERS: Final = 12
-
-_FILE_KEY: Final = re.compile(rf"[^/].*//[0-9a-f]{{{_ID_LETTERS}}}", re.DOTALL)
-_BLOB_KEY: Final = re.compile(rf"//.+//[0-9a-f]{{{_HASH_LETTERS}}}", re.DOTALL)
 
 
 class RecordEntry(NamedTuple):
@@ -100,7 +97,7 @@ class FileRecord:
 def content_hash(content: str | bytes) -> str:
     """Return the hash by which contents are compared."""
     data = content.encode() if isinstance(content, str) else content
-    return hashlib.sha256(data).hexdigest()[:_HASH_LETTERS]
+    return hashlib.sha256(data).hexdigest()[:HASH_LETTERS]
 
 
 def file_id(path: str, hashed: str, attempt: int = 0) -> str:
@@ -110,7 +107,7 @@ def file_id(path: str, hashed: str, attempt: int = 0) -> str:
     """
     if attempt:
         hashed = content_hash(f"{hashed} {attempt}")
-    return f"{path}//{hashed[:_ID_LETTERS]}"
+    return f"{path}//{hashed[:ID_LETTERS]}"
 
 
 def blob_key(file: str, hashed: str) -> str:
@@ -120,30 +117,13 @@ def blob_key(file: str, hashed: str) -> str:
 
 def link_key(path: str, file: str) -> str:
     """Return the key under which a path names a file that was created elsewhere."""
-    return f"{path}//{content_hash(f'link {file}')[:_ID_LETTERS]}"
+    return f"{path}//{content_hash(f'link {file}')[:ID_LETTERS]}"
 
 
 def linked_id(value: Any) -> str | None:
     """Return the id that a link names; ``None`` if the value is no link."""
     linked = value.get("file") if isinstance(value, Mapping) else None
     return linked if isinstance(linked, str) else None
-
-
-def is_file_key(key: str) -> bool:
-    """Return whether a key has the form of a file's id, or of a link to one."""
-    return _FILE_KEY.fullmatch(key) is not None
-
-
-def is_blob_key(key: str) -> bool:
-    """Return whether a key has the form of a file's blob."""
-    return _BLOB_KEY.fullmatch(key) is not None
-
-
-def file_of(key: str) -> str | None:
-    """Return the id of the file whose record or content a key may hold, by its form."""
-    if is_blob_key(key):
-        return key[2:].rpartition("//")[0]
-    return key if is_file_key(key) else None
 
 
 def described_file(key: str, value: Any) -> tuple[bool, FileInfo | None]:

@@ -84,7 +84,9 @@ class FileWriter:
         space: SpaceName,
         commit: CommitSteps | None,
         reader: FileReader,
+        trust: int = 0,
     ) -> None:
+        self.trust = trust
         self._backend = backend
         self._space = space
         self._commit = commit

@@ -166,7 +166,10 @@ class CounterHistory:
             return
         if not self._after_gap and all(map(self._is_left_out, moves)):
             # Nobody else has ever counted here.
-            if any(map(_is_total, self._live.values())):
+            totals = [one for one in self._live.values() if _is_total(one)]
+            if reason := by.refusal(one.trust for one in totals):
+                plan.left.append(NotUndone(shown, reason))
+            elif totals:
                 observed = Options(observed=frozenset(map(dot_of, self._live.values())))
                 step = operation_at(place, "delete", options=observed)
                 plan.removals.append(UndoStep(step, by.trust))
@@ -178,10 +181,17 @@ class CounterHistory:
         if difference < 0 and place.datatype != CounterType.code:
             plan.left.append(NotUndone(shown, f"it only counts up: the author added {-difference}"))
             return
+        new = [move.by for move in moves if move.by is not None and self._is_new(move.by)]
+        if reason := by.refusal(one.trust for one in new):
+            plan.left.append(NotUndone(shown, reason))
+            return
         word = "increment" if difference > 0 else "decrement"
-        plan.steps.append(UndoStep(operation_at(place, word, abs(difference)), by.trust))
-        new = [move.by.dot for move in moves if move.by is not None and self._is_new(move.by)]
-        plan.once += [str(difference), *new, *self._undos.undone]
+        plan.steps.append(
+            UndoStep(
+                operation_at(place, word, abs(difference)), by.trust_over(one.trust for one in new)
+            )
+        )
+        plan.once += [str(difference), *[one.dot for one in new], *self._undos.undone]
         plan.undone.append(shown)
 
     def _is_known_despite_gap(self) -> bool:

@@ -80,11 +80,14 @@ class DocumentHistory:
         if not written and not any(map(self._counts, self._removals)):
             return
         again = self._restoring_undo_dots(updates, written)
+        content = [one for one in self.live.values() if one not in self._removals]
         if self._is_gap or (again and self._is_partial):
             plan.left.append(NotUndone(shown, GAP_REASON))
+        elif reason := by.refusal(one.trust for one in content):
+            plan.left.append(NotUndone(shown, reason))
         elif all(self._is_own(one) or self._undos.wrote(one) for one in updates):
             # Nobody else has ever written here.
-            if content := [one for one in self.live.values() if one not in self._removals]:
+            if content:
                 observed = Options(observed=frozenset(map(dot_of, content)))
                 plan.removals.append(
                     UndoStep(operation_at(place, "delete", options=observed), by.trust)
@@ -102,7 +105,7 @@ class DocumentHistory:
                 step = with_added_subjects(
                     operation_at(place, "update", update), persons_in(updates)
                 )
-                plan.steps.append(UndoStep(step, by.trust))
+                plan.steps.append(UndoStep(step, by.trust_over(one.trust for one in updates)))
                 plan.undone.append(shown)
             elif written:
                 # Whoever has replaced the author's text since, has written it anew.

@@ -51,6 +51,18 @@ class UndoContext(NamedTuple):
     is_ordered: bool
     now_us: int
 
+    def refusal(self, trusts: Iterable[int]) -> str:
+        """Return why the session may not change writes of these trusts; empty if it may."""
+        needed = max(trusts, default=self.trust)
+        if self.is_ordered and needed > self.trust:
+            return f"it was written with a trust of {needed}: undo it with at least that trust"
+        return ""
+
+    def trust_over(self, trusts: Iterable[int]) -> int:
+        """Return the trust for a correction of such writes; more would lock their authors out."""
+        needed = max(trusts, default=self.trust)
+        return min(needed, self.trust) if self.is_ordered else self.trust
+
 
 class FieldHistory:
     """Replays the versions of one field, both with and without the writes to undo.
@@ -290,12 +302,7 @@ def plan_field(
 
 def refusal(held: FieldHistory, written: list[Version], by: UndoContext) -> str:
     """Return why the writes of a place cannot be taken back; empty if they can."""
-    if held.is_gap:
-        return GAP_REASON
-    needed = max([entry.trust for entry in written], default=by.trust)
-    if by.is_ordered and needed > by.trust:
-        return f"it was written with a trust of {needed}: undo it with at least that trust"
-    return ""
+    return GAP_REASON if held.is_gap else by.refusal(one.trust for one in written)
 
 
 def _replace(

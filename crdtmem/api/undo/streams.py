@@ -37,8 +37,8 @@ class PublishedEvents:
 
     def __init__(self, writes: AuthorWrites) -> None:
         self._writes = writes
-        self._events: dict[str, tuple[str, set[str]]] = {}
-        """The key and the persons of each event, by its dot."""
+        self._events: dict[str, tuple[str, set[str], int]] = {}
+        """The key, the persons and the trust of each event, by its dot."""
 
     def add(self, version: Version) -> None:
         """Add the next event."""
@@ -49,13 +49,16 @@ class PublishedEvents:
         if kind == UNDO and undone in self._events:
             del self._events[undone]
         elif self._writes.include(version):
-            self._events[version.dot] = key, persons_in([version])
+            self._events[version.dot] = key, persons_in([version]), version.trust
 
     def plan(self, place: Place, by: UndoContext, plan: UndoPlan) -> None:
         """Add to a plan an event for each that is to be taken back."""
-        for dot, (key, persons) in self._events.items():
+        for dot, (key, persons, trust) in self._events.items():
+            if reason := by.refusal([trust]):
+                plan.left.append(NotUndone(dot, reason))
+                continue
             step = operation_at(place, "publish", None, UNDO, key, {UNDONE: dot})
-            plan.steps.append(UndoStep(with_added_subjects(step, persons), by.trust))
+            plan.steps.append(UndoStep(with_added_subjects(step, persons), by.trust_over([trust])))
             plan.undone.append(dot)
             plan.once.append(dot)
 
@@ -79,7 +82,7 @@ def plan_attributes(
             if held.changed_by is not None:
                 plan.left.append(NotUndone(name[1:], changed_by(held.changed_by)))
             continue
-        reason = refusal(held, written, by)
+        reason = refusal(held, [*held.live.values()], by)
         if not name.startswith(_ATTRIBUTE):
             reason = "the beginning of a stream and the positions of its groups stay"
         elif name.startswith(_ATTRIBUTE + RULE):
@@ -90,7 +93,7 @@ def plan_attributes(
         latest = max(held.without_writes.values(), key=lambda entry: entry.order, default=None)
         value = None if latest is None else latest.value
         step = operation_at(place, "set", name[1:], value)
-        plan.steps.append(
-            UndoStep(with_added_subjects(step, persons_in([latest] if latest else [])), by.trust)
-        )
+        restored = [latest] if latest else []
+        trust = by.trust_over(one.trust for one in (*held.live.values(), *restored))
+        plan.steps.append(UndoStep(with_added_subjects(step, persons_in(restored)), trust))
         plan.undone.append(name[1:])

@@ -66,6 +66,10 @@ class WriteView(Protocol):
         """The trust of the transaction."""
 
     @property
+    def trust_ordered(self) -> bool:
+        """Whether entries of higher trust are protected from the operation."""
+
+    @property
     def restores(self) -> bool:
         """Whether the operation repeats an earlier write, for an undo, a rescue or an import."""
 
@@ -168,6 +172,10 @@ class Reader(Protocol):
     @property
     def evicted(self) -> Container[int]:
         """The replicas whose eviction is final."""
+
+    @property
+    def trust_ordered(self) -> bool:
+        """Whether readers see only the siblings of the highest trust."""
 
     @property
     def lists_one(self) -> bool:
@@ -452,6 +460,12 @@ def live_entries(slots: list[Any], reader: Reader) -> list[Entry]:
     if len(held) == len(slots):
         return held
     return [entry for slot in slots for entry in reader.live(slot)]
+
+
+def most_trusted(entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+    """Return the entries of the highest trust."""
+    highest = max([entry[2].trust for entry in entries], default=0)
+    return tuple([entry for entry in entries if entry[2].trust == highest])
 
 
 def is_conflict(entries: tuple[Entry, ...]) -> bool:

@@ -33,8 +33,8 @@ Versions up to 0.3.0 read it as a plain total, so they agree on the rights of al
 fail to subtract it from the stranded rights, which no replica can spend.
 
 Net consumption never exceeds the minted amount less the burned amount. No operation of one member
-lowers the rights of another. Trust and ``Observed`` do not apply to spending, since they would
-split a holder's account.
+lowers the rights of another. Trust and ``Observed`` do not limit spending. Under a trust order a
+replica has a total for each trust, so that the bound keeps the trust of the author who minted it.
 
 Escrow is O'Neil 1986; bounded counters are Balegas et al., "Extending Eventually Consistent Cloud
 Databases for Enforcing Numeric Invariants" (2015).
@@ -99,6 +99,13 @@ def former_holder_of(value: Any) -> int | None:
         return None
     holder: int = value[-1][-1][0]
     return holder
+
+
+def totals_of_bound(entries: Iterable[Entry]) -> list[Entry]:
+    """Return the running totals by which authors have minted or burned."""
+    width = BoundedCounterType.width
+    totals = [e for e in entries if len(e[1]) <= width + 1 and former_holder_of(e[1]) is None]
+    return [total for total in totals if any(amounts_of(total, width)[:_CONSUMED])]
 
 
 def rights_request(key: str, replica: int, amount: int = 0) -> dict[str, Any]:
@@ -270,6 +277,8 @@ class BoundedCounterType(RunningTotals):
         dot = view.next_dot()
         own: Entry | None = None
         for entry in view.slot():
+            if view.trust_ordered and entry[2].trust != view.trust:
+                continue
             if entry[0] >> SEQUENCE_BITS == view.replica and len(entry[1]) <= self.width + 1:
                 own = entry if former_holder_of(entry[1]) is None else own
         distance, superseded = (0, ()) if own is None else (own[1][0] + dot - own[0], (own[0],))

@@ -80,7 +80,8 @@ class LogType(NestedType):
         """Remove the named entries, and hidden copies of them that retries wrote.
 
         ``dots`` are integers, or ``[replica, sequence]`` pairs. Returns how many of the named
-        entries were held. Raises ``InvalidValue`` for anything that is not a dot.
+        entries were held, without those that a higher trust protects. Raises ``InvalidValue`` for
+        anything that is not a dot.
         """
         if not isinstance(dots, (list, tuple)):
             raise InvalidValue(
@@ -93,7 +94,7 @@ class LogType(NestedType):
             view.remove(view.supersede((entry,)), entry[0])
         for field, entry in copies:
             view.remove(view.supersede((entry,)), field)
-        return len(named)
+        return len(view.supersede_all(named))
 
     def pop(self, view: ChangeView) -> list[Any]:
         """Remove the last entry; returns its value as the only item of a list, or an empty list.

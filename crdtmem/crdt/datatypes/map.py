@@ -94,7 +94,7 @@ class MapType(NestedType):
             inner = MemberView(view, path, datatype.code)
             return datatype.touches(inner, arguments[2], tuple(arguments[3:]))
         if operation == "update" and arguments:
-            paths = self._update_paths(*arguments[:2])
+            paths = self.update_paths(*arguments[:2])
             return tuple(
                 [e for path in paths for e in view.slot(member_field(path, RegisterType.code))]
             )
@@ -179,7 +179,7 @@ class MapType(NestedType):
         if operation == "set" and arguments:
             paths = [check_path(arguments[0])]
         elif operation == "update" and arguments:
-            paths = self._update_paths(*arguments[:2])
+            paths = self.update_paths(*arguments[:2])
         elif operation == "apply" and len(arguments) >= 3:
             paths, code = [check_path(arguments[0])], self._member(arguments[1]).code
         elif operation == "delete":
@@ -212,14 +212,15 @@ class MapType(NestedType):
 
         With ``path`` the names are written below it. Raises before any value is written.
         """
-        paths = self._update_paths(values, path)
+        paths = self.update_paths(values, path)
         frozen = [freeze(value) for value in values.values()]
         self._remove_empty_dicts(view, paths)
         fields = [member_field(names, RegisterType.code) for names in paths]
         view.put_each(dict(zip(fields, frozen, strict=True)))
         return len(frozen)
 
-    def _update_paths(self, values: Any, path: Any = ()) -> list[Path]:
+    @staticmethod
+    def update_paths(values: Any, path: Any = ()) -> list[Path]:
         """Return the paths that an update writes; raises ``InvalidValue`` if it is not a dict."""
         if type(values) is not dict:
             raise InvalidValue(

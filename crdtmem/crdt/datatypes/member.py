@@ -185,6 +185,11 @@ class MemberView:
         return self._view.trust
 
     @property
+    def trust_ordered(self) -> bool:
+        """Whether entries of higher trust are protected from the operation."""
+        return self._view.trust_ordered
+
+    @property
     def restores(self) -> bool:
         """Whether the operation repeats an earlier write."""
         return self._view.restores

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from crdtmem.crdt.codec import freeze, thaw
-from crdtmem.crdt.datatypes.base import ChangeView, FlatType, Reader, WriteView
+from crdtmem.crdt.datatypes.base import ChangeView, FlatType, Reader, WriteView, most_trusted
 from crdtmem.crdt.entries import Slot, without_copies
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.errors import InvalidValue
@@ -75,11 +75,13 @@ class RegisterType(_SingleField):
 
 
 class MultiValue(_SingleField):
-    """A register that always shows every concurrent value."""
+    """A register that shows every concurrent value; under a trust order, the most trusted."""
 
     name = "multi_value"
     code = 2
 
     def value(self, place: Slot | None, reader: Reader) -> list[Any]:
         """Return the concurrent values as a list, in dot order."""
-        return [thaw(value) for _, value, _ in without_copies(reader.live(place))]
+        live = reader.live(place)
+        shown = most_trusted(live) if reader.trust_ordered else live
+        return [thaw(value) for _, value, _ in without_copies(shown)]

@@ -4,6 +4,7 @@ The *general path* takes any transaction. ``apply_operation`` calls the datatype
 and checks conditions, trust, expiry and the limit on siblings; the rules of a stream are checked by
 its datatype. ``stage`` collects the deltas, and undoes them if the transaction is refused.
 ``quotas`` counts what a transaction adds, and ``log`` finds the last entry of a log for ``pop``.
+``trust`` refuses the operations that would hide data of higher trust without superseding it.
 
 Five *fast paths* stage the same deltas in less time. They take only writes without a condition and
 without metadata of their own:

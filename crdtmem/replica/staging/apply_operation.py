@@ -29,6 +29,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import Frozen, pack
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, OWN_DOT, DataType
+from crdtmem.crdt.datatypes.base import most_trusted
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.datatypes.log import LogType
@@ -81,6 +82,7 @@ from crdtmem.replica.staging.fast_paths import COUNT_RUN, PUT_RUN
 from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
 from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
 from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.staging.trust import require_trust
 from crdtmem.replica.staging.user_facts import stage_of_fact
 from crdtmem.replica.superseded_dots import SupersededDots, has_expired
 from crdtmem.replica.transaction import (
@@ -133,8 +135,8 @@ class StagedView:
         "_stage",
         "_table",
         "_records_changes",
-        "_trust_ordered",
         "key",
+        "trust_ordered",
     )
 
     def __init__(
@@ -157,7 +159,7 @@ class StagedView:
         # Whether entries record which write changed each name of a dict: see ``crdt.name_changes``.
         self._records_changes = records_changes
         self._options = options or _NO_OPTIONS
-        self._trust_ordered = trust_ordered
+        self.trust_ordered = trust_ordered
         self._metadata = metadata
         # The same object if nothing is left out: deltas with one object share a segment.
         self._lasting = metadata if _OWN.isdisjoint(metadata) else _shared(metadata)
@@ -248,10 +250,7 @@ class StagedView:
     def live(self, field: Field | None = None) -> tuple[Entry, ...]:
         """Return the entries of one place that readers see, staged changes included."""
         live = self._reader().live(self._stage.overlay.slot(self._table, self.key, field))
-        if self._trust_ordered and live:
-            highest = max(entry[2].trust for entry in live)
-            return tuple([entry for entry in live if entry[2].trust == highest])
-        return live
+        return most_trusted(live) if self.trust_ordered else live
 
     def _reader(self) -> SpaceReader:
         """Return the reader of this key, with prolongations that are staged."""
@@ -271,6 +270,8 @@ class StagedView:
         dots: list[int] = []
         if field is None:
             held = self._reader().live(self._stage.overlay.slot(self._table, self.key, None))
+            if self.trust_ordered:
+                held = tuple([entry for entry in held if entry[2].trust <= self.trust])
             if not any(_ends_before(stamp, until_us) for _, _, stamp in held):
                 return 0
             # Also entries that expire at ``until_us``: their earlier prolongation is superseded.
@@ -280,8 +281,10 @@ class StagedView:
             since_us = min([self.now_us, *[since for since, _ in lasting]])
             if not self._holds_any() or any(until >= until_us for _, until in lasting):
                 return 0
+            if self.trust_ordered and self._has_trusted_expiry(is_prolonged=bool(lasting)):
+                return 0
         earlier = [
-            entry[0]
+            entry
             for entry in self.slot(field)
             if is_prolongation(entry) and _ends_before(entry[2], until_us + 1)
         ]
@@ -291,8 +294,17 @@ class StagedView:
             # One for several entries names none, since it has to outlast the erasure of one.
             metadata = self._with_subjects(metadata, persons)
         options = (False, metadata)
-        self._stage.append(self._table, self.key, field, None, tuple(earlier), options)
+        self._stage.append(self._table, self.key, field, None, self.supersede_all(earlier), options)
         return 1
+
+    def _has_trusted_expiry(self, *, is_prolonged: bool) -> bool:
+        """Return whether an author of higher trust has set an expiry in a key with fields."""
+        places = self.held([WHOLE_KEY]) if is_prolonged else self.fields()
+        return any(
+            stamp.trust > self.trust and (stamp.expires_at_us or 0) > self.now_us
+            for _, entries in places
+            for _, _, stamp in entries
+        )
 
     def expired(self, field: Field | None, time_us: int) -> list[int]:
         """Return the dots of one place that had expired at a time, if they are not prolonged."""
@@ -338,7 +350,7 @@ class StagedView:
 
     def supersede_all(self, entries: Iterable[Entry]) -> tuple[int, ...]:
         """Return the dots of the entries that the author's trust may displace."""
-        if not self._trust_ordered:
+        if not self.trust_ordered:
             return tuple([entry[0] for entry in entries])
         trust = self._stage.transaction.trust
         return tuple([entry[0] for entry in entries if entry[2].trust <= trust])
@@ -402,7 +414,7 @@ class StagedView:
 
     def put_each(self, held: Mapping[Field, Any]) -> None:
         """Stage an entry in each field; it supersedes the entries there as far as allowed."""
-        if not self._trust_ordered and self._options.observed is None and not self._records_changes:
+        if not self.trust_ordered and self._options.observed is None and not self._records_changes:
             if self._stage.put_fields(self._table, self.key, held, self._metadata):
                 return
         for field, value in held.items():
@@ -413,7 +425,7 @@ class StagedView:
         observed = self._options.observed
         singles: dict[Field, int] = {}
         for field, entries in held:
-            if len(entries) == 1 and not self._trust_ordered:
+            if len(entries) == 1 and not self.trust_ordered:
                 dot = entries[0][0]
                 if observed is None or dot in observed:
                     singles[field] = dot
@@ -655,6 +667,8 @@ def carry_out(
                 operation.space, operation.datatype, operation.key, operation.name, arguments,
                 operation.options,
             )  # fmt: skip
+    if policy.trust_ordered:
+        require_trust(stage, view, operation)
     if options is not None and options.expires_at_us is not None:
         _require_expirable(kind, operation)
     if options is not None and options.conditional:

@@ -47,11 +47,9 @@ PUT_RUN: Final = FastPath(under_quota=True, under_trust_order=True)
 COUNT_RUN: Final = FastPath(under_quota=True, under_merge=True)
 """A run of increments. Under a trust order, an author may need a running total of its own."""
 
-MEMBER_RUN: Final = FastPath(under_trust_order=True)
-"""A run of gathered operations. A quota check would first read all steps, without a pause."""
-
-DECREMENT_RUN: Final = FastPath()
-"""A run of gathered decrements: the restrictions of ``COUNT_RUN`` and ``MEMBER_RUN`` both hold."""
+MEMBER_RUN: Final = FastPath()
+"""A run of gathered operations. A quota check would first read all steps, without a pause, and
+``staging.trust`` has to see each operation."""
 
 WHOLE_COLUMN: Final = FastPath(under_quota=True, under_merge=True)
 """Within a run that is allowed: overwrites all its places at once, without reading their trust."""

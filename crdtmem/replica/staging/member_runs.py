@@ -31,7 +31,7 @@ from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.streams.publication import event_parts, rule_fields
 from crdtmem.crdt.table import State, Table
 from crdtmem.errors import LocalError
-from crdtmem.replica.staging.fast_paths import DECREMENT_RUN, MEMBER_RUN
+from crdtmem.replica.staging.fast_paths import MEMBER_RUN
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 _EXPIRING: Final = frozenset({REGISTER, MULTI_VALUE, MAP, SET, LOG})
@@ -320,8 +320,7 @@ class GatheredSteps:
                 return True
             space, datatype, *event = place
             table = self._state.find(space, datatype)
-            path = DECREMENT_RUN if datatype == COUNTER else MEMBER_RUN
-            known = path.is_allowed(self._policy_of(space)) and space != SYSTEM_SPACE
+            known = MEMBER_RUN.is_allowed(self._policy_of(space)) and space != SYSTEM_SPACE
             if table is not None and event:
                 stream, kind = event
                 known &= not any(self._slot_of(table, stream, one) for one in rule_fields(kind))

@@ -38,6 +38,7 @@ from crdtmem.crdt.policy import ERASURES_SPACE, Policy
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams import topic
 from crdtmem.crdt.streams.event import EventPage, EventRow, event_of
+from crdtmem.crdt.streams.fields import EVENT
 from crdtmem.crdt.streams.lifetime import ended_at_us
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.engine import Engine
@@ -342,7 +343,10 @@ class Retention:
         """Write operations on a stream, unless the replica changed; a deletion removes ``seen``."""
         if engine is not self._executor.engine:
             return
-        transaction = Transaction(trust=max([entry[2].trust for entry in seen], default=0))
+        # Under a trust order, a cut needs the trust of the events.
+        table = engine.replica.state.find(place[0], StreamType.code)
+        events = () if table is None else as_siblings(table.slot(place[1], EVENT))
+        transaction = Transaction(trust=max([one[2].trust for one in (*seen, *events)], default=0))
         options = Options(observed=frozenset(entry[0] for entry in seen))
         for name, *given in steps:
             operation = Operation(place[0], StreamType.code, place[1], name, tuple(given), options)

@@ -403,3 +403,16 @@ def test_newcomer_gets_of_cut_events_only_which_was_the_last() -> None:
     assert [(row.replica, row.sequence) for row in kept.rows] == [(2, 2), (1, 9), (2, 4)]
     assert fetched == sum(len(row.data) for row in kept.rows)
     assert newcomer.cut_heads(*place, begin) == {1: 3, 2: 1}
+
+
+def test_retention_cuts_trusted_events() -> None:
+    async def scene(memory: Memory) -> None:
+        await memory.space("a").set_policy(Policy(trust_ordered=True, events_count=2))
+        stream = memory.session(trust=5).space("a").stream("s")
+        await published(stream, 6)
+        await memory.runtime.perform(Retention(memory.runtime).run())
+        # Commits keep their order, so the cut precedes this write.
+        await memory.space("a").put("x", 1)
+        assert [event.value for event in (await stream.read()).events] == [4, 5]
+
+    with_memory(fresh_url(), scene)
