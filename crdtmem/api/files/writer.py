@@ -33,6 +33,7 @@ from crdtmem.api.files.records import (
 from crdtmem.api.texts.updates import text_update
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
+from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, LocalError
 from crdtmem.replica.transaction import Committed, Operation, Options, with_added_subjects
 
@@ -264,6 +265,8 @@ class FileWriter:
         try:
             await commit(operations)
         except ConditionFailed as error:
+            if is_refused_as_erased(error):
+                raise
             raise RecordChanged from error
 
     @property
