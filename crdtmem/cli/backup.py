@@ -24,8 +24,8 @@ from crdtmem.store import open_store
 def backup_command(path: Path, as_json: bool, **where: Any) -> None:
     """Copy a running node's store to the new file PATH, on the node's machine.
 
-    The copy is consistent. A node that opens it as its store gets a new replica id. `crdtmem
-    restore` verifies it and makes a store of it. With shards, it holds the node's shard alone.
+    The copy is consistent, and is verified. `crdtmem restore` makes a store of it, whose node gets
+    a new replica id. With shards, it holds the node's shard alone.
 
     \b
     crdtmem backup /backups/monday.db

@@ -56,8 +56,6 @@ _SETTINGS_MARK: Final = 'Written by "crdtmem join"; "crdtmem leave" undoes it.'
 _PORT: Final = 7420
 _POLL_S: Final = 0.1
 _PROGRESS_S: Final = 3.0
-_STORE_FILE_SUFFIXES: Final = ("-wal", "-shm", "-mark", "-recall", "-index", ".keys")
-"""The suffixes of the files that move with a store; its lock and the node's key pair stay."""
 
 
 @click.command("invite")
@@ -188,6 +186,7 @@ def join_command(
         )
     # The former store has this name until its memories are copied, even across several attempts.
     waiting = store.with_name(f"{store.stem}.joining{store.suffix}")
+    _require_no_leftovers(store, waiting)
     cluster, found = _inspect_store(store, settings.region)
     is_foreign = cluster not in (0, invitation.cluster)
     if cluster != invitation.cluster:
@@ -374,24 +373,32 @@ def _confirm_copy(found: Counter[str], *, yes: bool, as_json: bool) -> None:
         click.confirm("Write them into the cluster?", abort=True, err=True)
 
 
-def _rename(store: Path, to: Path) -> Path:
-    """Rename a store that no process has open; its lock and the node's key pair stay."""
-    from crdtmem.store.files import StoreLock
+def _require_no_leftovers(*stores: Path) -> None:
+    """Refuse the WAL of a missing store now, while the invitation is still unused."""
+    from crdtmem.store.new_store import require_unused
 
-    lock = StoreLock(store.with_name(f"{store.name}-lock"), shared=False)
-    try:
-        for end in (*_STORE_FILE_SUFFIXES, ""):
-            with suppress(FileNotFoundError):
-                store.with_name(store.name + end).rename(to.with_name(to.name + end))
-    finally:
-        lock.release()
+    for store in stores:
+        if not store.exists():
+            require_unused(store.resolve())
+
+
+def _rename(store: Path, to: Path) -> Path:
+    """Rename a store that no process has open, with its key ring; the node's key pair stays."""
+    from crdtmem.store.new_store import beside, rename_store
+
+    ring, former = beside(store, ".keys"), beside(to, ".keys")
+    rename_store(store, to)
+    if ring.exists():
+        ring.rename(_free_backup_path(former) if former.exists() else former)
     return to
 
 
 def _free_backup_path(store: Path) -> Path:
-    """Return the first unused backup path for a store or key ring: ``NAME.before-join-N.EXT``."""
+    """Return the first path ``NAME.before-join-N.EXT`` with which no file's name begins."""
     names = (f"{store.stem}.before-join-{number}{store.suffix}" for number in count(1))
-    return next(path for path in map(store.with_name, names) if not path.exists())
+    taken = [file.name for file in store.parent.iterdir()]
+    free = (name for name in names if not any(one.startswith(name) for one in taken))
+    return store.with_name(next(free))
 
 
 async def _copy_memories(former: Path, client: Client) -> int:

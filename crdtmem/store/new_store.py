@@ -11,12 +11,15 @@ indexes are checked against the log when they are opened.
 from __future__ import annotations
 
 import os
+import shutil
+import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from crdtmem.errors import InvalidValue, StoreCorrupt, StoreLocked
+from crdtmem.store.error_translation import translated
 from crdtmem.store.files import StoreLock, create_private, sync_directory, sync_name
 
 JOURNALS: Final = ("-wal", "-journal")
@@ -102,15 +105,41 @@ def new_store(store: Path) -> Iterator[Path]:
         _remove_draft(draft)
         create_private(draft)
         yield draft
-        if journals_of(draft):
-            raise StoreCorrupt(
-                f"SQLite could not move all pages into the file for {store}",
-                hint="make room on the disk, and try again",
-            )
+        apply_journals(draft)
         sync_directory(draft)
         require_unused(store)
         draft.rename(store)
     sync_name(store)
+
+
+def apply_journals(store: Path) -> None:
+    """Move all writes of a closed store into its main file. Raises ``sqlite3.Error``."""
+    if journals_of(store):
+        require_own_wal(store)
+        with closing(sqlite3.connect(store, isolation_level=None)) as database:
+            database.execute("PRAGMA fullfsync = ON")
+            database.execute("PRAGMA journal_mode = DELETE")
+
+
+def rename_store(store: Path, to: Path) -> None:
+    """Rename a closed store with its mark and indexes. Raises as ``require_unused`` does.
+
+    The main file gets all writes first, so a crash between two renames cannot part it from any.
+    """
+    lock = StoreLock(beside(store, "-lock"), shared=False)
+    try:
+        with translated("renaming", str(store)):
+            require_unused(to)
+            apply_journals(store)
+            for suffix in (*INDEXES, "-mark", ""):
+                old, new = beside(store, suffix), beside(to, suffix)
+                if old.is_dir() and new.is_dir():
+                    shutil.rmtree(new)
+                if old.exists():
+                    old.rename(new)
+            sync_name(to)
+    finally:
+        lock.release()
 
 
 def _remove_draft(draft: Path) -> None:

@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import shutil
-import sqlite3
 from contextlib import closing
 from pathlib import Path
 
 from crdtmem.errors import StoreCorrupt
-from crdtmem.store.base import Progress
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import StoreLock
-from crdtmem.store.new_store import beside, journals_of, new_store, require_own_wal
+from crdtmem.store.new_store import apply_journals, beside, journals_of, new_store, require_own_wal
 from crdtmem.store.sqlite.store import SqliteStore
 
 
-def verify_copy(path: Path, name: str, remedy: str, progress: Progress | None = None) -> int:
+def verify_copy(path: Path, name: str, remedy: str) -> int:
     """Check every page and record of a copy, without changing it; return its number of records.
 
     Raises ``StoreCorrupt``, which calls the copy ``name`` and has ``remedy`` as its hint.
     """
     try:
         with closing(SqliteStore(f"sqlite:///{path}", path, read_only=True)) as copy:
-            report = copy.verify(progress=progress)
+            report = copy.verify()
     except StoreCorrupt as error:
         raise StoreCorrupt(f"{name} is damaged: {error.message}", hint=remedy) from error
     if not report.sound:
@@ -45,12 +43,9 @@ def _copy_with_journals(source: Path, draft: Path) -> None:
     lock = StoreLock(beside(source, "-lock"), shared=True)
     try:
         require_own_wal(source)
-        journals = journals_of(source)
-        for file in (source, *journals):
+        for file in (source, *journals_of(source)):
             shutil.copyfile(file, beside(draft, file.name.removeprefix(source.name)))
         lock.require_no_writer()
     finally:
         lock.release()
-    if journals:
-        with closing(sqlite3.connect(draft, isolation_level=None)) as copy:
-            copy.execute("PRAGMA journal_mode = DELETE")
+    apply_journals(draft)

@@ -7,15 +7,17 @@ import io
 import json
 import os
 import re
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import click
 import pytest
 from click.testing import CliRunner
 
-from crdtmem import __version__, cli
+from crdtmem import SyncMemory, __version__, cli
 from crdtmem.cli import COMMANDS, _root
 from crdtmem.cli.exit_codes import fail
 from crdtmem.cli.members import leave_command
@@ -419,6 +421,18 @@ def test_restored_backup_has_the_same_values(ask: Run, run: Run, tmp_path: Path)
     with NodeProcess(place) as restored:
         found = run("get", "saved", "key", "--json", "--node", restored.url).json
         assert found["value"] == "precious"
+
+
+@pytest.mark.slow
+def test_backup_of_damaged_store_fails(run: Run, tmp_path: Path) -> None:
+    store = tmp_path / "own.db"
+    with SyncMemory.open(store) as memory:
+        memory.space("saved").stream("runs").publish("precious")
+    with closing(sqlite3.connect(store, isolation_level=None)) as database:
+        database.execute("UPDATE event SET seal = seal + 1")
+    refused = run("backup", "copy.db", "--node", str(store), "--json")
+    assert refused.code == 5, refused
+    assert "copy.db is damaged" in refused.json["error"]["message"]
 
 
 def test_restore_refuses_damaged_backup(ask: Run, run: Run, tmp_path: Path) -> None:

@@ -104,6 +104,23 @@ def wait_for_copies(memory: SyncMemory, laptop: Machine) -> None:
 
 
 @pytest.mark.deep
+def test_join_keeps_the_invitation_and_the_wals_of_former_stores(
+    tmp_path: Path, desk: NodeProcess
+) -> None:
+    laptop, line = Machine(tmp_path / "laptop"), line_of(desk)
+    laptop.data.mkdir(parents=True)
+    with SyncMemory.open(laptop.store) as memory:
+        memory.space("team").put("town", "Oslo")
+    (wal := laptop.data / "memory.joining.db-wal").write_text("last writes")
+    refused = laptop.run("join", line, "--no-service", "--yes", "--listen=127.0.0.1:0")
+    assert refused.returncode == 4
+    assert wal.name in refused.stderr
+    wal = wal.rename(laptop.data / "memory.before-join-1.db-wal")
+    with laptop.joined(line, "--yes") as told:
+        assert (told["copied"], Path(told["backup"]).name) == (1, "memory.before-join-2.db")
+    assert wal.read_text() == "last writes"
+
+
 def test_join_copies_own_memories_beside_those_of_the_cluster(
     tmp_path: Path, desk: NodeProcess
 ) -> None:

@@ -185,6 +185,24 @@ class Cluster:
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)
 
+    def kill(self, region: str) -> None:
+        """End a node, and leave its SQLite store as ``kill -9`` would: with writes in the WAL.
+
+        The node runs in this process, so its files are read between two commits, and put back.
+        """
+        runtime, store = self.nodes[region].runtime, self.store(region)
+
+        def read_files() -> dict[Path, bytes]:
+            runtime.store.put_metadata({"killed": region.encode()})
+            runtime.store.sync()
+            files = [store.with_name(store.name + end) for end in ("", "-wal", "-mark")]
+            return {file: file.read_bytes() for file in files}
+
+        left = self.run(lambda: runtime.in_store(read_files))
+        self.stop(region)
+        for file, content in left.items():
+            file.write_bytes(content)
+
     def await_writers(self) -> list[Line]:
         """Wait until Kafka's listeners are open, and all number the writers alike; return those."""
         services = [service_of(node) for node in self.nodes.values()]

@@ -11,7 +11,7 @@ import pytest
 
 from crdtmem.errors import InvalidValue, StoreCorrupt, StoreError, StoreLocked
 from crdtmem.store import open_store
-from crdtmem.store.new_store import new_store
+from crdtmem.store.new_store import new_store, rename_store
 from crdtmem.store.restore import restore
 
 Create = Callable[[Path], object]
@@ -118,6 +118,15 @@ def test_restore_from_killed_store_includes_its_wal(killed: Path, tmp_path: Path
     restore(killed, tmp_path / "new")
     assert _word(tmp_path / "new") == b"late"
     assert _files(killed.parent) == before
+
+
+def test_renamed_store_keeps_the_writes_of_its_wal(killed: Path) -> None:
+    for name in ("n.db-recall/own", "new-recall/stale"):
+        (killed.parent / name).mkdir(parents=True)
+    rename_store(killed, killed.with_name("new"))
+    assert [file.name for file in killed.parent.glob("n.db*")] == ["n.db-lock"]
+    assert [file.name for file in killed.with_name("new-recall").iterdir()] == ["own"]
+    assert _word(killed.with_name("new")) == b"late"
 
 
 def test_restore_from_open_store_is_refused(killed: Path, tmp_path: Path) -> None:

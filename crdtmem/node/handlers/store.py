@@ -34,6 +34,7 @@ from crdtmem.runtime.recovery import rederive
 from crdtmem.runtime.stranded_rights import list_stranded, reclaim
 from crdtmem.runtime.subjects.requests import note_backup
 from crdtmem.store import Progress, Store, VerifyReport
+from crdtmem.store.restore import verify_copy
 from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
@@ -145,6 +146,8 @@ class _StoreVerbs:
             await runtime.in_store(lambda: runtime.store.backup(path, progress=progress))
             size = await asyncio.to_thread(lambda: Path(path).stat().st_size)
             await note_backup(runtime, path)
+            remedy = "run `crdtmem verify` on this node, and back up another node"
+            await asyncio.to_thread(verify_copy, Path(path), f"the backup {path}", remedy)
             self._backed_up()
             return {"path": path, "bytes": size, **one_shard_fields(runtime.engine.replica.shard)}
 

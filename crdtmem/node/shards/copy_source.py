@@ -1,7 +1,7 @@
 """Gives the first node of a new shard its store: a copy of the shard from which it is split off.
 
 The node asks for the copy when it starts, so the leaving tenants pause only once there is a node to
-take them. The copy gets the store's name when it is whole. After a lost connection it goes on
+take them. The copy gets the store's name when it is verified. After a lost connection it goes on
 where it was, if the same node of the source still has it; after a crash it is fetched again.
 """
 
@@ -24,7 +24,9 @@ from crdtmem.node.settings import Settings
 from crdtmem.node.shards.shard_file import Split, read_shard_file
 from crdtmem.runtime.recovery import SHARD
 from crdtmem.store import file_of, open_store
-from crdtmem.store.files import sync_directory, sync_file
+from crdtmem.store.files import sync_file
+from crdtmem.store.new_store import new_store
+from crdtmem.store.restore import verify_copy
 from crdtmem.wall_clock import elapsed_us
 
 _PAUSE_S: Final = 0.5
@@ -47,7 +49,8 @@ def is_founder(settings: Settings, *, found: bool) -> bool:
 async def copy_source_if_due(settings: Settings, *, found: bool) -> None:
     """Fetch the store of a node that begins the new shard of a split; wait for the source.
 
-    Raises ``ConfigError``, and ``ConditionFailed`` if another node has begun the shard.
+    Raises ``ConfigError``, and ``ConditionFailed`` if another node has begun the shard. Raises
+    as ``new_store`` does before any tenant pauses, and ``StoreCorrupt`` for a damaged copy.
     """
     split = read_shard_file(settings.shards.file).split if settings.shards.file else None
     if split is None or split.target != settings.shards.number:
@@ -62,20 +65,15 @@ async def copy_source_if_due(settings: Settings, *, found: bool) -> None:
         )
     if store.exists():
         return
-    copy = _PartialCopy(store.with_name(store.name + ".copying"))
     try:
-        _remove(copy.path)
-        copy.path.touch(mode=0o600)
-        await _fetch_until_whole(settings, split, copy)
-        _claim(copy.path, split.target)
-        copy.path.rename(store)
-        sync_directory(store.parent)
+        with new_store(store.resolve()) as draft:
+            await _fetch_until_whole(settings, split, _PartialCopy(draft))
+            await _verify(draft, split.source)
+            _claim(draft, split.target)
         _log.info("copied shard %d: %d bytes", split.source, store.stat().st_size)
     except OSError as error:
         words = f"cannot write the copy of shard {split.source}: {error.strerror or error}"
         raise ConfigError(words, hint="make room, and start the node again") from error
-    finally:
-        _remove(copy.path)
 
 
 class _PartialCopy:
@@ -142,6 +140,17 @@ async def _fetch(settings: Settings, split: Split, copy: _PartialCopy) -> None:
         await copy.receive(parts)
 
 
+async def _verify(path: Path, source: int) -> None:
+    """Check the copy, since the source will erase the tenants that it holds."""
+    name = f"the copy of shard {source}"
+    remedy = f"run `crdtmem verify` on the nodes of shard {source}, and start this node again"
+    check = asyncio.ensure_future(asyncio.to_thread(verify_copy, path, name, remedy))
+    while not check.done():
+        notify_service_manager(_COPYING)
+        await asyncio.wait([check], timeout=_PAUSE_S)
+    check.result()
+
+
 def _claim(path: Path, shard: int) -> None:
     """Mark a copy as a store of the new shard, so that its next replica id is one of that shard."""
     copy = open_store(f"sqlite:///{path}")
@@ -150,9 +159,3 @@ def _claim(path: Path, shard: int) -> None:
         copy.sync()
     finally:
         copy.close()
-
-
-def _remove(partial: Path) -> None:
-    for leftover in partial.parent.iterdir():
-        if leftover.name.startswith(partial.name):
-            leftover.unlink()

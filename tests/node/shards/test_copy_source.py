@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem import connect
+from crdtmem.errors import InvalidValue, StoreCorrupt
 from crdtmem.node.handlers import shards
 from crdtmem.node.shards import copy_source, hand_over
 from tests.support.inside import run
@@ -89,6 +90,32 @@ def test_source_continues_a_copy_only_while_it_is_current(meanwhile: str, monkey
                 assert second != first
                 assert offset == 0
         assert not _open_copies()
+
+    run(play)
+
+
+def test_new_shard_refuses_a_former_wal_and_a_damaged_copy(monkeypatch) -> None:
+    receive = copy_source._PartialCopy.receive
+
+    async def damaging(copy: Any, parts: Any) -> None:
+        await receive(copy, parts)
+        copy.path.write_bytes(copy.path.read_bytes().replace(b"precious", b"previous"))
+
+    async def play() -> None:
+        async with fleet_of(_ONE) as fleet:
+            split, tenant = await _begin(fleet)
+            (home := fleet.folder / "eu-1").mkdir(exist_ok=True)
+            (wal := home / "store.db-wal").write_text("last writes")
+            with pytest.raises(InvalidValue, match=wal.name):
+                await fleet.start(1)
+            await fleet.nodes[0, "eu"].memory.space(*tenant).put("word", "precious")
+            wal.unlink()
+            with monkeypatch.context() as patch:
+                patch.setattr(copy_source._PartialCopy, "receive", damaging)
+                with pytest.raises(StoreCorrupt, match="copy of shard 0"):
+                    await fleet.start(1)
+            await fleet.finish_split(split)
+            assert await fleet.nodes[1, "eu"].memory.space(*tenant).get("word") == "precious"
 
     run(play)
 

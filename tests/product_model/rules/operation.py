@@ -8,7 +8,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from crdtmem import NotCaughtUp, SyncMemory, attach_sync
+import pytest
+
+from crdtmem import InvalidValue, NotCaughtUp, SyncMemory, attach_sync
 from crdtmem.api.recall_notes import ranking_notes
 from tests.product_model.answers import as_json, outline
 from tests.product_model.calls import IT, MEMORY, items, within
@@ -215,7 +217,7 @@ def back_up(step: Step) -> None:
 
 @costly_rule
 def restore(step: Step) -> None:
-    """Lose the disk of a node, start it from its backup, and evict its former replica."""
+    """Kill a node, restore its backup in the same folder, and evict its former replica."""
     _lose_disk(step, has_backup=True)
 
 
@@ -236,10 +238,16 @@ def _lose_disk(step: Step, *, has_backup: bool) -> None:
     former, store = cluster.nodes[region].memory.replica_id, cluster.store(region)
     product.close_doors()
     cluster.settle()
-    cluster.stop(region)
+    lost = product.folder / f"lost-{len(product.step_times_us)}"
     # The backup of a store on PostgreSQL is a file of SQLite, from which the node goes on.
-    if cluster.schemas.pop(region, None) is None:
-        _move_store(store, product.folder / f"lost-{len(product.step_times_us)}")
+    if cluster.schemas.pop(region, None) is not None:
+        cluster.stop(region)
+    elif has_backup:
+        cluster.kill(region)
+        _move_files_that_restore_names(product.backups[region], store, lost)
+    else:
+        cluster.stop(region)
+        _move_store(store, lost)
     if has_backup:
         run_command("restore", product.backups[region], store)
     _start(step, region)
@@ -270,6 +278,16 @@ def _reclaim_budgets(step: Step) -> None:
         step.expect(reclaimed["returned"], stranded)
         step.cluster.settle()
     step.expect(step.read(MEMORY.call("stranded", ()), view=as_json)["stranded"], 0)
+
+
+def _move_files_that_restore_names(backup: Path, store: Path, folder: Path) -> None:
+    """Move a store and then its WAL away, each after a refusal. Its mark and indexes stay."""
+    folder.mkdir()
+    for path in (store, store.with_name(f"{store.name}-wal")):
+        content = path.read_bytes()
+        with pytest.raises(InvalidValue, match=path.name):
+            run_command("restore", backup, store)
+        assert path.rename(folder / path.name).read_bytes() == content
 
 
 def _move_store(store: Path, folder: Path) -> None:
