@@ -5,6 +5,9 @@ corrected afterwards. Without room it cannot wait in admission's queue: its fram
 and such frames would wait for each other. So it waits for one of the few places of *large* batches,
 whose holders wait for no admission, and its request counts like a slow frame.
 
+A batch counts by at most ``limits.batch_bytes``, since it is committed a transaction at a time. The
+places bound the rest of its bytes, which would else keep the requests of all other clients waiting.
+
 The verb ``commit`` counts what it writes against the key's rate. The rest of the unpacked bytes,
 such as those of blanks in JSON or of a refused batch, are added when the batch is done.
 """
@@ -57,6 +60,7 @@ class Load:
 
     def count(self, size_bytes: int) -> None:
         """Tell admission the size of the batch."""
+        size_bytes = min(size_bytes, self._caller.memory.limits.batch_bytes)
         share, grown_bytes = self._caller.share, max(size_bytes - self._sent_bytes, 0)
         if grown_bytes != self._grown_bytes:
             share.grow(grown_bytes - self._grown_bytes)

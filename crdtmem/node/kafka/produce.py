@@ -49,8 +49,11 @@ _USUAL_RATIO: Final = 8
 """A batch that unpacks to more than both of these, or has too many records for a transaction, waits
 for a place among the few *large* ones."""
 
-MOST_RECORDS: Final = 200_000
-"""More than fit into the mebibyte that Kafka allows a batch by default."""
+MOST_RECORDS: Final = 500_000
+"""About as many as gzip fits into the mebibyte that Kafka allows a batch by default."""
+
+MOST_UNPACKED_BYTES: Final = 64 << 20
+"""Kafka bounds only the compressed bytes, and KafkaJS makes one batch of all that it is given."""
 
 _GROWTH: Final = 4
 """As an event, with its spelling and its numbers, a record has at most so many times its bytes."""
@@ -98,7 +101,7 @@ class _Sent(NamedTuple):
 class _Batch(NamedTuple):
     """A decoded batch."""
 
-    records: Sequence[Record]
+    records: list[Record]
     first: list[Operation]
     """The operations of its first transaction."""
     operations_from: Callable[[int], list[Operation]]
@@ -198,13 +201,13 @@ async def _decoded(caller: Caller, place: Place, sent: _Sent, load: Load) -> _Ba
         caller.memory.runtime.compute,
         len(sent.data),
     )
-    most_bytes = limits.batch_bytes if sent.is_compressed else min(sent_bytes, limits.batch_bytes)
+    most_bytes = max(MOST_UNPACKED_BYTES, limits.batch_bytes) if sent.is_compressed else sent_bytes
     decode = partial(_decode, place, sent, load, limits)
     if sent_bytes <= _QUICK_BYTES:
         await load.reserve(quick_bytes := min(_QUICK_BYTES, most_bytes), is_large=False)
         with _UnlessTooLarge():
             return decode(quick_bytes, _QUICK_RECORDS)
-    usual_bytes = min(max(_USUAL_BYTES, _USUAL_RATIO * sent_bytes), most_bytes)
+    usual_bytes = min(max(_USUAL_BYTES, _USUAL_RATIO * sent_bytes), most_bytes, limits.batch_bytes)
     await load.reserve(usual_bytes, is_large=False)
     with _UnlessTooLarge():
         return await compute(partial(decode, usual_bytes, limits.batch_deltas))
@@ -315,6 +318,7 @@ async def _commit(caller: Caller, batch: _Batch, terms: Body, load: Load) -> Com
         is_last = end == len(batch.records)
         if is_last and terms["durability"] != "local":
             # A wait for other regions must not keep the large batches of other clients waiting.
+            batch.records.clear()
             load.yield_place()
         load.note_commit(operations)
         given = terms if is_last else terms | {"durability": "local"}

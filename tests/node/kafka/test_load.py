@@ -158,13 +158,35 @@ def test_compressed_batch_counts_once_by_its_unpacked_bytes(
     play(scene)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_compressed", [True, False])
+def test_batch_beyond_batch_bytes_is_stored_once(is_compressed: bool, monkeypatch: Any) -> None:
+    values = [b"%d " % at + USUAL for at in range(30)]
+    plain = [(at, 1, None, one, ()) for at, one in enumerate(values)]
+    first = {"producer": (7, 0, 0)}
+    batch = _packed(*values, **first) if is_compressed else write_batches(plain, **first)
+
+    async def scene(brokers: Brokers) -> None:
+        client, node = await brokers.client(), brokers.node()
+        await client.topic()
+        stall = _Stall(monkeypatch, Caller, "commit", lambda _: True)
+        sending = asyncio.create_task(_send(client, batch))
+        await eventually(lambda: stall.count or sending.done(), "first transaction")
+        assert node.admission.size_bytes < max(len(batch), node.memory.limits.batch_bytes) + 1_000
+        stall.end.set()
+        assert await sending == await _send(client, batch) == {Code.NONE}
+        assert await client.values() == values
+
+    play(scene)
+
+
 def test_batch_of_a_key_far_beyond_its_rate_is_not_unpacked_and_keeps_its_order(
     monkeypatch: Any,
 ) -> None:
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client(key=await _key(brokers, rate_bytes=1_000))
         await client.topic()
-        too_large = _packed(bytes(brokers.node().memory.limits.batch_bytes))
+        too_large = _packed(bytes(produce.MOST_UNPACKED_BYTES))
         assert await _send(client, too_large) == {Code.MESSAGE_TOO_LARGE}
         first, second = [_packed(b"%d" % at, producer=(7, 0, at)) for at in range(2)]
         with monkeypatch.context() as patch:

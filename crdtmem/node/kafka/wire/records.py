@@ -37,6 +37,7 @@ _MOST_I32: Final = 2**31 - 1
 _LEAST_I64, _MOST_I64 = -(2**63), 2**63 - 1
 
 _HEADERS_PER_RECORD: Final = 4
+_MOST_HEADERS: Final = 1_000_000
 _SPARE_HEADERS: Final = 1024
 _MOST_COMPRESSED_BATCHES: Final = 64
 """Each costs the start of a decompressor. A producer sends one batch for a partition."""
@@ -77,12 +78,12 @@ def read_batches(data: bytes, *, most_bytes: int, most_records: int) -> list[Rec
         data: Whole batches, one after the other.
         most_bytes: Bounds the sum of their ``size_bytes``.
         most_records: Bounds their records; an empty batch counts as one. All records together may
-            have four times as many headers, and 1,024 more.
+            have four times as many headers, and 1,024 more, up to a million.
 
     Raises:
         Refusal: The batches are broken, of another format, or exceed a bound.
     """
-    most_headers = _HEADERS_PER_RECORD * most_records + _SPARE_HEADERS
+    most_headers = min(_HEADERS_PER_RECORD * most_records + _SPARE_HEADERS, _MOST_HEADERS)
     room = _Room(most_bytes, most_records, most_headers, _MOST_COMPRESSED_BATCHES)
     batches, at = [], 0
     while at < len(data):
