@@ -11,6 +11,7 @@ from collections.abc import (
     Callable,
     Generator,
 )
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -32,8 +33,9 @@ from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
 from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
 from crdtmem.local.memory_parts import MemoryParts
+from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
 from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.members import Epoch, require_features
 from crdtmem.membership.rescue import RESCUE_PREFIX
@@ -103,6 +105,7 @@ class LocalWrites:
         if not finalized:
             self.finalize(transaction)
         if self.is_long(transaction):
+            await self._note_topic_cuts(transaction, options)
             replica = self._runtime.engine.replica
             for table, key in replica.log_orders.needed_by(replica.state, transaction.steps):
                 await self._turns.run(replica.log_orders.ready(table, key))
@@ -119,6 +122,17 @@ class LocalWrites:
             return await again(options)
         return await self._submit_and_wait(transaction, options, finalized=True)
 
+    async def _note_topic_cuts(self, transaction: Transaction, options: WriteOptions) -> None:
+        """Commit the notes of ``topic_cuts``, after a search of at most half the time-out."""
+        until_s = asyncio.get_running_loop().time() + options.timeout_ms / 2_000
+        for place, cut in topic_cuts(self._runtime.engine.state, transaction).items():
+            await self._await_needs(transaction, options)
+            if step := await note_of_cut(self._memory, place, cut, until_s):
+                note = Transaction()
+                note.add(step)
+                with suppress(LocalError):  # A full quota refuses the note, but not the cut.
+                    await self._submit_and_wait(note, options, finalized=False)
+
     async def _submit_and_wait(
         self, transaction: Transaction, options: WriteOptions, *, finalized: bool
     ) -> tuple[Committed, int]:
@@ -129,9 +143,14 @@ class LocalWrites:
     def is_long(self, transaction: Transaction) -> bool:
         """Return quickly whether a finalized transaction takes several turns of the event loop.
 
-        That is a delete that takes several transactions, the first pop from a long log, or a fact
-        that needs a vector.
+        That is a delete that takes several transactions, the first pop from a long log, a fact
+        that needs a vector, or the cut of a Kafka topic.
         """
+        for step in transaction.steps:
+            if type(step) is Operation and step.name == "cut":
+                if topic_cuts(self._runtime.engine.state, transaction):
+                    return True
+                break
         if transaction.is_short:
             return False
         replica = self._runtime.engine.replica

@@ -146,7 +146,7 @@ class Gone:
     def last_cut(self, writer: int, stripe: int, cut: int) -> int:
         """Return a stripe's last sequence within its writer's ``cut``.
 
-        That is the cut itself if its events were not noted, as those of ``stream.cut``.
+        That is the cut itself if its events were not noted, as under a full quota.
         """
         is_noted = self.last(CUT, writer, _THROUGH) >= cut
         return min(self.last(CUT, writer, stripe), cut) if is_noted else cut

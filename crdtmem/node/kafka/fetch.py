@@ -211,6 +211,8 @@ async def fetch(caller: Caller, request: Request) -> Body:
     answers: dict[_Partition, Body] = {}
     for (place, line), parts in fetching.logs.items():
         log, sound = service.logs.of(place, line), [one for one in parts.values() if not one.code]
+        if any(part.records for part in sound):
+            await log.mark_as_topic()  # The client may store these offsets itself.
         is_behind = any(not part.has_ended for part in sound)
         last = line.offset(await service.logs.last_sequences(place)) if is_behind else 0
         answers.update(fetching.answers(sound, log, last))

@@ -326,10 +326,10 @@ class WriterLog:
         await self._store(gone)
 
     async def mark_as_topic(self) -> None:
-        """Have every node keep the ends of a stream that no Kafka client has created."""
+        """Have every node keep the starts and ends of a stream that no Kafka client has created."""
         fields = fields_of(self._memory.engine.state, self.place)
-        if not is_used_by_kafka(fields, has_records=False):
-            with suppress(CrdtmemError):  # The batch is stored; the next one tries this again.
+        if self._memory.engine.replica.writable and not is_used_by_kafka(fields, has_records=False):
+            with suppress(CrdtmemError):  # The request is served; the next one tries this again.
                 await self._store(Gone(fields))
 
     async def _store(self, gone: Gone) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
 from crdtmem import Policy
 from crdtmem.crdt.streams.topic import STRIPES, stripe_of
+from crdtmem.errors import Unreachable
+from crdtmem.local import topic_cuts
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.runtime.subjects import scrub
 from tests.node.kafka.broker import TOPIC, Brokers, apply_retention, play, record
@@ -122,6 +125,69 @@ def test_own_offset_in_a_quiet_partition_outlasts_retention_of_the_others() -> N
         answers = await (await brokers.client()).fetch({1: stored, 2: unread})
         assert answers[2]["error_code"] == Code.OFFSET_OUT_OF_RANGE
         assert answers[1]["error_code"] == Code.NONE
+
+    play(scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["embedded", "client", "other region", "archived"])
+def test_own_offset_in_a_quiet_partition_outlasts_cuts(
+    way: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(topic_cuts, "_PAGE_EVENTS", 7)
+
+    async def scene(brokers: Brokers) -> None:
+        client, memory = await brokers.client(), brokers.node().memory
+        if way == "client":
+            memory = await brokers.fleet.client()
+        elif way == "other region":
+            await brokers.start("us")
+            memory = brokers.node("us").memory
+        stream = memory.space("team").stream("calls")
+        stored = await client.put(b"read", partition=1) + 1
+        unread = await client.put(b"unread", partition=2)
+        for _ in range(2):
+            end = await client.put(*BUSY) + len(BUSY)
+            if way == "archived":
+                await _keep(brokers, events_count=5)
+                await apply_retention(brokers.node())
+            await brokers.converge()
+            await stream.cut(await stream.end())
+            await brokers.converge()
+            await apply_retention(brokers.node())
+        await client.put(b"new", partition=1)
+        assert [await client.offset(at, -2) for at in range(4)] == [end, stored, unread + 1, 0]
+        assert await client.values(offsets={1: stored, 3: 0}) == [b"new"]
+        assert (await client.fetch({2: unread}))[2]["error_code"] == Code.OFFSET_OUT_OF_RANGE
+
+    play(scene, **({"archive": f"file://{tmp_path}"} if way == "archived" else {}))
+
+
+def test_own_offsets_outlast_the_cut_of_a_stream_that_only_agents_write() -> None:
+    async def scene(brokers: Brokers) -> None:
+        stream, offsets = brokers.stream(), dict.fromkeys(range(STRIPES), 0)
+        for key in "abcdefgh":
+            await stream.publish("early", key=key)
+        assert len(await (await brokers.client()).values(offsets=offsets)) == 8
+        before = await stream.end()
+        await stream.publish("late", key="a")
+        await stream.cut(before)
+        assert await (await brokers.client()).values(offsets=offsets) == [b"late"]
+
+    play(scene)
+
+
+def test_cut_of_unreadable_events_hides_no_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def failing(*_: object) -> None:
+        raise Unreachable("the archive fails", hint="retry")
+
+    monkeypatch.setattr(topic_cuts, "_lasts_between", failing)
+
+    async def scene(brokers: Brokers) -> None:
+        client, stream = await brokers.client(), brokers.stream()
+        unread = await client.put(b"unread", partition=2)
+        await stream.cut(await stream.end())
+        assert (await client.fetch({2: unread}))[2]["error_code"] == Code.OFFSET_OUT_OF_RANGE
 
     play(scene)
 

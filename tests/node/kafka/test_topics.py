@@ -216,16 +216,17 @@ def test_offsets_by_time_follow_the_producers_timestamps() -> None:
     play(scene)
 
 
-def test_cut_refuses_a_reader_that_missed_events_and_moves_an_idle_one() -> None:
+def test_cut_refuses_a_reader_that_missed_events_and_keeps_an_idle_one() -> None:
     async def scene(brokers: Brokers) -> None:
         client, stream = await brokers.client(), brokers.stream()
-        await client.put(b"idle", partition=1)
+        idle = await client.put(b"idle", partition=1) + 1
         last = await client.put(b"a", b"b") + 1
         offsets = {1: 0}
         await client.read(offsets=offsets)
         await stream.cut(await stream.end())
-        assert await client.offset(0, -2) == await client.offset(1) == last + 1
-        assert (await client.fetch(offsets))[1]["next"] == last + 1
+        assert await client.offset(0, -2) == last + 1
+        assert await client.offset(1, -2) == await client.offset(1) == offsets[1] == idle
+        assert (await client.fetch(offsets))[1]["error_code"] == Code.NONE
         for offset in (last, -1, last + 1_000):
             assert (await client.fetch({0: offset}))[0]["error_code"] == Code.OFFSET_OUT_OF_RANGE
 
