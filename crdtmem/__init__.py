@@ -23,6 +23,7 @@ from crdtmem import _moved as _moved
 _EXPORTS: Final = """
 api.backend ChangeFeed
 api.blob Blob
+api.document_conflict DocumentConflict
 api.facts Assembled Claim Decision DecisionPolicy Disagreement Fact Facts Found Instruction Proposal
 api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files

@@ -1,5 +1,6 @@
 from crdtmem.api.backend import ChangeFeed as ChangeFeed
 from crdtmem.api.blob import Blob as Blob
+from crdtmem.api.document_conflict import DocumentConflict as DocumentConflict
 from crdtmem.api.facts import Assembled as Assembled
 from crdtmem.api.facts import Claim as Claim
 from crdtmem.api.facts import Decision as Decision

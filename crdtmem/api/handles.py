@@ -17,6 +17,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from crdtmem.api.backend import InternalBackend
+from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
@@ -732,12 +733,10 @@ class Document(Handle[R]):
     ``get`` returns its content as plain values.
 
     ```python
-    import pycrdt
-
     plan = memory.space("team").document("plan")
-    async with plan.edit() as document:
-        document["text"] = pycrdt.Text("Take the night train.")
-    print(await plan.get())  # {'text': 'Take the night train.'}
+    await plan.append_text("text", "Meet Jürgen at 09:30.")
+    await plan.replace_text("text", "09:30", "10:45")
+    print(await plan.get())  # {'text': 'Meet Jürgen at 10:45.'}
     ```
     """
 
@@ -768,6 +767,13 @@ class Document(Handle[R]):
         for replaced values in plain texts: if two agents change 09:30 to 09:45 and to 10:30, both
         times are kept, side by side. Do not use the document after the block: ``load`` returns a
         copy to keep.
+
+        The block gets pycrdt's own objects, which differ from Python's in two ways:
+
+        - Positions in a ``pycrdt.Text`` count bytes of UTF-8, so one from ``str.index`` garbles a
+          text with an umlaut. ``replace_text`` and ``splice_text`` count characters.
+        - A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one
+          name, the other list is in ``conflicts``. Roots of one name and type merge.
         """
         from crdtmem.api.open_document import (
             has_replaced_value,
@@ -788,7 +794,7 @@ class Document(Handle[R]):
                 reading = await self._backend.read_updates(self._space, self.key)
                 held = filter(opened.holds, reading.entries)
                 whole = whole_value_update(held, before, opened.document)
-            written: Any = self.update(changes if whole is None else whole)
+            written: Any = self.update(opened.superseding(changes, whole or changes))
             committed = None if written is None else await written
             if whole is not None or not isinstance(committed, Committed):
                 # The open document made its changes otherwise; or they are only a step of a
@@ -796,6 +802,75 @@ class Document(Handle[R]):
                 return
             opened.note_written(committed.first, len(changes))
         self._kept = opened
+
+    async def append_text(self, path: str | Sequence[str | int], text: str) -> None:
+        """Add ``text`` to the end of a text.
+
+        ``path`` is the name of a root, which need not exist yet, or leads to a nested
+        ``pycrdt.Text``, as ``["cards", 0, "title"]``. Raises ``InvalidValue`` if no text is there.
+        """
+        from crdtmem.api.texts.characters import splice, text_at
+
+        async with self.edit() as document:
+            found = text_at(document, path)
+            end = len(str(found))
+            splice(found, end, end, text)
+
+    async def replace_text(self, path: str | Sequence[str | int], old: str, new: str) -> None:
+        """Replace the passage ``old`` by ``new`` in the text at ``path`` (see ``append_text``).
+
+        Raises ``ConditionFailed`` unless the text holds ``old`` exactly once.
+        """
+        from crdtmem.api.texts.characters import span_of, splice, text_at
+
+        async with self.edit() as document:
+            found = text_at(document, path)
+            splice(found, *span_of(found, old), new)
+
+    async def splice_text(
+        self, path: str | Sequence[str | int], start: int, end: int, text: str = ""
+    ) -> None:
+        """Replace the characters ``[start:end]`` of the text at ``path`` (see ``append_text``).
+
+        Equal positions insert, and an empty ``text`` deletes. Positions count as in a ``str``, and
+        raise ``InvalidValue`` outside the text. They refer to the text at the time of this call:
+        use ``replace_text`` if another agent may have edited it since you read it.
+        """
+        from crdtmem.api.texts.characters import splice, text_at
+
+        async with self.edit() as document:
+            splice(text_at(document, path), start, end, text)
+
+    async def conflicts(self, *, at_least: AnyContext | None = None) -> list[DocumentConflict]:
+        """Return the names in the document's maps that were given different values concurrently.
+
+        A conflict lasts until ``settle``, or until an ``edit`` writes or deletes its name.
+        ``at_least`` is a context to wait for first, as in ``read``.
+        """
+        from crdtmem.api.open_document import conflicts_in
+
+        reading = await self._backend.read_updates(self._space, self.key, at_least=at_least)
+        return conflicts_in(reading.entries)
+
+    async def settle(self, conflict: DocumentConflict) -> bool:
+        """Drop the displaced values of one of ``conflicts``; return whether any was dropped.
+
+        The value that readers see stays. So does a displaced value that has arrived or changed
+        since ``conflict`` was read.
+        """
+        from crdtmem.api.open_document import settling_update
+
+        if not isinstance(conflict, DocumentConflict):
+            raise InvalidValue(
+                f"a {type(conflict).__name__} is no DocumentConflict",
+                hint="pass an item of the document's conflicts()",
+            )
+        reading = await self._backend.read_updates(self._space, self.key)
+        update = settling_update(reading.entries, conflict)
+        written: Any = None if update is None else self.update(update)
+        if written is not None:
+            await written
+        return update is not None
 
     def update(self, update: bytes) -> R:
         """Add a binary update that another pycrdt or Yjs document has made."""

@@ -23,19 +23,30 @@ from typing import Any, Final
 import pycrdt
 
 from crdtmem.api.backend import Backend
+from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.texts.updates import text_update
 from crdtmem.api.texts.words import Edit, edits
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.document import update_of, updates_of, visible
+from crdtmem.crdt.datatypes.yjs_displaced import (
+    DisplacedItem,
+    DisplacedValue,
+    deleting_update,
+    superseded_by,
+)
+from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse
 from crdtmem.crdt.datatypes.yjs_updates import (
     absorb,
     client_id,
     compact,
+    displaced_items,
+    displaced_values,
     hold_content,
     materialise,
     plain_value,
 )
 from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.slices import finish
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.replica.read_results import Reading
 
@@ -47,8 +58,8 @@ class OpenDocument:
     """A document as of a context, and the local changes since."""
 
     __slots__ = (
-        "_changes", "_context", "_count", "_held", "_size_bytes", "_written", "document",
-        "replica",
+        "_changes", "_context", "_count", "_displaced", "_held", "_size_bytes", "_written",
+        "document", "replica",
     )  # fmt: skip
 
     def __init__(self, reading: Reading, replica: int, client: int) -> None:
@@ -58,8 +69,13 @@ class OpenDocument:
         self._held = {entry[0] for entry in shown}
         self._size_bytes = sum(len(update_of(entry)) for entry in shown)
         self._record_reading(reading)
+        # ``None`` after a merge that may have changed them, until all updates are read again.
+        self._displaced: list[DisplacedItem] | None = self._find_displaced(shown)
         changes = self._changes = list[bytes]()
         self.document.observe(lambda event: changes.append(event.update))
+
+    def _find_displaced(self, shown: list[Entry]) -> list[DisplacedItem]:
+        return finish(displaced_items(list(map(update_of, shown)), self.document))
 
     def _record_reading(self, reading: Reading) -> None:
         self._count: int = reading.value
@@ -89,6 +105,15 @@ class OpenDocument:
             return None
         return changes[0] if len(changes) == 1 else compact(changes)
 
+    def superseding(self, changes: bytes, update: bytes) -> bytes:
+        """Return ``update``, which also deletes the displaced values of names in ``changes``."""
+        displaced = self._displaced or []
+        superseded = set(superseded_by(changes, displaced))
+        if not superseded:
+            return update
+        self._displaced = [one for one in displaced if one.item not in superseded]
+        return pycrdt.merge_updates(update, deleting_update(superseded))
+
     def note_written(self, dot: int, size_bytes: int) -> None:
         """Record the dot and size of the update that stored the local changes."""
         self._held.add(dot)
@@ -106,7 +131,7 @@ class OpenDocument:
             return False
         if not self._written.issubset([entry[0] for entry in entries]):
             return False
-        return self._absorb(entries, reading)
+        return self._absorb(entries, reading) and self._displaced is not None
 
     def merge_all(self, reading: Reading) -> bool:
         """Merge the unseen updates from a full reading; return ``False`` if content was deleted.
@@ -119,7 +144,22 @@ class OpenDocument:
         if gone and not hold_content(list(map(update_of, shown)), self.document):
             return False
         self._held -= gone
-        return self._absorb(shown, reading)
+        if not self._absorb(shown, reading):
+            return False
+        if self._displaced is None:
+            self._displaced = self._find_displaced(shown)
+        return True
+
+    def _keeps_displaced(self, update: bytes) -> bool:
+        """Return whether the update that was just merged left the displaced items as they were."""
+        if self._displaced is None:
+            return False
+        try:
+            _, written = parse(update)
+            is_plain = all(written.cover(parse(change)[1]) for change in self._changes)
+            return is_plain and not superseded_by(update, self._displaced)
+        except Unreadable:
+            return False
 
     def _absorb(self, entries: Iterable[Entry], reading: Reading) -> bool:
         """Merge the entries that are new here. Returns ``False`` if one cannot be merged."""
@@ -128,7 +168,11 @@ class OpenDocument:
                 continue
             update = update_of(entry)
             if not absorb(self.document, update):
+                self._displaced = None
                 return False
+            if _replaces_updates(entry) or not self._keeps_displaced(update):
+                self._displaced = None
+            self._changes.clear()
             self._held.add(entry[0])
             self._size_bytes += len(update)
         self._changes.clear()
@@ -162,6 +206,35 @@ async def open_document(
     space, key = place
     client = client_id(replica, (*space, key), backend.draw_number())
     return OpenDocument(reading, replica, client)
+
+
+# ------------------------------------------------------------------ conflicts
+
+
+def conflicts_in(entries: Iterable[Entry]) -> list[DocumentConflict]:
+    """Return the conflicts of a document, one for each path."""
+    found: dict[tuple[str | int, ...], DocumentConflict] = {}
+    for one in _displaced_values(entries):
+        if one.is_conflict:
+            conflict = found.setdefault(one.path, DocumentConflict(one.path, one.shown, []))
+            conflict.displaced.append(one.value)
+    return list(found.values())
+
+
+def settling_update(entries: Iterable[Entry], conflict: DocumentConflict) -> bytes | None:
+    """Return the update that deletes the displaced values which a conflict shows, if any."""
+    seen = {repr(value) for value in (conflict.value, *conflict.displaced)}
+    items = [
+        one.item
+        for one in _displaced_values(entries)
+        if one.path == conflict.path and repr(one.value) in seen
+    ]
+    return deleting_update(items) if items else None
+
+
+def _displaced_values(entries: Iterable[Entry]) -> list[DisplacedValue]:
+    updates = updates_of(entries)
+    return finish(displaced_values(updates, materialise(updates)))
 
 
 # ------------------------------------------------------------------ replaced values

@@ -152,12 +152,12 @@ def get_command(
         return
     if as_of is not None:
         click.echo(f"as of {reading.context}", err=True)
-    _show(reading)
+    _show(reading, datatype)
     if siblings:
         _show_siblings(reading)
 
 
-def _show(reading: Reading) -> None:
+def _show(reading: Reading, datatype: str) -> None:
     """Print a value, and notes on standard error: more pages, other datatypes, conflicts."""
     click.echo(json_text(reading.value))
     if reading.before is not None:
@@ -166,7 +166,9 @@ def _show(reading: Reading) -> None:
         click.echo("nothing is held under this key", err=True)
     for other in reading.also:
         click.echo(f"also held under this key: a {other}", err=True)
-    if reading.contested:
+    if reading.contested and datatype == "document":
+        click.echo("contested: Document.conflicts() in Python shows the displaced values", err=True)
+    elif reading.contested:
         click.echo(
             f"contested: {len(reading.entries)} concurrent values, shown by {reading.resolver}",
             err=True,

@@ -184,10 +184,11 @@ class Reading:
     """The answer to one read.
 
     ``exists`` distinguishes an absent key from the value ``None``. ``also`` names other datatypes
-    with entries under the same key. ``unknown_resolver`` reports that this node lacks the policy's
-    resolver: ``value`` then holds the siblings' values. For a page of a log, ``before`` is the
-    cursor for older entries, ``None`` if there are none. ``vector`` is that of ``context``, shared
-    with the state: it must not be changed.
+    with entries under the same key, and the paths of a document's displaced values.
+    ``unknown_resolver`` reports that this node lacks the policy's resolver: ``value`` then holds
+    the siblings' values. For a page of a log, ``before`` is the cursor for older entries, ``None``
+    if there are none. ``vector`` is that of ``context``, shared with the state: it must not be
+    changed.
     """
 
     __slots__ = (

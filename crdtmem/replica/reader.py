@@ -275,7 +275,7 @@ class ReadSide:
         return Reading(
             value,
             tuple(entries),
-            contested=any(True for _ in kind.conflicts(several, reader)),
+            contested=kind.is_contested(several, reader, also),
             resolver=resolver_text(reader.policy.resolver, reader.policy.resolver_version),
             also=tuple(also),
             exists=bool(value) or kind.exists(dict(zip(*held, strict=True)), reader),

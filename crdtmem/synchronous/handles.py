@@ -14,6 +14,7 @@ import pycrdt
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.blob import Blob
+from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreement, Disagreements
 from crdtmem.api.facts.decision import DecisionPolicy
@@ -483,12 +484,10 @@ class SyncDocument(SyncHandle[R]):
     ``get`` returns its content as plain values.
 
     ```python
-    import pycrdt
-
     plan = memory.space("team").document("plan")
-    with plan.edit() as document:
-        document["text"] = pycrdt.Text("Take the night train.")
-    print(plan.get())  # {'text': 'Take the night train.'}
+    plan.append_text("text", "Meet Jürgen at 09:30.")
+    plan.replace_text("text", "09:30", "10:45")
+    print(plan.get())  # {'text': 'Meet Jürgen at 10:45.'}
     ```
     """
 
@@ -505,6 +504,50 @@ class SyncDocument(SyncHandle[R]):
         for replaced values in plain texts: if two agents change 09:30 to 09:45 and to 10:30, both
         times are kept, side by side. Do not use the document after the block: ``load`` returns a
         copy to keep.
+
+        The block gets pycrdt's own objects, which differ from Python's in two ways:
+
+        - Positions in a ``pycrdt.Text`` count bytes of UTF-8, so one from ``str.index`` garbles a
+          text with an umlaut. ``replace_text`` and ``splice_text`` count characters.
+        - A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one
+          name, the other list is in ``conflicts``. Roots of one name and type merge.
+        """
+
+    def append_text(self, path: str | Sequence[str | int], text: str) -> None:
+        """Add ``text`` to the end of a text.
+
+        ``path`` is the name of a root, which need not exist yet, or leads to a nested
+        ``pycrdt.Text``, as ``["cards", 0, "title"]``. Raises ``InvalidValue`` if no text is there.
+        """
+
+    def replace_text(self, path: str | Sequence[str | int], old: str, new: str) -> None:
+        """Replace the passage ``old`` by ``new`` in the text at ``path`` (see ``append_text``).
+
+        Raises ``ConditionFailed`` unless the text holds ``old`` exactly once.
+        """
+
+    def splice_text(
+        self, path: str | Sequence[str | int], start: int, end: int, text: str = ""
+    ) -> None:
+        """Replace the characters ``[start:end]`` of the text at ``path`` (see ``append_text``).
+
+        Equal positions insert, and an empty ``text`` deletes. Positions count as in a ``str``, and
+        raise ``InvalidValue`` outside the text. They refer to the text at the time of this call:
+        use ``replace_text`` if another agent may have edited it since you read it.
+        """
+
+    def conflicts(self, *, at_least: AnyContext | None = None) -> list[DocumentConflict]:
+        """Return the names in the document's maps that were given different values concurrently.
+
+        A conflict lasts until ``settle``, or until an ``edit`` writes or deletes its name.
+        ``at_least`` is a context to wait for first, as in ``read``.
+        """
+
+    def settle(self, conflict: DocumentConflict) -> bool:
+        """Drop the displaced values of one of ``conflicts``; return whether any was dropped.
+
+        The value that readers see stays. So does a displaced value that has arrived or changed
+        since ``conflict`` was read.
         """
 
     def update(self, update: bytes) -> R:

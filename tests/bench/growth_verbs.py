@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import pycrdt
 
+from crdtmem import DocumentConflict
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import Policy
@@ -72,6 +73,12 @@ async def _all_changes(world: World) -> None:
     async with await world.memory.changes(after=world.begun) as feed:
         while not feed.cursor.vector.dominates(now.vector):
             await feed.next()
+
+
+async def _replace_text(world: World) -> None:
+    document = world.space.document("document")
+    await document.append_text("text", " ¿")
+    await document.replace_text("text", " ¿", "")
 
 
 async def _edit(world: World) -> None:
@@ -335,6 +342,11 @@ def _of_collections() -> list[Case]:
         Case("Document.edit", _edit),
         Case("MemoryProtocol.read_updates", _new_updates),
         Case("Document.update", lambda w: document(w, "other").update(pycrdt.Doc().get_update())),
+        Case("Document.append_text", lambda w: document(w).append_text("text", "."), whole=True),
+        Case("Document.splice_text", lambda w: document(w).splice_text("text", 0, 1, "."), whole=True),
+        Case("Document.replace_text", _replace_text, whole=True),
+        Case("Document.conflicts", lambda w: document(w).conflicts(), whole=True),
+        Case("Document.settle", lambda w: document(w).settle(DocumentConflict((), None, [])), whole=True),
         Case("Document.load", lambda w: document(w).load(), whole=True),
         *_handle_cases("Document", "document", "document", whole=True),
         Case("Document.delete", lambda w: document(w).delete(), whole=True, once=True),

@@ -70,6 +70,9 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+Document SyncDocument: append_text conflicts replace_text settle splice_text
+DocumentConflict
+DocumentConflict: displaced path value
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 

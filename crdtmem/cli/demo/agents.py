@@ -136,7 +136,7 @@ class Agent:
         """Append to this agent's own text in the document, and return the update."""
         typed: list[bytes] = []
         watching = self._document.observe(lambda event: typed.append(event.update))
-        self._text.insert(len(str(self._text)), sentence)
+        self._text += sentence
         self._document.unobserve(watching)
         return typed[0]
 

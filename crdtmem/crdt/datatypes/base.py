@@ -428,6 +428,10 @@ class NestedType(DataType):
         yield
         return self.value(held, reader)
 
+    def is_contested(self, several: Mapping[Field, Slot], reader: Reader, also: list[str]) -> bool:
+        """Return whether a reading is contested, given its fields with siblings and ``also``."""
+        return any(True for _ in self.conflicts(several, reader))
+
     def touches(
         self, view: WriteView, operation: str, arguments: tuple[Any, ...]
     ) -> tuple[Entry, ...]:

@@ -59,6 +59,11 @@ COMPACT_MOST_COUNT: Final = 1_000
 COMPACT_LIMIT_BYTES: Final = 256 * 1024
 """The largest compacted update: far below the limit on values, so that every node accepts it."""
 
+_DISPLACED: Final = "displaced value at "
+
+_MOST_PATHS: Final = 100
+"""The most paths of displaced values that a reading names."""
+
 
 class DocumentType(NestedType):
     """A pycrdt document, stored as its updates."""
@@ -136,15 +141,30 @@ class DocumentType(NestedType):
     def value_in_slices(
         self, place: Places, reader: Reader, also: list[str]
     ) -> Generator[None, None, dict[str, Any]]:
-        """Return the result of ``value``, in slices, except for the library's own calls."""
-        from crdtmem.crdt.datatypes.yjs_updates import materialise_in_slices, plain_value
+        """Return the result of ``value``, in slices, except for the library's own calls.
+
+        Adds the paths of displaced values (see ``yjs_displaced``) to ``also``.
+        """
+        from crdtmem.crdt.datatypes.yjs_updates import (
+            displaced_values,
+            materialise_in_slices,
+            plain_value,
+        )
 
         held: list[Entry] = []
         for part in sliced(place):
             held += live_entries([slot for _, slot in part], reader)
             yield
         updates = [update_of(entry) for entry in visible(held)]
-        return plain_value((yield from materialise_in_slices(updates)))
+        document = yield from materialise_in_slices(updates)
+        displaced = yield from displaced_values(updates, document)
+        paths = {"/".join(map(str, one.path)) for one in displaced if one.is_conflict}
+        also += [_DISPLACED + path for path in sorted(paths)[:_MOST_PATHS]]
+        return plain_value(document)
+
+    def is_contested(self, several: Mapping[Field, Slot], reader: Reader, also: list[str]) -> bool:
+        """Return whether a value is displaced; updates themselves never compete."""
+        return any(name.startswith(_DISPLACED) for name in also)
 
     def _shown(self, place: Mapping[Field, Slot] | None, reader: Reader) -> list[Entry]:
         if place is None:

@@ -23,6 +23,15 @@ from typing import Any, Final, TypeVar
 
 import pycrdt
 
+from crdtmem.crdt.datatypes.yjs_displaced import (
+    DisplacedItem,
+    DisplacedValue,
+    find_displaced,
+    take_aliased,
+    with_aliases,
+    without_aliases,
+)
+from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.errors import InvalidValue
 
@@ -39,10 +48,6 @@ _APPLIED_BYTES: Final = 16_384
 
 _EMPTY_UPDATE: Final = b"\x00\x00"
 _NOT_AN_UPDATE: Final = "the bytes are no document update"
-
-
-class _Refused(Exception):
-    """The library refused some bytes, with any exception."""
 
 
 def client_id(replica: int, document: Iterable[str], session: int) -> int:
@@ -71,7 +76,7 @@ def check_update(data: object) -> bytes:
         )
     try:
         _apply(pycrdt.Doc(), data)
-    except _Refused as error:
+    except Unreadable as error:
         raise InvalidValue(f"{_NOT_AN_UPDATE}: {error}") from error
     return data
 
@@ -105,7 +110,7 @@ def materialise_in_slices(
             # Some part came before its predecessors, or they are missing.
             document = pycrdt.Doc(client_id=client)
             _apply(document, merged)
-    except _Refused:
+    except Unreadable:
         # Some bytes are not an update, or contradict another one. Apply the valid updates in
         # the given order, which is the same on every replica.
         document = pycrdt.Doc(client_id=client)
@@ -123,7 +128,7 @@ def absorb(document: pycrdt.Doc[Any], update: bytes) -> bool:
     try:
         _apply(document, update)
         return _is_complete(document, update)
-    except _Refused:
+    except Unreadable:
         return False
 
 
@@ -137,7 +142,7 @@ def hold_content(updates: list[bytes], document: pycrdt.Doc[Any]) -> bool:
     try:
         stored = _merge(updates) if updates else _EMPTY_UPDATE
         held = _pairs(_guarded(lambda: pycrdt.get_state(stored)))
-    except _Refused:
+    except Unreadable:
         return False
     state = _pairs(document.get_state())
     return all(held.get(client, 0) >= count for client, count in state.items())
@@ -147,7 +152,7 @@ def compact(updates: Iterable[bytes]) -> bytes:
     """Return one update that replaces several; raises ``InvalidValue`` if one is not an update.
 
     If no predecessor is missing, the content of deleted parts is dropped; otherwise the updates are
-    merged unchanged.
+    merged unchanged. Displaced values are kept.
     """
     updates = list(updates)
     try:
@@ -155,10 +160,58 @@ def compact(updates: Iterable[bytes]) -> bytes:
         document = materialise(updates)
         if not _is_complete(document, merged):
             return merged
-        collected = document.get_update()
-    except _Refused as error:
+        if _may_hide_values(document) and (displaced := finish(_displaced_in(merged, document))):
+            aliased = materialise([with_aliases(merged, displaced)])
+            collected = without_aliases(aliased.get_update(), displaced)
+            if repr(plain_value(materialise([collected]))) != repr(plain_value(document)):
+                # A client has built on a displaced item, which no Yjs editor does.
+                return merged
+        else:
+            collected = document.get_update()
+    except Unreadable as error:
         raise InvalidValue(f"{_NOT_AN_UPDATE}: {error}") from error
     return collected if len(collected) < len(merged) else merged
+
+
+def displaced_items(
+    updates: list[bytes], document: pycrdt.Doc[Any]
+) -> Generator[None, None, list[DisplacedItem]]:
+    """Return the displaced items of updates, in slices. ``document`` has just these updates."""
+    if not updates or not _may_hide_values(document):
+        return []
+    try:
+        return (yield from _displaced_in((yield from _merging(updates)), document))
+    except Unreadable:
+        # Bytes that are not an update must not make the document unreadable.
+        return []
+
+
+def displaced_values(
+    updates: list[bytes], document: pycrdt.Doc[Any]
+) -> Generator[None, None, list[DisplacedValue]]:
+    """Return the plain values of ``displaced_items`` with their paths, in slices."""
+    displaced = yield from displaced_items(updates, document)
+    if not displaced:
+        return []
+    aliased = materialise([with_aliases((yield from _merging(updates)), displaced)])
+    return list(take_aliased(plain_value(aliased), {one.alias: one for one in displaced}))
+
+
+def _may_hide_values(document: pycrdt.Doc[Any]) -> bool:
+    """Return whether a document has several writers, and more than texts."""
+    texts = (str(document.get(name, type=pycrdt.Text)) for name in list(document.keys()))
+    return next(_varints(document.get_state())) > 1 and not all(texts)
+
+
+def _displaced_in(
+    merged: bytes, document: pycrdt.Doc[Any]
+) -> Generator[None, None, list[DisplacedItem]]:
+    """Compare the deletions first, so that the items of most documents are never parsed."""
+    state = document.get_state()
+    _, deleted = parse(_guarded(lambda: document.get_update(state)))
+    yield
+    _, written = parse(_guarded(lambda: pycrdt.get_update(merged, state)))
+    return [] if written.cover(deleted) else (yield from find_displaced(merged, deleted, written))
 
 
 def plain_value(document: pycrdt.Doc[Any]) -> dict[str, Any]:
@@ -293,7 +346,7 @@ def _apply(document: pycrdt.Doc[Any], update: bytes) -> None:
 
 
 def _guarded(call: Callable[[], Made]) -> Made:
-    """Call the library; raises ``_Refused`` if it fails in any way.
+    """Call the library; raises ``Unreadable`` if it fails in any way.
 
     A panic of its Rust side reaches Python as a ``PanicException``, which is not an ``Exception``
     and cannot be imported. The cause is the given bytes, not this program.
@@ -301,8 +354,8 @@ def _guarded(call: Callable[[], Made]) -> Made:
     try:
         return call()
     except (ValueError, RuntimeError, TypeError) as error:
-        raise _Refused(str(error)) from error
+        raise Unreadable(str(error)) from error
     except BaseException as error:
         if type(error).__name__ != "PanicException":
             raise
-        raise _Refused(f"panic: {error}") from error
+        raise Unreadable(f"panic: {error}") from error

@@ -86,6 +86,9 @@ _WITHOUT_ROUTE: Final = {
     "it is a step of another method, whose route takes it": "MemoryProtocol.find_facts "
     "MemoryProtocol.recall MemoryProtocol.read_updates MemoryProtocol.erasures_digest "
     "Facts.drift_filter SharedSubscription.refresh",
+    "the caller computes it from a document's Yjs updates": "Document.append_text "
+    "Document.replace_text Document.splice_text Document.conflicts "
+    "Document.settle",
     "it only saves a request": "Tasks.done_and_claim",
     "it is the operation `set` of the attribute `rule KIND`": "Stream.rule",
     "HTTP lacks it, as docs/http.md says": "Tasks.guard",

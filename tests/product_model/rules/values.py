@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pycrdt import Doc, Text
+from pycrdt import Doc, Map, Text
 
 from crdtmem import Context, Observed, Policy
 from crdtmem.crdt.entries import parse_dot, unpack_dot
@@ -211,20 +211,43 @@ def change_log(step: Step) -> None:
 
 @rule
 def edit_document(step: Step) -> None:
-    place, words = step.place("document", "minutes"), f"{step.text('document')} "
+    place, words = step.place("document", "minutes"), f"{step.text('document')} ü🚆 "
     document = step.marked.document(place.key)
     step.read(document.load())
     copy = Doc()
     copy.apply_update(bytes.fromhex(step.cluster.run(lambda: _update_of(step, place))))
     notes, state = copy.get("notes", type=Text), copy.get_state()
-    if step.one_of(True, False):
-        edit = IT.get("notes", type=Text).insert(len(notes), words)
-        step.write(within(document.edit(), edit))
-    else:
-        notes += words
-        step.write(document.update(copy.get_update(state)))
+    end = len(str(notes))
+    match step.one_of("edit", "update", "characters"):
+        case "edit":
+            edit = IT.get("notes", type=Text).insert(len(notes), words)
+            step.write(within(document.edit(), edit))
+        case "update":
+            notes += words
+            step.write(document.update(copy.get_update(state)))
+        case "characters":
+            step.write(document.append_text("notes", f"é¿{words}"))
+            step.write(document.splice_text("notes", end + 1, end + 2))
+            step.write(document.replace_text("notes", f"é{words}", words))
     step.model.write(place._replace(field=words), step.written(words))
     check_key(step, place)
+
+
+@rule
+def contest_document(step: Step) -> None:
+    """Write one name of a map from two copies, settle the conflict, and delete the document."""
+    document = step.authored.document("card")
+    for seat in ("aisle", "window"):
+        copy = Doc()
+        copy["card"] = Map({"seat": seat})
+        step.write(document.update(copy.get_update()))
+    reading, (conflict,) = step.read(document.read()), step.read(document.conflicts())
+    step.expect((reading.contested, reading.value), (True, {"card": {"seat": conflict.value}}))
+    step.expect(sorted([conflict.value, *conflict.displaced]), ["aisle", "window"])
+    step.write(document.settle(conflict))
+    settled = step.read(document.read())
+    step.expect((settled.contested, settled.value), (False, reading.value))
+    step.write(document.delete())
 
 
 async def _update_of(step: Step, place: Place) -> str:

@@ -64,7 +64,9 @@ class ReadAnswer(AnswerModel):
     contested: bool = Field(description="Whether there are concurrent values.")
     resolver: str = Field(description="The resolver that chose the value.")
     unknown_resolver: bool = Field(description="Whether this node lacks that resolver.")
-    also: list[str] = Field(description="Other datatypes with a value under this key.")
+    also: list[str] = Field(
+        description="Other datatypes under this key, and a document's displaced values."
+    )
     observed: ObservedToken
     created_us: int | None = Field(
         None,

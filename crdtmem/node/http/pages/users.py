@@ -107,7 +107,8 @@ async def _conflict_at(visit: Visit, entry: Mention) -> _Conflict | None:
     reading = await (
         visit.memory.read_member(*place, member) if member else visit.memory.read(*place)
     )
-    if not reading.contested:
+    # A document's siblings are binary updates, among which the console cannot choose.
+    if not reading.contested or datatype == "document":
         return None
     sides = [value_text(one.value) for one in reading.siblings]
     path = path_to("conflicts", space, key, datatype=datatype)

@@ -1,0 +1,238 @@
+"""Reads and writes the parts of a Yjs update (version 1) that pycrdt does not expose.
+
+An update lists *items* by client, and then the ranges of deleted ids. An item has a header, which
+names its neighbours or else its parent, and a content. Each character or element has an id: the
+client that inserted it, and that client's clock.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+ItemId = tuple[int, int]
+"""A client id and a clock."""
+
+Parent = bytes | ItemId
+"""The name of a root, or the id of a nested map, array or text."""
+
+HAS_LEFT: Final = 0x80
+HAS_RIGHT: Final = 0x40
+_HAS_NAME: Final = 0x20
+_CONTENT_MASK: Final = 0x1F
+
+_COLLECTED, _DELETED, _JSON, _BINARY, TEXT, _EMBED = range(6)
+_FORMAT, _SHARED_TYPE, _VALUES, _SUBDOCUMENT, _GAP, _MOVE = range(6, 12)
+_XML_ELEMENT: Final = 3
+
+_BYTES, _LIST, _DICT, _STRING, _INTEGER = 116, 117, 118, 119, 125
+_FIXED_SIZES: Final = {120: 0, 121: 0, 122: 8, 123: 8, 124: 4, 126: 0, 127: 0}
+"""The bytes after the tags of true, false, int64, float64, float32, null and undefined."""
+
+
+class Unreadable(Exception):
+    """Some bytes are no update, or the library has refused them."""
+
+
+class Item(NamedTuple):
+    """An insertion. Its ``header`` begins at ``offset`` in the update.
+
+    It has either a ``neighbour``, whose parent and name it shares, or a ``parent``. Only the
+    members of a map have a ``name``; their neighbour is the value that they replace.
+    """
+
+    id: ItemId
+    last_id: ItemId
+    neighbour: ItemId | None
+    parent: Parent | None
+    name: bytes | None
+    offset: int
+    header: bytes
+
+
+class Deletions:
+    """A set of deleted ids, as ranges of (client, first clock, end)."""
+
+    def __init__(self, ranges: Iterable[tuple[int, int, int]]) -> None:
+        self.ranges: list[tuple[int, int, int]] = []
+        for client, start, end in sorted(ranges):
+            if self.ranges and (last := self.ranges[-1])[0] == client and start <= last[2]:
+                self.ranges[-1] = client, last[1], max(end, last[2])
+            else:
+                self.ranges.append((client, start, end))
+
+    def __contains__(self, item: ItemId) -> bool:
+        return self._has_range(*item, item[1] + 1)
+
+    def cover(self, other: Deletions) -> bool:
+        """Return whether all ids of another set are in this one."""
+        return all(self._has_range(*one) for one in other.ranges)
+
+    def _has_range(self, client: int, start: int, end: int) -> bool:
+        at = bisect_right(self.ranges, (client, start, math.inf)) - 1
+        return at >= 0 and self.ranges[at][0] == client and end <= self.ranges[at][2]
+
+    def encode(self) -> bytes:
+        """Return the set as the last part of an update."""
+        by_client: dict[int, list[bytes]] = {}
+        for client, start, end in self.ranges:
+            by_client.setdefault(client, []).append(varint(start) + varint(end - start))
+        return varint(len(by_client)) + b"".join(
+            varint(client) + varint(len(ranges)) + b"".join(ranges)
+            for client, ranges in by_client.items()
+        )
+
+
+class UpdateReader:
+    """Reads an update from its start. Raises ``Unreadable``."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._at = 0
+
+    def number(self) -> int:
+        """Read an integer of seven bits a byte, lowest first."""
+        number = shift = 0
+        while True:
+            (byte,) = self.take(1)
+            number |= (byte & 0x7F) << shift
+            shift += 7
+            if byte < 0x80:
+                return number
+
+    def item_id(self) -> ItemId:
+        """Read a client id and its clock."""
+        return self.number(), self.number()
+
+    def string(self) -> bytes:
+        """Read a text with its length."""
+        return self.take(self.number())
+
+    def take(self, size: int | None = None) -> bytes:
+        """Read some bytes, or all that are left."""
+        end = len(self._data) if size is None else self._at + size
+        if end > len(self._data):
+            raise Unreadable("the update ends too early")
+        taken = self._data[self._at : end]
+        self._at = end
+        return taken
+
+    def items(self) -> Iterator[Item]:
+        """Read all items."""
+        for _ in range(self.number()):
+            count, client, clock = self.number(), self.number(), self.number()
+            for _ in range(count):
+                offset = self._at
+                (flags,) = self.take(1)
+                if flags in (_COLLECTED, _GAP):
+                    clock += self.number()
+                    continue
+                left = self.item_id() if flags & HAS_LEFT else None
+                right = self.item_id() if flags & HAS_RIGHT else None
+                parent = name = None
+                if not (left or right):
+                    parent = self.string() if self.number() else self.item_id()
+                    name = self.string() if flags & _HAS_NAME else None
+                first, header = (client, clock), self._data[offset : self._at]
+                clock += self._skip_content(flags & _CONTENT_MASK)
+                yield Item(first, (client, clock - 1), left or right, parent, name, offset, header)
+
+    def deletions(self) -> Deletions:
+        """Read the deletions, which follow the items."""
+        ranges = []
+        for _ in range(self.number()):
+            client = self.number()
+            for _ in range(self.number()):
+                start = self.number()
+                ranges.append((client, start, start + self.number()))
+        return Deletions(ranges)
+
+    def _skip_content(self, kind: int) -> int:
+        """Skip the content of an item, and return the number of its ids."""
+        count = self.number() if kind in (_DELETED, _JSON, _VALUES) else 1
+        if kind == TEXT:
+            return id_count(self.string().decode(errors="replace"))
+        if kind in (_JSON, _BINARY, _EMBED, _FORMAT):
+            for _ in range(2 if kind == _FORMAT else count):
+                self.string()
+        elif kind in (_VALUES, _SUBDOCUMENT):
+            self._skip_values(count, named=kind == _SUBDOCUMENT)
+        elif kind == _SHARED_TYPE:
+            if self.number() == _XML_ELEMENT:
+                self.string()
+        elif kind == _MOVE:
+            is_one_element = self.number() & 1
+            for _ in range(1 if is_one_element else 2):
+                self.item_id()
+        elif kind != _DELETED:
+            raise Unreadable(f"an item has the unknown content {kind}")
+        return count
+
+    def _skip_values(self, count: int, *, named: bool) -> None:
+        """Skip plain values. No recursion, since a client chooses their depth."""
+        levels = [(count, named)]
+        while levels:
+            count, named = levels.pop()
+            if not count:
+                continue
+            levels.append((count - 1, named))
+            if named:
+                self.string()
+            (tag,) = self.take(1)
+            if tag in (_LIST, _DICT):
+                levels.append((self.number(), tag == _DICT))
+            elif tag in (_BYTES, _STRING):
+                self.string()
+            elif tag == _INTEGER:
+                self.number()
+            elif tag in _FIXED_SIZES:
+                self.take(_FIXED_SIZES[tag])
+            else:
+                raise Unreadable(f"a value has the unknown tag {tag}")
+
+
+def parse(update: bytes) -> tuple[list[Item], Deletions]:
+    """Return the items and the deletions of an update. Raises ``Unreadable``."""
+    reader = UpdateReader(update)
+    return list(reader.items()), reader.deletions()
+
+
+def id_count(text: str) -> int:
+    """Return the number of ids that a text takes: Yjs counts units of UTF-16."""
+    return len(text.encode("utf-16-le")) // 2
+
+
+def varint(value: int) -> bytes:
+    """Encode an integer with seven bits a byte, lowest first."""
+    parts = bytearray()
+    while value >= 0x80:
+        parts.append(value & 0x7F | 0x80)
+        value >>= 7
+    return bytes([*parts, value])
+
+
+def sized(data: bytes) -> bytes:
+    """Encode bytes with their length."""
+    return varint(len(data)) + data
+
+
+def encode_id(item: ItemId) -> bytes:
+    """Encode a client id and its clock."""
+    return varint(item[0]) + varint(item[1])
+
+
+def member_header(item: Item, parent: Parent, name: str) -> bytes:
+    """Return the header that makes an item the first value of a name in a map."""
+    within = b"\1" + sized(parent) if isinstance(parent, bytes) else b"\0" + encode_id(parent)
+    return bytes([item.header[0] & _CONTENT_MASK | _HAS_NAME]) + within + sized(name.encode())
+
+
+def with_headers(update: bytes, headers: Iterable[tuple[Item, bytes]]) -> bytes:
+    """Return an update in which some of its items have other headers."""
+    parts, at = [], 0
+    for item, header in sorted(headers, key=lambda pair: pair[0].offset):
+        parts += [update[at : item.offset], header]
+        at = item.offset + len(item.header)
+    return b"".join([*parts, update[at:]])
