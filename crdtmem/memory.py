@@ -768,6 +768,9 @@ class Memory(MemoryBase, FormerNames):
         written = AuthorWrites(space, author, since_us, after, limit)
         return found, await self.histories.written_keys(written, take)
 
+    async def _member_ids(self, space: SpaceName) -> frozenset[int]:
+        return self.engine.epoch.members
+
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         """Return the streams that may have events with a key. Internal: audits call it."""
         from crdtmem.runtime.streams.keyed import streams_with_key

@@ -439,6 +439,10 @@ class InternalBackend(Backend, Protocol):
         """Return the backend of a space's shard, or of all shards: see ``api.shards.tenants``."""
         return [self]
 
+    async def _member_ids(self, space: SpaceName) -> frozenset[int] | None:
+        """Return the replica ids of the members that hold a space; ``None`` at an older node."""
+        return None
+
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""
         from crdtmem.replica.facts.index import FOUND_AT_MOST

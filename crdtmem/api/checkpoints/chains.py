@@ -4,6 +4,9 @@ Each member of a chain is a *piece* under a key of its own. A checkpoint's recor
 each value, from which all keys follow, so that one request reads them. A chain ends once it would
 cost more than twice its value to read. Pruning may replace a difference by the whole value that it
 stands for; a reader begins at the last whole piece.
+
+A chain also ends where a value loses text, such as a removed message. An erasure by words takes
+each piece that has the words, and would otherwise take the later values too, which lack them.
 """
 
 from __future__ import annotations
@@ -12,7 +15,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from crdtmem.api.checkpoints.differences import Difference, Spend, Step, difference, restored
+from crdtmem.api.checkpoints.differences import (
+    Difference,
+    Spend,
+    Step,
+    difference,
+    keeps_text,
+    restored,
+)
 from crdtmem.crdt.codec import pack, unpack
 
 SHARED_BYTES: Final = 1_024
@@ -77,7 +87,10 @@ def extended(tip: Tip, old: bytes, new: bytes, chain: str) -> tuple[Tip, bytes] 
     """
     if len(new) < SHARED_BYTES:
         return None
-    piece = _DIFFERENCE + pack(tuple(difference(old, new)))
+    found = difference(old, new)
+    if not keeps_text(old, new, found.steps):
+        return None
+    piece = _DIFFERENCE + pack(tuple(found))
     weight = (tip.weight or len(old)) + len(piece) + _PIECE_BYTES
     if len(piece) + _PIECE_BYTES > len(new) or weight > 2 * len(new):
         return None

@@ -7,6 +7,7 @@ each side, so that a search for a person's words finds a name even where a chang
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from itertools import accumulate
@@ -24,6 +25,14 @@ _SEARCHES: Final = 200
 
 _HEADER: Final = 13
 """The first bytes of a serialized list or dict: the name of its format, and its length."""
+
+_LENGTH: Final = re.compile(
+    rb"msgpack\n(?:[\xc4\xc7\xd9].|[\xc5\xc8\xda\xdc\xde]..|[\xc6\xc9\xdb\xdd\xdf]....)", re.DOTALL
+)
+"""The start of a value in MessagePack, up to the end of its length, which may look like letters."""
+
+_TEXT: Final = re.compile(r"[^\x00-\x08\x0e-\x1f\udc80-\udcff]{2,}")
+"""Characters between control codes and bytes that are not UTF-8."""
 
 Step = bytes | Sequence[int]
 """New bytes, or the start and end of a range of the old value."""
@@ -58,6 +67,22 @@ def difference(old: bytes, new: bytes) -> Difference:
         if start <= covered:
             covered = max(covered, start + size)
     return Difference(steps, covered < len(old))
+
+
+def keeps_text(old: bytes, new: bytes, steps: Sequence[Step]) -> bool:
+    """Return whether ``new``, which ``steps`` make from ``old``, still has every text of ``old``.
+
+    The answer is also false if it would take more than ``_SEARCHES`` searches.
+    """
+    shared = sorted([(step[0], step[1]) for step in steps if not isinstance(step, bytes)])
+    done, searches = (length.end() if (length := _LENGTH.match(old)) else 0), 0
+    for start, end in [*shared, (len(old), len(old))]:
+        for text in _TEXT.finditer(old[done:start].decode(errors="surrogateescape")):
+            searches += 1
+            if searches > _SEARCHES or new.rfind(text[0].encode()) < 0:
+                return False
+        done = max(done, end)
+    return True
 
 
 def _shared_ranges(old: bytes, new: bytes) -> list[tuple[int, int, int]]:

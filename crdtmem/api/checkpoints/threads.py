@@ -25,8 +25,10 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from crdtmem.api.blob import write_expiring
+from crdtmem.api.backend import InternalBackend
+from crdtmem.api.blob import blob_descriptor, write_expiring
 from crdtmem.api.checkpoints.chains import Tip, plain_key, tips_of, value_of
+from crdtmem.api.checkpoints.heads import HEADS
 from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of
@@ -37,8 +39,6 @@ from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 
 THREADS, CHANNELS = "threads", "channels"
-HEADS: Final = "/heads/"
-"""The prefix of the keys of heads, among those of channels: see ``writing``."""
 
 SHORTENED: Final = "shortened"
 """Marks a record whose metadata has long values, which lie beside those of the channels."""
@@ -51,6 +51,9 @@ HISTORIES: Final = "histories"
 
 ONCE: Final = "once"
 """Marks a record that savers of 0.4.0 and earlier cannot read, and all that continue it."""
+
+KEEPS_TEXT: Final = "keeps_text"
+"""Marks a record whose chains hold no text that its values have lost, unlike those of 0.5.0."""
 
 NEWER_FORM: Final = b"a checkpoint with store_once, which needs crdtmem 0.5.0 or later\n"
 """Precedes the data of such a checkpoint. An earlier saver raises it as an unknown format."""
@@ -157,10 +160,9 @@ class Threads:
             self._spaces[kind, namespace] = self.writer.space(*labels)
         return self._spaces[kind, namespace]
 
-    async def heads_here(self, namespace: Namespace) -> str:
-        """Return the prefix of the keys of the heads that this node writes."""
-        backend = await backend_of(self.writer._backend, self.space(CHANNELS, namespace).name)
-        return f"{HEADS}{backend.replica_id:016x}/"
+    async def node(self, namespace: Namespace) -> InternalBackend:
+        """Return the backend of the node that takes the writes to a namespace now."""
+        return await backend_of(self.writer._backend, self.space(CHANNELS, namespace).name)
 
     # ------------------------------------------------------------------ writes
 
@@ -418,7 +420,9 @@ class Threads:
             for index, (path, channel, data) in members.items():
                 if data is None:
                     data = await self._blob(namespace, _write_key(checkpoint_id, task, int(index)))
-                found.append(PendingWrite(path, task, int(index), channel, data or b""))
+                # An erasure by words takes a large write's blob, and leaves its member.
+                if data is not None:
+                    found.append(PendingWrite(path, task, int(index), channel, data))
         return sorted(found)
 
     async def namespaces(self, thread: str) -> list[Namespace]:
@@ -479,12 +483,15 @@ class Threads:
     ) -> None:
         source, copied = writer.space(*space), writer.space(*target)
         registers = [key for key in keys if "register" in keys[key] and not key.startswith(HEADS)]
-        values = dict(zip(registers, await source.get_many(registers), strict=True))
+        read = zip(registers, await source.get_many(registers), strict=True)
+        # A pruning may have deleted a key since it was listed.
+        values = {key: value for key, value in read if value is not None}
         maps = [key for key, datatypes in keys.items() if "map" in datatypes]
         if space[1] == CHANNELS:
-            for key in [key for key, value in values.items() if type(value) is dict]:
+            for key in [key for key, value in values.items() if blob_descriptor(value)]:
                 del values[key]
-                await write_expiring(copied.blob(key), await source.blob(key).read(), self.ttl_ms)
+                if (data := await source.blob(key).read()) is not None:
+                    await write_expiring(copied.blob(key), data, self.ttl_ms)
             maps = []
         pending = await asyncio.gather(*[source.map(key).get() for key in maps])
         if not values and not any(pending):

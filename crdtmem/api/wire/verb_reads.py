@@ -378,6 +378,11 @@ class VerbReads(InternalBackend):
             *await self._items("recall", *encode_recall_query(space, query, wait_ms))
         )
 
+    async def _member_ids(self, space: SpaceName) -> frozenset[int] | None:
+        with UNLESS_UNKNOWN:
+            return frozenset(await self._answer("member_ids", space))
+        return None
+
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         with UNLESS_UNKNOWN:
             return list(await self._answer("streams_with_key", space, key))

@@ -2,7 +2,8 @@
 
 Content stays while a remaining checkpoint or a head names it: see ``writing``. If the checkpoint of
 another node's head is deleted, its record is kept as a *remainder*, without its metadata. A later
-pruning deletes the remainder with its content, once that head has moved on.
+pruning deletes the remainder with its content, once that head has moved on or its node is no longer
+a member.
 
 Checkpoints may be written meanwhile, so the order of reads matters. First come the records to
 delete, then the heads, then the records again. A checkpoint that this last read misses relies only
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, NamedTuple
 
 from crdtmem.api.checkpoints.chains import (
     Tip,
@@ -23,10 +24,17 @@ from crdtmem.api.checkpoints.chains import (
     tips_of,
     value_of,
 )
+from crdtmem.api.checkpoints.heads import (
+    HEADS,
+    REMAINDERS,
+    WRAPPED,
+    replica_of,
+    stored_form,
+    unwrapped,
+)
 from crdtmem.api.checkpoints.threads import (
     CHANNELS,
     DELTA_COUNTERS,
-    HEADS,
     KEYS_AT_ONCE,
     ONCE,
     PAGE,
@@ -43,8 +51,16 @@ from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.replica.read_results import Reading
 
-_REMAINDERS: Final = "/remainders/"
-"""The prefix of the keys of remainders, among those of channels."""
+
+class _Stored(NamedTuple):
+    """The record of a checkpoint or remainder, and the persons whom it is about."""
+
+    value: Record
+    about: frozenset[str]
+
+    @classmethod
+    def of(cls, reading: Reading) -> _Stored:
+        return cls(unwrapped(reading.value), persons_of(reading.entries))
 
 
 async def delete(threads: Threads, thread: str) -> None:
@@ -89,18 +105,18 @@ class _Pruning:
         self._records = threads.space(THREADS, namespace)
         self._held = threads.space(CHANNELS, namespace)
 
-    async def records(self) -> dict[str, Reading]:
+    async def records(self) -> dict[str, _Stored]:
         """Return the records of all checkpoints."""
-        found: dict[str, Reading] = {}
+        found: dict[str, _Stored] = {}
         after: str | None = None
         while True:
             page = await self._threads.memory.select(self._records.name, after=after, limit=PAGE)
-            found.update({item.key: item.reading for item in page})
+            found.update({item.key: _Stored.of(item.reading) for item in page})
             after = page.after
             if after is None:
                 return found
 
-    async def needed(self, records: Mapping[str, Reading]) -> set[str]:
+    async def needed(self, records: Mapping[str, _Stored]) -> set[str]:
         """Return the newest checkpoint, and the ancestors that earlier savers need to read it."""
         for key in sorted(records, reverse=True):
             if await self._threads.load(self._namespace, key, records[key].value) is not None:
@@ -120,19 +136,24 @@ class _Pruning:
             key = record["parent"]
         return kept
 
-    async def _listed(self, prefix: str) -> dict[str, Reading]:
-        """Return the registers with a prefix, by the rest of their keys."""
-        keys = await self._held.keys(prefix=prefix)
-        found = {key.removeprefix(prefix): await self._held.register(key).read() for key in keys}
+    async def _listed(self, prefixes: Iterable[str]) -> dict[str, Reading]:
+        """Return the registers whose keys have one of some prefixes."""
+        keys = [key for prefix in prefixes for key in await self._held.keys(prefix=prefix)]
+        found = {key: await self._held.register(key).read() for key in keys}
         return {key: reading for key, reading in found.items() if reading.exists}
 
-    async def delete(self, records: Mapping[str, Reading], ids: set[str]) -> None:
+    async def _remainders(self) -> dict[str, _Stored]:
+        """Return the remainders by the ids of their checkpoints."""
+        found = await self._listed(REMAINDERS)
+        return {key.split("/", 2)[2]: _Stored.of(reading) for key, reading in found.items()}
+
+    async def delete(self, records: Mapping[str, _Stored], ids: set[str]) -> None:
         """Delete some of the checkpoints that were just read, and what only they need."""
-        remainders = await self._listed(_REMAINDERS)
+        remainders = await self._remainders()
         gone = remainders | {key: records[key] for key in ids}
         if not gone:
             return
-        await self._drop_own_heads(gone.keys() - (records.keys() - ids))
+        await self._drop_heads(gone.keys() - (records.keys() - ids))
         # A part may be written again while this runs, and then has to stay.
         index = await self._threads.transcripts(self._namespace)
         parts = {
@@ -141,16 +162,17 @@ class _Pruning:
         }
         heads, live = await self._live({**remainders, **records}, ids)
         for key in ids & live.keys():
-            kept = {**live[key].value, "metadata": {}}
+            place = REMAINDERS[WRAPPED in live[key].value] + key
+            kept = stored_form(place, {**live[key].value, "metadata": {}})
             async with self._writer_for(live[key]).transaction() as transaction:
-                self._threads.set_all(transaction, self._held.name, {_REMAINDERS + key: kept})
+                self._threads.set_all(transaction, self._held.name, {place: kept})
         for part in sliced(sorted(ids), KEYS_AT_ONCE):
             keys = dict.fromkeys(part, ("register", "map"))
             await _delete_keys(self._threads, self._records.name, keys)
         unused = {key for one in gone.values() for key in plain_keys(one.value)}
         unused.update(*[tip.pieces() for tip in _longest(gone.values())])
         unused -= await self._used_pieces(live.values(), unused)
-        unused |= {_REMAINDERS + key for key in remainders.keys() - live.keys()}
+        unused |= {form + key for key in remainders.keys() - live.keys() for form in REMAINDERS}
         index = await self._threads.transcripts(self._namespace)
         used = index.keys(_pointers([*heads, *[one.value for one in live.values()]]))
         for key in parts.keys() - used:
@@ -159,48 +181,56 @@ class _Pruning:
                 await self._held.blob(key).delete()
         await self._delete_content(unused, ids)
 
-    async def _drop_own_heads(self, gone: set[str]) -> None:
-        """Delete this node's heads of deleted checkpoints; its writers notice as they commit."""
-        prefix = await self._threads.heads_here(self._namespace)
-        for key, head in (await self._listed(prefix)).items():
-            if head.value["id"] in gone:
+    async def _drop_heads(self, gone: set[str]) -> None:
+        """Delete the heads of deleted checkpoints, except those of the other members.
+
+        This node's writers notice that as they commit, and a former member writes no more.
+        """
+        heads = await self._listed(HEADS)
+        node = await self._threads.node(self._namespace)
+        others = {*map(replica_of, heads)} - {node.replica_id}
+        # Read after the heads: a member's admission arrives before its first write.
+        if others and (members := await node._member_ids(self._held.name)) is not None:
+            others &= members
+        for key, head in heads.items():
+            if replica_of(key) not in others and unwrapped(head.value)["id"] in gone:
                 # A head that has moved meanwhile names a new checkpoint.
                 with suppress(ConditionFailed):
-                    await self._held.register(prefix + key).delete(expect=head.observed)
+                    await self._held.register(key).delete(expect=head.observed)
 
     async def _live(
-        self, known: Mapping[str, Reading], ids: set[str]
-    ) -> tuple[list[Record], dict[str, Reading]]:
+        self, known: Mapping[str, _Stored], ids: set[str]
+    ) -> tuple[list[Record], dict[str, _Stored]]:
         """Return all heads, and the records whose content stays when ``ids`` are deleted."""
         missed: set[str] = set()
         while True:
             readings = (await self._listed(HEADS)).values()
-            heads = [sibling.value for reading in readings for sibling in reading.siblings]
+            heads = [unwrapped(one.value) for reading in readings for one in reading.siblings]
             records = await self.records()
             named = {head["id"] for head in heads}
-            found = {**known, **await self._listed(_REMAINDERS), **records}
+            found = {**known, **await self._remainders(), **records}
             # Another pruning may have deleted a head's record, if that head has moved on since.
             if named - found.keys() <= missed:
                 stay = named | (records.keys() - ids)
                 return heads, {key: found[key] for key in stay & found.keys()}
             missed |= named - found.keys()
 
-    def _writer_for(self, record: Reading) -> Any:
+    def _writer_for(self, record: _Stored) -> Any:
         """Return a session that marks its writes with the persons of a record."""
-        about = sorted(persons_of(record.entries))
+        about = sorted(record.about)
         return self._threads.writer.session(about=about) if about else self._threads.writer
 
-    async def _used_pieces(self, live: Iterable[Reading], unused: set[str]) -> set[str]:
+    async def _used_pieces(self, live: Iterable[_Stored], unused: set[str]) -> set[str]:
         """Return the keys that some records need.
 
-        Earlier pieces may hold what a value has dropped since, such as a removed message. Then the
+        Earlier pieces may hold what a value has dropped since, such as a number. Then the
         value is stored whole, so that they can go.
         """
         used: set[str] = set()
-        tips: dict[Tip, Reading] = {}
-        for reading in live:
-            used.update(() if ONCE in reading.value else plain_keys(reading.value))
-            tips |= dict.fromkeys(tips_of(reading.value).values(), reading)
+        tips: dict[Tip, _Stored] = {}
+        for record in live:
+            used.update(() if ONCE in record.value else plain_keys(record.value))
+            tips |= dict.fromkeys(tips_of(record.value).values(), record)
         used |= {tip.key for tip in tips}
         for longest in _longest(tips.values()):
             keys = longest.pieces()
@@ -217,7 +247,7 @@ class _Pruning:
                     used.update(needed)
         return used
 
-    async def _replace(self, key: str, value: bytes, record: Reading) -> None:
+    async def _replace(self, key: str, value: bytes, record: _Stored) -> None:
         """Store a whole value in place of its difference, for the same persons and as long."""
         writer = self._writer_for(record)
         for piece in (await self._held.register(key).read()).siblings[:1]:
@@ -258,7 +288,7 @@ def _way_back(
     return needed, drops
 
 
-def _longest(records: Iterable[Reading]) -> list[Tip]:
+def _longest(records: Iterable[_Stored]) -> list[Tip]:
     """Return the last tip of each chain that some records name."""
     tips = sorted({tip for one in records for tip in tips_of(one.value).values()})
     return [*{tip[:2]: tip for tip in tips}.values()]

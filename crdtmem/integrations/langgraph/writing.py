@@ -21,13 +21,21 @@ import json
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
-from zlib import crc32
 
 from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, plain_key, tips_of
+from crdtmem.api.checkpoints.heads import (
+    WRAPPED,
+    has_bare_head,
+    head_key,
+    replica_of,
+    stored_form,
+    unwrapped,
+)
 from crdtmem.api.checkpoints.threads import (
     CHANNELS,
     DELTA_COUNTERS,
     HISTORIES,
+    KEEPS_TEXT,
     NEWER_FORM,
     NO_HISTORY,
     ONCE,
@@ -129,12 +137,14 @@ class Writing:
         self._threads, self._recent, self._new = threads, recent, new
         self._namespace = new.namespace
         self._held = threads.space(CHANNELS, new.namespace)
+        self._author = threads.writer.options.author
         self._about = frozenset(threads.writer.options.about)
         self._versions: Mapping[str, Any] = new.record["versions"]
         self._values: dict[str, bytes] = {}
         self._histories: list[str] = []
         # The channels whose value is at its plain key already, for savers of earlier versions.
         self._plain: set[str] = set()
+        self._is_wrapped = False
 
     async def put(self, *, once: bool) -> None:
         """Store the checkpoint; with ``once``, in a form that earlier savers may not read."""
@@ -143,6 +153,7 @@ class Writing:
         await self._find_values(parent)
         await self._find_histories(parent)
         continues_once = parent is not None and ONCE in parent.record
+        self._is_wrapped = not once and (parent is None or not has_bare_head(parent.record))
         attempts, is_prolonged = 0, threads.until_ms is None
         known = self._recent.head(self._namespace, parent_id)
         while True:
@@ -253,12 +264,12 @@ class Writing:
     # ------------------------------------------------------------------ sharing
 
     async def _head_key(self) -> str:
-        author = crc32(self._threads.writer.options.author.encode())
-        return f"{await self._threads.heads_here(self._namespace)}{author:08x}"
+        node = await self._threads.node(self._namespace)
+        return head_key(node.replica_id, self._author, is_wrapped=self._is_wrapped)
 
     async def _read_head(self, key: str) -> Head:
         reading = await self._held.register(key).read()
-        value = reading.value if reading.exists and not reading.contested else {"id": ""}
+        value = unwrapped(reading.value) if reading.exists and not reading.contested else {"id": ""}
         return Head(key, value, reading.observed, persons_of(reading.entries))
 
     async def _base(self, head: Head, parent: StoredCheckpoint | None) -> StoredCheckpoint | None:
@@ -277,7 +288,7 @@ class Writing:
     ) -> tuple[Record, dict[str, bytes]]:
         """Return the record, and the pieces that ``base`` does not have."""
         token = f"{self._threads.memory.draw_number():016x}"
-        old_tips = {} if base is None else tips_of(base.record)
+        old_tips = {} if base is None else _shareable_tips(base.record)
         tips: dict[str, list[Any]] = {}
         pieces: dict[str, bytes] = {}
         is_once = continues_once
@@ -313,6 +324,7 @@ class Writing:
             tips[name] = [] if tip == plain else [*tip] if tip.length else [tip.first]
             is_once = is_once or not (tip == plain or is_history or name in self._plain)
         more = {HISTORIES: self._histories, ONCE: is_once, "until": self._threads.until_ms}
+        more |= {WRAPPED: self._is_wrapped, KEEPS_TEXT: any(len(tip) > 1 for tip in tips.values())}
         record = {**self._new.record, "token": token, "tips": tips}
         return record | {name: one for name, one in more.items() if one}, pieces
 
@@ -335,7 +347,9 @@ class Writing:
                 claim = {**head.value, "token": "", "claim": record["token"]}
                 claim[TRANSCRIPTS] = record.get(TRANSCRIPTS, [])
                 register = self._held.register(head.key)
-                await register.set(claim, expect=expected, ttl_ms=threads.ttl_ms)
+                await register.set(
+                    stored_form(head.key, claim), expect=expected, ttl_ms=threads.ttl_ms
+                )
                 head = await self._read_head(head.key)
                 if relies and head.value.get("claim") != record["token"]:
                     raise ConditionFailed("the head of a thread has moved", hint="try again")
@@ -344,11 +358,23 @@ class Writing:
         async with threads.writer.transaction() as transaction:
             moved = {"id": checkpoint_id, "token": record["token"]}
             written = transaction.space(*self._held.name).register(head.key)
-            written.set(moved, expect=expected, ttl_ms=threads.ttl_ms)
+            written.set(stored_form(head.key, moved), expect=expected, ttl_ms=threads.ttl_ms)
+            if not head.value["id"]:
+                # A head that stayed behind in the other form would keep its content from pruning.
+                other = head_key(
+                    replica_of(head.key), self._author, is_wrapped=not self._is_wrapped
+                )
+                transaction.space(*self._held.name).register(other).delete()
             threads.set_all(transaction, self._held.name, pieces)
             records = threads.space(THREADS, self._namespace).name
             threads.set_all(transaction, records, {checkpoint_id: record})
         return Head(head.key, moved, Observed([transaction.committed.first]), self._about)
+
+
+def _shareable_tips(record: Record) -> dict[str, Tip]:
+    """Return a record's tips, without the chains that may hold text which their value has lost."""
+    tips = tips_of(record)
+    return {name: tip for name, tip in tips.items() if KEEPS_TEXT in record or not tip.length}
 
 
 def _shortened(record: Mapping[str, Any]) -> tuple[dict[str, Any], bytes]:

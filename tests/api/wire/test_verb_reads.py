@@ -14,7 +14,7 @@ from tests.support.serving import Served, run
 
 NEWER = {
     "member", "updates", "log", "bucket_events", "streams_with_key", "count_facts",
-    "erasures_digest", "task_counts",
+    "erasures_digest", "task_counts", "member_ids",
 }  # fmt: skip
 
 
@@ -64,6 +64,7 @@ def test_reads_fall_back_at_a_node_without_their_verbs(
             monkeypatch.setattr(index, "FOUND_AT_MOST", 100)
             assert await _answers(client) == told
             assert await client.erasures_digest() == 0
+            assert await client._member_ids(("a",)) is None
         assert refused == NEWER
 
     run(tmp_path, scene)

@@ -19,7 +19,7 @@ from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.compatibility.released_node import unpacked
 from tests.integrations.langgraph.chats import Chat, Plain, chat_graph, ids, say, stored_bytes, text
-from tests.integrations.langgraph.scenes import config_of, keys_below
+from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
 from tests.support.processes import NodeProcess
 
 HOUR_MS = 3_600_000
@@ -43,17 +43,55 @@ def test_chat_grows_by_its_messages_whichever_process_writes(memory: Shared, siz
     assert lengths == [*[n for n in range(16, 0, -1) for n in (n, n, n - 1)]]
 
 
-def test_window_and_edited_file_share_what_stays(memory: Shared) -> None:
+def erase_words(memory: Shared, words: str) -> None:
+    async def erase(held: Any) -> None:
+        assert (places := await held.mentions(words))
+        await held.erase("bob", reason="asked for it", places=places)
+        assert await held.mentions(words) == []
+
+    memory.run(erase)
+
+
+def test_dict_with_a_further_file_shares_the_others(memory: Shared) -> None:
     graph = chat_graph(CrdtSaver(memory, store_once=True))
-    files = {f"{number}": text(100 + number, 5_000) for number in range(20)}
-    window = [HumanMessage(text(number, 5_000), id=f"{number}") for number in range(20)]
-    graph.invoke({"messages": window, "files": files}, config_of("a"))
+    files = {f"{number}": text(100 + number, 5_000) for number in range(40)}
+    graph.invoke({"files": files}, config_of("a"))
     before = stored_bytes(memory)
-    files = {**files, "7": "short"}
-    said = [RemoveMessage("0"), HumanMessage("more", id="20")]
-    graph.update_state(config_of("a"), {"messages": said, "files": files})
-    assert stored_bytes(memory) - before < 3_000
-    assert (ids(graph), graph.get_state(config_of("a")).values["files"]) == ([*range(1, 21)], files)
+    files = {**files, "new": "short"}
+    graph.update_state(config_of("a"), {"files": files})
+    assert graph.get_state(config_of("a")).values["files"] == files
+    # The pending write of the update has all files, in a blob.
+    assert stored_bytes(memory) - before < 41 * 5_000
+
+
+@pytest.mark.parametrize("once", [True, False])
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"messages": [RemoveMessage("0")]}, "word0x"),
+        ({"messages": [RemoveMessage("3")]}, "word3x"),
+        ({"messages": [HumanMessage(text(2).replace("word2", "word 2"), id="2")]}, "word2x"),
+        ({"files": {"plan": text(9, 9_000)}}, "Ted"),
+    ],
+)
+def test_erasure_of_words_that_left_the_state_keeps_the_thread(
+    memory: Shared, once: bool, change: Any, words: str
+) -> None:
+    graph = chat_graph(CrdtSaver(memory, store_once=once))
+    for number in range(6):
+        say(graph, number, files={"Ted": text(9, 9_000)})
+    graph.invoke(change, config_of("a"))
+    state = say(graph, 6)
+    erase_words(memory, words)
+    assert graph.get_state(config_of("a")).values == state
+
+
+def test_checkpoint_opens_after_its_large_pending_write_was_erased(memory: Shared) -> None:
+    builder = StateGraph(Plain).add_node("n", lambda _: {"files": {"plan": text(9, 200_000)}})
+    graph = builder.add_edge(START, "n").compile(CrdtSaver(memory))
+    say(graph, 0)
+    erase_words(memory, "word9x")
+    assert ids(graph) == [0]
 
 
 def test_prune_takes_a_removed_message_and_copies_nothing_else(memory: Shared) -> None:
@@ -92,11 +130,7 @@ def test_thread_goes_on_from_before_words_that_were_erased(memory: Shared) -> No
     graph = chat_graph(CrdtSaver(memory, store_once=True))
     for number in range(4):
         say(graph, number)
-
-    async def erase(held: Any) -> None:
-        await held.erase("bob", reason="asked for it", places=await held.mentions("word2x"))
-
-    memory.run(erase)
+    erase_words(memory, "word2x")
     assert ids(graph) == [0, 1]
     assert len([*graph.checkpointer.list(config_of("a"), limit=2)]) == 2
     say(graph, 4)
@@ -252,3 +286,45 @@ def test_difference_outlasts_the_prune_of_a_released_saver(tmp_path: Path, once:
         assert len([*first.checkpointer.list(config_of("a"))]) == 1
         assert say(first, 3)["files"] == files
         assert ids(second) == [0, 1, 2, 3]
+
+
+def run_released(version: str, folder: Path, url: str, code: str) -> None:
+    """Run a line of code with a ``saver`` of a release."""
+    program = _RELEASED.partition("saver.prune")[0] + code
+    command = [sys.executable, "-c", program, url, str(folder)]
+    subprocess.run(command, env=unpacked(version, folder / version), cwd=folder, check=True)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
+def test_released_saver_copies_a_pruned_thread_of_two_nodes(tmp_path: Path, version: str) -> None:
+    async def scene(pair: Any, here: Shared, there: Shared) -> None:
+        for number, memory in enumerate((there, here)):
+            graph = chat_graph(CrdtSaver(memory))
+            await asyncio.to_thread(say, graph, number)
+            await joined(here, there)
+        await graph.checkpointer.aprune(["a"])
+        code = "saver.copy_thread('a', 'b')"
+        await asyncio.to_thread(run_released, version, tmp_path, pair.a.url, code)
+        await graph.ainvoke({"messages": [HumanMessage("more", id="2")]}, config_of("b"))
+        await graph.checkpointer.aprune(["b"])
+        assert await asyncio.to_thread(ids, graph, "b") == [0, 1, 2]
+
+    with_regions(tmp_path, scene)
+
+
+@pytest.mark.timeout(300)
+def test_released_chain_with_a_removed_message_is_not_continued(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node, Shared(node.url) as memory:
+        graph = chat_graph(CrdtSaver(memory, store_once=True))
+        for number in range(8):
+            say(graph, number)
+        code = (
+            "StateGraph(Chat).add_node('n', lambda _: {}).add_edge(START, 'n').compile(saver)"
+            ".invoke({'messages': [{'role': 'remove', 'content': '', 'id': '0'}]}, "
+            "{'configurable': {'thread_id': 'a'}})"
+        )
+        run_released("0.5.0", tmp_path, node.url, code)
+        say(graph, 8)
+        erase_words(memory, "word0x")
+        assert ids(graph) == [*range(1, 9)]

@@ -28,6 +28,8 @@ from tests.integrations.langgraph.chats import appended
 from tests.integrations.langgraph.chats import chat_graph as quiet_graph
 from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
 from tests.support.depth import deep
+from tests.support.processes import crdtmem
+from tests.support.waiting import eventually_answered
 
 
 class Chat(TypedDict, total=False):
@@ -254,3 +256,31 @@ def test_writers_and_a_pruner_at_one_node_lose_no_content(once: bool) -> None:
 
     with Shared("memory:") as memory:
         asyncio.run(run(memory))
+
+
+@pytest.mark.parametrize("once", [True, False])
+def test_state_of_another_node_is_pruned_from_a_copy_and_after_its_eviction(
+    tmp_path: Path, once: bool
+) -> None:
+    async def scene(pair: Any, here: Shared, there: Shared) -> None:
+        async def threads_with_card() -> set[str]:
+            await eu.checkpointer.aprune(["a", "b"])
+            return {one.space[2] for one in await here.ask(lambda held: held.mentions("4000-1234"))}
+
+        async def is_pruned() -> bool:
+            return not await threads_with_card()
+
+        eu, us = [quiet_graph(CrdtSaver(one, store_once=once)) for one in (here, there)]
+        (card,) = (await say(us, "My card is 4000-1234. " * 99))["messages"]
+        await joined(here, there)
+        state = await eu.ainvoke({"messages": [RemoveMessage(card.id), "Hello"]}, config_of("a"))
+        await eu.checkpointer.aprune(["a"])
+        await eu.checkpointer.acopy_thread("a", "b")
+        assert await threads_with_card() == {"a"}
+        pair.b.kill()
+        evict = "evict", "b-1", "--force", "--yes", "--node", pair.a.url
+        assert (done := await asyncio.to_thread(crdtmem, *evict)).returncode == 0, done
+        await eventually_answered(is_pruned, "the pruning of the evicted node's state")
+        assert [(await eu.aget_state(config_of(one))).values for one in "ab"] == [state, state]
+
+    with_regions(tmp_path, scene)

@@ -206,6 +206,11 @@ async def _finds_streams_of_run(http: HttpMemory) -> Answer:
     return [], ["calls"] if any(event["key"] == "run" for event in page["events"]) else []
 
 
+async def _names_only_member(http: HttpMemory) -> Answer:
+    await http.ask("GET", path_of(_TEAM, "stream", "calls", "events"))
+    return [], [http.replica_id]
+
+
 async def _tells_no_erasure(http: HttpMemory) -> Answer:
     await http.joined()
     return [], NO_ERASURES
@@ -488,6 +493,7 @@ def _cases_of_subjects() -> list[Case]:
              refused="invalid_value"),
         Case("written_keys", (_TEAM, "ann", 0, (), 10), _finds_keys_of_ann, _lists),
         Case("streams_with_key", (_TEAM, "run"), _finds_streams_of_run, _result),
+        Case("member_ids", (_TEAM,), _names_only_member, _result),
         Case("erasures_digest", (), _tells_no_erasure, _result),
         Case("shards", (0,), None),
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),
