@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from crdtmem.errors import ConfigError
+from crdtmem.older_pickles import reads_older_pickles
 
 # The room for the frame, the batch header and the dependencies around a batch's body:
 # a thousand replicas take at most 27 bytes each.
@@ -32,6 +33,7 @@ def _bound(default: int, description: str) -> Any:
     return field(default=default, metadata={"description": description})
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Limits:
     """The limits of one node. Each description states meaning, unit and trade-off."""

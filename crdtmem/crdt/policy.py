@@ -23,6 +23,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, main_space_of
 from crdtmem.errors import InvalidValue
+from crdtmem.older_pickles import reads_older_pickles
 
 SYSTEM_SPACE: Final[SpaceName] = ("crdtmem",)
 """The space that holds policies, members and evictions. Users cannot write to it directly."""
@@ -93,6 +94,7 @@ def resolver_text(name: str, version: int) -> str:
     return f"{name}@{version}"
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, init=False)
 class Policy:
     """The policy of one space.

@@ -56,6 +56,7 @@ from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.older_pickles import reads_older_pickles
 
 ORIGIN: Final = "o"
 """Metadata of an operation that was exported or rescued: the dot that it had."""
@@ -135,6 +136,7 @@ _require_labels: Final = lru_cache(maxsize=1_024)(_check_labels)
 """``_check_labels`` for labels that are text, with a cache of valid spaces."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class WriteOptions:
     """Author, trust and requirements of a commit.

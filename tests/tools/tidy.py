@@ -29,7 +29,7 @@ FUNCTION_LINES = 70
 # Packages and modules that touch neither files, sockets, clocks nor chance. All others may.
 PURE = frozenset({
     "bounded_dict", "coordination", "crdt", "engine", "errors", "lean_dataclass", "membership",
-    "replica", "sync",
+    "older_pickles", "replica", "sync",
 })  # fmt: skip
 
 # The edge of the mesh: the rest of it is a pure machine.

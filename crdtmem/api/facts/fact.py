@@ -10,6 +10,7 @@ from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Context, Observed
+from crdtmem.older_pickles import reads_older_pickles
 
 _LINES_SHOWN: Final = 20
 
@@ -188,6 +189,7 @@ def _frozen(name: str, value: list[Any]) -> Any:
     return value if name == "object" else tuple(value)
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Fact(Claim):
     """A fact: the claim that the space's policy picks, with labels and all competing claims."""

@@ -56,6 +56,7 @@ from crdtmem.crdt.version_vector import (
 )
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.facts.index import Position, check_scopes
 from crdtmem.replica.transaction import Committed, Operation, Options
 
@@ -82,6 +83,7 @@ _DELETED_PER_TURN: Final = 25
 """The number of facts that share a transaction, so that the node does other work in between."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Remembered:
     """The outcome of ``Facts.add``, ``set``, ``update``, ``delete`` or ``resolve``."""

@@ -9,8 +9,10 @@ from typing import Any, overload
 from crdtmem.api.facts.fact import Fact, listing
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
+from crdtmem.older_pickles import reads_older_pickles
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, repr=False)
 class Recollection:
     """One hit of ``Facts.recall``: a fact that answers the question, with its score."""
@@ -89,6 +91,7 @@ def unfolded(hits: Iterable[Recollection]) -> list[Recollection]:
     return single
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, repr=False)
 class Recalled:
     """The result of ``Facts.recall``; it can be iterated over and indexed like a list of hits."""

@@ -39,6 +39,7 @@ from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import CONFLICTS, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
+from crdtmem.older_pickles import reads_older_pickles
 
 HITS_FOR_PROMPTS: Final = 50
 """The number of hits that a prompt considers by default."""
@@ -80,6 +81,7 @@ class LeftOut:
         return {"id": self.id, "text": self.text, "reason": self.reason, "other_id": self.other_id}
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Assembled:
     """The result of ``Facts.assemble``: a text for a prompt. ``str()`` of it is that text.

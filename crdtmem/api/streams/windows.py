@@ -27,8 +27,10 @@ from crdtmem.api.streams.views import Field, Fold, check_field, count_events, fi
 from crdtmem.api.zones import day_around, zone_named
 from crdtmem.crdt.streams.event import Event
 from crdtmem.errors import InvalidValue
+from crdtmem.older_pickles import reads_older_pickles
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Window:
     """One window in the value of a view of windows, such as ``TimeWindows``."""

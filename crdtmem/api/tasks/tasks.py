@@ -41,6 +41,7 @@ from crdtmem.errors import (
     InvalidValue,
     LimitExceeded,
 )
+from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.tasks import (
     HIGHEST_PRIORITY,
     LATEST_US,
@@ -76,6 +77,7 @@ _ENDED: Final = ("done", "failed", "cancelled")
 _log = logging.getLogger("crdtmem.tasks")
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Task:
     """A task as it was when it was read or claimed. ``str(task)`` is ``ID:NUMBER``."""

@@ -19,6 +19,8 @@ from typing import Any, Final, get_args, get_origin, get_type_hints
 
 import msgpack
 
+from crdtmem._moved import MOVED, NOW_PACKAGES
+
 TypeName = tuple[str, str]
 """The names of a class's module and of the class."""
 
@@ -33,6 +35,12 @@ _GRAPHS: Final = "langgraph.pregel.main"
 
 _SNAPSHOT: Final = 7
 """LangGraph's extension type around the value of a ``DeltaChannel``."""
+
+_MOVED_CLASSES: Final = {
+    ("crdtmem.api.facts.prompt", "Recalled"): "crdtmem.api.facts.hits",
+    ("crdtmem.api.facts.prompt", "Recollection"): "crdtmem.api.facts.hits",
+}
+"""The present module of each result class that has left a module which still exists."""
 
 
 def written_types(packed: bytes) -> set[TypeName]:
@@ -60,6 +68,20 @@ def written_types(packed: bytes) -> set[TypeName]:
 
 def _ignore(_: object) -> None:
     return None
+
+
+def former_names(refused: Iterable[TypeName], allowed: Iterable[TypeName]) -> set[TypeName]:
+    """Return the refused names under which another release of crdtmem has stored an allowed class.
+
+    An example is ``crdtmem.api.tasks.Task``, which is ``crdtmem.api.tasks.tasks.Task`` now.
+    """
+    present = {*map(_present_name, allowed)}
+    return {name for name in refused if _present_name(name) in present}
+
+
+def _present_name(name: TypeName) -> TypeName:
+    module = MOVED.get(name[0], name[0])
+    return _MOVED_CLASSES.get((module, name[1]), NOW_PACKAGES.get(module, module)), name[1]
 
 
 def calling_graphs() -> list[Any]:

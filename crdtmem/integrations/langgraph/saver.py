@@ -60,6 +60,7 @@ from crdtmem.integrations.langgraph.own_types import (
     TypeName,
     all_graphs,
     calling_graphs,
+    former_names,
     graph_types,
     written_types,
 )
@@ -121,6 +122,10 @@ class StrictSerializer(JsonPlusSerializer):
         finally:
             _REFUSED.reset(outer)
 
+    def _allowed_types(self) -> list[TypeName]:
+        listed = self._allowed_msgpack_modules or ()
+        return [*self._own_types, *[name for name in listed if len(name) == 2]]
+
     def _allow_types_of(self, graphs: Iterable[Any]) -> None:
         new = [graph for graph in graphs if graph not in self._graphs]
         self._own_types.update(graph_types(new))
@@ -140,6 +145,7 @@ class StrictSerializer(JsonPlusSerializer):
             self._allow_types_of(
                 one for one in all_graphs() if self._is_used_by(getattr(one, "checkpointer", None))
             )
+            self._own_types.update(former_names(refused, self._allowed_types()))
             if self._own_types.intersection(refused):
                 value, refused = self._try_load(data)
         if refused:
