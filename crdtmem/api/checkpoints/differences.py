@@ -1,7 +1,7 @@
 """Describes a serialized value by the ranges that it shares with an earlier one, and new bytes.
 
-It works on bytes, so it serves any serializer, and a list that grows, a window that slides and a
-dict with one changed entry alike. New bytes are not compressed, and include ``_MARGIN`` bytes on
+It works on bytes, so it serves any serializer, and a list that grows at any position and a
+dict with a further entry alike. New bytes are not compressed, and include ``_MARGIN`` bytes on
 each side, so that a search for a person's words finds a name even where a change cuts it.
 """
 

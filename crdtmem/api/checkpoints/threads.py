@@ -31,7 +31,7 @@ from crdtmem.api.checkpoints.chains import Tip, plain_key, tips_of, value_of
 from crdtmem.api.checkpoints.heads import HEADS
 from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.shards.tenants import backend_of
+from crdtmem.api.shards.tenants import backend_of, joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
@@ -166,6 +166,11 @@ class Threads:
 
     # ------------------------------------------------------------------ writes
 
+    async def rewriter(self, namespace: Namespace) -> Any:
+        """Return a session for data that is read from now on, which a later erasure refuses."""
+        space = self.space(CHANNELS, namespace).name
+        return self.writer.made_from(await joined_at(self.memory, space))
+
     def set_all(self, transaction: Any, space: SpaceName, values: Mapping[str, Any]) -> None:
         """Add the writes of registers to a transaction."""
         written = transaction.space(*space)
@@ -253,6 +258,12 @@ class Threads:
             or any(write.channel == INTERRUPT for write in stored.writes)
             or any(name.startswith(_TRIGGERS) for name in stored.values)
         )
+
+    async def lacks_content(self, namespace: Namespace, checkpoint_id: str) -> bool:
+        """Return whether a checkpoint has a record, but not all the values that this names."""
+        # Pruning deletes the record first, so the record is read last.
+        stored = await self.load(namespace, checkpoint_id)
+        return stored is None and bool(await self.space(THREADS, namespace).get(checkpoint_id))
 
     async def persons(self, namespace: Namespace, checkpoint_id: str | None) -> frozenset[str]:
         """Return the persons of a checkpoint, or else of the newest."""
@@ -462,14 +473,15 @@ class Threads:
 
     async def copy(self, thread: str, target: str) -> None:
         """Copy a thread, with all its checkpoints and pending writes, for the same persons."""
-        named = {*self.writer.options.about}
+        writer = await self.rewriter(Namespace(thread, ""))
+        named = {*writer.options.about}
         after: str | None = ""
         while after is not None:
             prefix = (self.root, THREADS, thread)
             page = await self.memory.select(prefix, after=after or None, limit=PAGE)
             named.update(*[persons_of(item.reading.entries) for item in page])
             after = page.after
-        writer = self.writer.session(about=sorted(named)) if named else self.writer
+        writer = writer.session(about=sorted(named))
         for kind in (CHANNELS, THREADS):
             for space in await self.memory.spaces(prefix=(self.root, kind, thread)):
                 copied = (*space[:2], target, *space[3:])

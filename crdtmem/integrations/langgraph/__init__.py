@@ -9,7 +9,7 @@ one is made from, or an open memory.
   and ``pruning`` deletes them. ``transcripts`` has the lists of a ``TranscriptChannel``, and
   ``own_types`` finds the classes that a checkpoint may hold.
 - ``events`` writes the runs of graphs as events of a stream. ``marks`` finds the users of a run,
-  for its events and its checkpoints.
+  for its events and its checkpoints. ``runs`` keeps a run from storing erased data again.
 - ``conformance`` has checks for any LangGraph store.
 """
 

@@ -18,18 +18,20 @@ from crdtmem.api.checkpoints.threads import Namespace, Threads
 from crdtmem.errors import Forbidden
 from crdtmem.integrations.langgraph.marks import users_of
 from crdtmem.integrations.langgraph.own_types import graph_calls
+from crdtmem.integrations.langgraph.runs import Run, starting_run
 from crdtmem.integrations.langgraph.saver import CrdtSaver
 from crdtmem.integrations.run_events import RunEvents
 
 _log = logging.getLogger("crdtmem.langgraph")
 
 
-class _Run(NamedTuple):
+class _Marks(NamedTuple):
     """The users that a run names, and its thread with the saver of that, if it is a CrdtSaver."""
 
     users: frozenset[str]
     thread: str
     saver: CrdtSaver | None
+    run: Run
 
 
 class CrdtEvents(RunEvents, GraphCallbackHandler):
@@ -60,20 +62,23 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
         self.add(kind, value, key, begins=run["run_id"], user=marks, agent=agent, **headers)
 
     async def _session(self, memory: Any, user: Any) -> Any:
-        if not isinstance(user, _Run):
+        if not isinstance(user, _Marks):
             return await super()._session(memory, user)
-        users, thread, saver = user
+        users, thread, saver, run = user
+        writer = memory.made_from(await run.context(memory, self._place[0]))
         if saver is None:
-            return memory.session(about=sorted({*self._about, *users}))
+            return writer.session(about=sorted({*self._about, *users}))
         if not users:
             try:
                 threads = Threads(memory, saver._root, memory)
                 users = await threads.persons(Namespace(thread, ""), None)
             except Forbidden as error:
                 _log.warning("an event lacks the persons of the thread %r: %s", thread, error)
+            # An erasure leaves the thread without persons, while the run still has their data.
+            users = users.union(run.threads[thread].about if thread in run.threads else ())
         options = saver.writer(memory, author=saver._author).options
         about = sorted({*self._about, *users, *options.about})
-        return memory.session(author=options.author, about=about)
+        return writer.session(author=options.author, about=about)
 
     def on_chain_end(self, outputs: Any, **run: Any) -> None:
         """Publish a graph's last message, or else its whole output, as an ``answer`` event."""
@@ -96,14 +101,15 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
         self.add("approval", [one.value for one in event.interrupts], ends=event.run_id)
 
 
-def _running(thread: str, metadata: dict[str, Any]) -> _Run:
-    """Return the run whose callback is being called."""
+def _running(thread: str, metadata: dict[str, Any]) -> _Marks:
+    """Return the marks of the run whose callback is being called."""
     call = next(graph_calls(), {})
     configs = [one for one in (call.get("config"), var_child_runnable_config.get()) if one]
     users = users_of({"metadata": metadata}, call.get("context")).union(*map(users_of, configs))
     savers = [one.get("configurable", {}).get("__pregel_checkpointer") for one in configs]
     savers.append(getattr(call.get("self"), "checkpointer", None))
-    return _Run(users, thread, next((one for one in savers if isinstance(one, CrdtSaver)), None))
+    saver = next((one for one in savers if isinstance(one, CrdtSaver)), None)
+    return _Marks(users, thread, saver, starting_run(call.get("config")))
 
 
 def _content(message: Any) -> Any:

@@ -84,7 +84,7 @@ async def delete_runs(threads: Threads, run_ids: Sequence[str]) -> None:
         if after is None:
             break
     for namespace, keys in found.items():
-        pruning = _Pruning(threads, namespace)
+        pruning = _Pruning(threads, namespace, await threads.rewriter(namespace))
         records = await pruning.records()
         await pruning.delete(records, keys & records.keys())
 
@@ -92,7 +92,7 @@ async def delete_runs(threads: Threads, run_ids: Sequence[str]) -> None:
 async def prune(threads: Threads, thread: str) -> None:
     """Keep the newest checkpoint of each namespace, and those that its channels build upon."""
     for namespace in await threads.namespaces(thread):
-        pruning = _Pruning(threads, namespace)
+        pruning = _Pruning(threads, namespace, await threads.rewriter(namespace))
         records = await pruning.records()
         await pruning.delete(records, records.keys() - await pruning.needed(records))
 
@@ -100,8 +100,8 @@ async def prune(threads: Threads, thread: str) -> None:
 class _Pruning:
     """The steps that delete some checkpoints of one namespace."""
 
-    def __init__(self, threads: Threads, namespace: Namespace) -> None:
-        self._threads, self._namespace = threads, namespace
+    def __init__(self, threads: Threads, namespace: Namespace, rewriter: Any) -> None:
+        self._threads, self._namespace, self._rewriter = threads, namespace, rewriter
         self._records = threads.space(THREADS, namespace)
         self._held = threads.space(CHANNELS, namespace)
 
@@ -218,7 +218,7 @@ class _Pruning:
     def _writer_for(self, record: _Stored) -> Any:
         """Return a session that marks its writes with the persons of a record."""
         about = sorted(record.about)
-        return self._threads.writer.session(about=about) if about else self._threads.writer
+        return self._rewriter.session(about=about) if about else self._rewriter
 
     async def _used_pieces(self, live: Iterable[_Stored], unused: set[str]) -> set[str]:
         """Return the keys that some records need.

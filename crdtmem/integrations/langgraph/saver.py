@@ -53,7 +53,7 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
 from crdtmem.bounded_dict import BoundedDict
-from crdtmem.errors import InvalidValue, NotCovered
+from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
 from crdtmem.integrations.langgraph import pruning
 from crdtmem.integrations.langgraph.marks import users_of
 from crdtmem.integrations.langgraph.own_types import (
@@ -64,6 +64,8 @@ from crdtmem.integrations.langgraph.own_types import (
     graph_types,
     written_types,
 )
+from crdtmem.integrations.langgraph.runs import RUNTIME, LoadedThread, Run, run_of
+from crdtmem.integrations.langgraph.store import CrdtStore
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
 from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, sync_method
@@ -197,6 +199,7 @@ _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task under which LangGraph writes the answer of a resumption."""
 
 _HANDOVERS_AT_MOST: Final = 1_000
+_READS_AT_MOST: Final = 2_000
 _PERSONS_AT_MOST: Final = 20_000
 """The most checkpoints and threads whose persons a saver remembers."""
 
@@ -209,7 +212,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     The methods without ``await`` work on any thread that runs no event loop, the others on any
     loop. A checkpoint is marked as the data of the ``user_id`` in the config or context of its run,
-    so that an erasure removes it.
+    so that an erasure removes it. A run whose user is erased meanwhile stores nothing more, and
+    raises ``ConditionFailed``.
 
     - ``memory`` is a ``Shared``, the URL or path to open one from, an open asynchronous memory, or
       a session of one. A saver that has opened a URL must be closed: call ``close``, or use
@@ -260,6 +264,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         self._arrived = BoundedDict[str, bool](_HANDOVERS_AT_MOST)
         # The persons of recent checkpoints; under ``None`` those of the last one in a namespace.
         self._persons = BoundedDict[tuple[Namespace, str | None], frozenset[str]](_PERSONS_AT_MOST)
+        # For calls outside a graph's run, such as ``update_state``: the read behind a checkpoint.
+        self._reads = BoundedDict[tuple[Namespace, str | None], Run](_READS_AT_MOST)
 
     # ------------------------------------------------------------------ coroutines
 
@@ -284,7 +290,14 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     async def aget_tuple(self, config: Any) -> CheckpointTuple | None:
         """Return the checkpoint that a config names, else the thread's newest; ``None`` if none."""
         place = _namespace(config), get_checkpoint_id(config)
-        stored = await self._ask(lambda threads: threads.load(*place), config)
+        run = run_of(config)
+        read = run or Run()
+        stored = await self._ask(partial(self._load_for, read, config), config)
+        store = getattr(config["configurable"].get(RUNTIME), "store", None)
+        if run is not None and isinstance(store, CrdtStore):
+            await store._note_start(run)
+        elif run is None and stored is not None:
+            self._reads.put((place[0], stored.id), read)
         about = frozenset[str]() if stored is None else stored.about
         self._remember_persons(place[0], stored.id if stored else None, about)
         self._recent.note(place[0], stored)
@@ -320,7 +333,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """Store a checkpoint, and return the config that names it.
 
         Raises ``NotCovered`` if the run resumes a thread that has no checkpoint in this region,
-        and ``ConditionFailed`` if a ``DeltaChannel`` or transcript continues what was deleted.
+        and ``ConditionFailed`` if a ``DeltaChannel`` or transcript continues what was deleted, or
+        if the state was erased since the run read it.
         """
         namespace = _namespace(config)
         values = checkpoint["channel_values"]
@@ -353,10 +367,16 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         )
         about = await self._persons_of(config)
         self._remember_persons(namespace, checkpoint["id"], about)
-        await self._ask(
+        run = self._run_behind(config)
+        if run is not None and run_of(config) is None:
+            self._reads.put((namespace, new.id), run)
+        await self._write(
             lambda threads: Writing(threads, self._recent, new).put(once=self._store_once),
-            about=about,
+            config,
+            about,
         )
+        if run is not None and not namespace.name and namespace.thread in run.threads:
+            run.threads[namespace.thread].latest = new.id
         return _config(namespace, checkpoint["id"])
 
     async def aput_writes(
@@ -369,7 +389,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             for index, (name, one) in enumerate(writes)
         ]
         about = await self._persons_of(config)
-        await self._ask(lambda threads: threads.put_writes(*place, pending), about=about)
+        await self._write(lambda threads: threads.put_writes(*place, pending), config, about)
         is_answer = task_id == _NO_TASK and any(name == RESUME for name, _ in writes)
         if is_answer and await self._ask(lambda threads: threads.has_ended(*place)):
             # LangGraph returns the last state then, also if a run is resumed twice.
@@ -425,22 +445,13 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     # ------------------------------------------------------------------ the memory
 
-    async def _ask(
-        self,
-        call: Callable[[Threads], Awaitable[T]],
-        config: Any = None,
-        about: Iterable[str] = (),
-    ) -> T:
-        return await self.ask(partial(self._call, call, config, tuple(about)))
+    async def _ask(self, call: Callable[[Threads], Awaitable[T]], config: Any = None) -> T:
+        return await self.ask(partial(self._call, call, config))
 
     _run = sync_method(_ask)
 
     async def _call(
-        self,
-        call: Callable[[Threads], Awaitable[T]],
-        config: Any,
-        about: tuple[str, ...],
-        memory: MemoryProtocol,
+        self, call: Callable[[Threads], Awaitable[T]], config: Any, memory: MemoryProtocol
     ) -> T:
         """Call a function with the threads, once they include the context of a config."""
         named = config["configurable"] if config else {}
@@ -453,8 +464,41 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
                     "arrived here in time",
                     hint="retry later, or in the region where it ran",
                 ) from error
-        writer = self.writer(memory, author=self._author, about=about)
+        writer = self.writer(memory, author=self._author)
         return await call(Threads(memory, self._root, writer, self._ttl_ms))
+
+    async def _load_for(self, run: Run, config: Any, threads: Threads) -> StoredCheckpoint | None:
+        """Load a config's checkpoint, and note in a run what the memory held before that."""
+        namespace = _namespace(config)
+        await run.context(threads.memory, (self._root, CHANNELS))
+        if namespace.name or namespace.thread in run.threads:
+            return await threads.load(namespace, get_checkpoint_id(config))
+        digest = await (await threads.node(namespace)).erasures_digest()
+        stored = await threads.load(namespace, get_checkpoint_id(config))
+        about, latest = (stored.about, stored.id) if stored else (frozenset[str](), None)
+        run.threads[namespace.thread] = LoadedThread(about, digest, latest)
+        return stored
+
+    def _run_behind(self, config: Any) -> Run | None:
+        """Return the run, or else the single read, whose state a write continues."""
+        return run_of(config) or self._reads.get((_namespace(config), get_checkpoint_id(config)))
+
+    async def _write(
+        self, call: Callable[[Threads], Awaitable[None]], config: Any, about: Iterable[str]
+    ) -> None:
+        """Call a function with threads whose writes have the persons and context of a run."""
+        run, thread = self._run_behind(config), _namespace(config).thread
+
+        async def write(memory: MemoryProtocol) -> None:
+            writer = self.writer(memory, author=self._author, about=tuple(about))
+            if run is not None:
+                writer = writer.made_from(await run.context(memory, (self._root, CHANNELS)))
+            threads = Threads(memory, self._root, writer, self._ttl_ms)
+            if run is not None and thread in run.threads:
+                await _refuse_erased_words(threads, thread, run.threads[thread])
+            await call(threads)
+
+        await self.ask(write)
 
     def _space_of(self, config: Any) -> tuple[str, ...]:
         """Return a space on the shard of a config's thread."""
@@ -478,7 +522,10 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         # A fork has also read the newest checkpoint, whose persons are not its own.
         known = self._persons.get((namespace, before), self._persons.get((namespace, None), ()))
         graph = self._persons.get((Namespace(namespace.thread, ""), None), ())
-        return users_of(config).union(known, graph if namespace.name else ())
+        # After an erasure, only the run still knows whose state it holds.
+        loaded = run.threads.get(namespace.thread) if (run := run_of(config)) else None
+        inherited = loaded.about if loaded else ()
+        return users_of(config).union(known, inherited, graph if namespace.name else ())
 
     def _remember_persons(
         self, namespace: Namespace, checkpoint_id: str | None, about: frozenset[str]
@@ -581,6 +628,24 @@ def _is_resumption(begun: object) -> bool:
     # The saver needs only a part of LangGraph. A graph has imported the rest.
     types = sys.modules.get("langgraph.types")
     return types is not None and isinstance(begun, types.Command) and begun.resume is not None
+
+
+async def _refuse_erased_words(threads: Threads, thread: str, loaded: LoadedThread) -> None:
+    """Raise ``ConditionFailed`` if an erasure by words has taken a value of a run's state.
+
+    The replica cannot refuse such a copy, which has a new key and does not name the erased person.
+    """
+    namespace = Namespace(thread, "")
+    if (
+        loaded.latest is not None
+        and await (await threads.node(namespace)).erasures_digest() != loaded.erasures_digest
+        and await threads.lacks_content(namespace, loaded.latest)
+    ):
+        raise ConditionFailed(
+            f"a part of the thread {thread!r:.80} has been erased since this run read it",
+            hint="run the graph again, from the newest checkpoint",
+            is_erased=True,
+        )
 
 
 async def _prune(thread_ids: Sequence[str], strategy: str, threads: Threads) -> None:

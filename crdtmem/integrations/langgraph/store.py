@@ -8,6 +8,7 @@ name: see ``shown``. A read that refreshes a TTL prolongs the item, which hides 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import count
@@ -15,12 +16,18 @@ from typing import Any, Final
 
 from langgraph.store.base import BaseStore
 
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.langgraph.batch import OperationBatch, validate_subject_pattern
+from crdtmem.integrations.langgraph.runs import Run, run_of
 from crdtmem.integrations.langgraph.shown import shown_here
 from crdtmem.integrations.langgraph.text_index import TextIndex
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, sync_method
 
+_log = logging.getLogger("crdtmem.langgraph")
 _numbers: Final = count()
+_START_S: Final = 5.0
+"""How long the start of a run waits for the context of a store that it may never use."""
 
 
 class CrdtStore(BaseStore, AdapterMemory):
@@ -78,7 +85,12 @@ class CrdtStore(BaseStore, AdapterMemory):
         large for that.
         """
         index = self._index
-        writer = partial(self.writer, author=self._author)
+        context = await self._context_of(run_of(), None)
+
+        def writer(memory: Any, about: Sequence[str]) -> Any:
+            session = self.writer(memory, author=self._author, about=about)
+            return session if context is None else session.made_from(context)
+
         batch = OperationBatch(
             self._root, self._about, writer, ops, index, shown_here(self._number)
         )
@@ -90,3 +102,19 @@ class CrdtStore(BaseStore, AdapterMemory):
         return results
 
     batch = sync_method(abatch)
+
+    async def _context_of(self, run: Run | None, timeout_s: float | None) -> Context | None:
+        """Return the context that a run's puts name; ``None`` if this store marks no person."""
+        if run is None or not (self._about or "about" in self._options):
+            return None
+        return await self.ask(partial(run.context, space=(self._root,)), timeout_s)
+
+    async def _note_start(self, run: Run) -> None:
+        """Read a run's context now, since an erasure may come before its first use of the store."""
+        try:
+            await self._context_of(run, _START_S)
+        except (CrdtmemError, TimeoutError) as error:
+            _log.warning(
+                "a run's items are not guarded against erasures until it reaches the store: %r",
+                error,
+            )

@@ -53,7 +53,7 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 
@@ -171,8 +171,8 @@ class Writing:
             attempts += 1
             try:
                 moved = await self._commit(record, pieces, head, relies=base is not None)
-            except ConditionFailed:
-                if base is None:
+            except ConditionFailed as error:
+                if base is None or is_refused_as_erased(error):
                     raise
                 continue
             # After a failover it was another node that checked the head, by a copy that may lag.

@@ -45,7 +45,8 @@ def test_chat_grows_by_its_messages_whichever_process_writes(memory: Shared, siz
 
 def erase_words(memory: Shared, words: str) -> None:
     async def erase(held: Any) -> None:
-        assert (places := await held.mentions(words))
+        places = await held.mentions(words)
+        assert places
         await held.erase("bob", reason="asked for it", places=places)
         assert await held.mentions(words) == []
 
@@ -54,14 +55,13 @@ def erase_words(memory: Shared, words: str) -> None:
 
 def test_dict_with_a_further_file_shares_the_others(memory: Shared) -> None:
     graph = chat_graph(CrdtSaver(memory, store_once=True))
-    files = {f"{number}": text(100 + number, 5_000) for number in range(40)}
+    files = {f"{number}": text(100 + number, 5_000) for number in range(20)}
     graph.invoke({"files": files}, config_of("a"))
     before = stored_bytes(memory)
     files = {**files, "new": "short"}
     graph.update_state(config_of("a"), {"files": files})
     assert graph.get_state(config_of("a")).values["files"] == files
-    # The pending write of the update has all files, in a blob.
-    assert stored_bytes(memory) - before < 41 * 5_000
+    assert stored_bytes(memory) - before < 3_000
 
 
 @pytest.mark.parametrize("once", [True, False])
