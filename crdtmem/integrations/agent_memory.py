@@ -55,6 +55,7 @@ from crdtmem.errors import (
 )
 from crdtmem.integrations.open_turns import OpenTurn, OpenTurns
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
+from crdtmem.older_pickles import reads_older_pickles
 
 T = TypeVar("T")
 
@@ -83,6 +84,7 @@ TOOLS: Final = {
 """The tools by name, each with its only argument, a text, and its description for the model."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Memories:
     """What ``Conversation.before`` has recalled. ``str()`` of it is ``text``."""
