@@ -79,3 +79,23 @@ def test_settle_keeps_a_displaced_list_that_has_grown_since_it_was_read() -> Non
         assert (await handle.conflicts())[0].displaced == [["a", "late"]]
 
     in_regions(body, "eu")
+
+
+@pytest.mark.parametrize(
+    ("author", "left"), [("ada", ["bob"]), ("bob", ["ada"]), ("eve", ["bob", "ada"])]
+)
+def test_undo_drops_only_the_displaced_values_of_its_author(author: str, left: Any) -> None:
+    async def body(regions: Regions) -> None:
+        memory = regions[0]
+        since = memory.now_us()
+        for client, name in enumerate(("ada", "bob", "eve"), 1):
+            copy: Any = pycrdt.Doc(client_id=client)
+            copy["card"] = pycrdt.Map({"tags" if name == "eve" else "notes": pycrdt.Array([name])})
+            handle = memory.session(author=name).space("s").document("k")
+            await handle.update(copy.get_update())
+        await memory.undo(author=author, since=since)
+        assert author not in str(await handle.get())
+        displaced = [note for one in await handle.conflicts() for (note,) in one.displaced]
+        assert (await handle.get())["card"]["notes"] + displaced == left
+
+    in_regions(body, "eu")

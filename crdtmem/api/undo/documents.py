@@ -26,8 +26,11 @@ from crdtmem.api.undo.writes import (
     persons_in,
 )
 from crdtmem.api.versions import Version
-from crdtmem.crdt.datatypes.yjs_updates import absorb, materialise, plain_value
+from crdtmem.crdt.datatypes.yjs_displaced import deleting_update
+from crdtmem.crdt.datatypes.yjs_format import parse, without_deletions
+from crdtmem.crdt.datatypes.yjs_updates import absorb, displaced_items, materialise, plain_value
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.slices import finish
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options, with_added_subjects
 
@@ -177,9 +180,25 @@ def _difference(
             absorb(document, _bytes_of(version))
     while manager.can_undo():
         manager.undo()
+    own = _displaced_of_author(now, present, written)
     if plain_value(document) == plain_value(present):
+        return own
+    # A merged document counts displaced values as deleted: repeating that would drop them.
+    state = present.get_state()
+    update = without_deletions(document.get_update(state), parse(present.get_update(state))[1])
+    return update if own is None else pycrdt.merge_updates(update, own)
+
+
+def _displaced_of_author(
+    now: list[Version], present: pycrdt.Doc[Any], written: set[str]
+) -> bytes | None:
+    """Return the update that deletes the displaced values of the ``written`` updates, if any."""
+    displaced = finish(displaced_items([_bytes_of(version) for version in now], present))
+    if not displaced:
         return None
-    return document.get_update(present.get_state())
+    ids = {item.id for one in now if one.dot in written for item in parse(_bytes_of(one))[0]}
+    own = [one.item for one in displaced if one.item.id in ids]
+    return deleting_update(own) if own else None
 
 
 def _bytes_of(version: Version) -> bytes:

@@ -70,6 +70,18 @@ class Deletions:
         """Return whether all ids of another set are in this one."""
         return all(self._has_range(*one) for one in other.ranges)
 
+    def without(self, other: Deletions) -> Deletions:
+        """Return the ids that are not in another set."""
+        left = []
+        for client, first, end in self.ranges:
+            start, at = first, max(bisect_right(other.ranges, (client, first)) - 1, 0)
+            for owner, low, high in other.ranges[at : bisect_right(other.ranges, (client, end))]:
+                if owner == client and high > start:
+                    left.append((client, start, low))
+                    start = high
+            left.append((client, start, end))
+        return Deletions(one for one in left if one[1] < one[2])
+
     def _has_range(self, client: int, start: int, end: int) -> bool:
         at = bisect_right(self.ranges, (client, start, math.inf)) - 1
         return at >= 0 and self.ranges[at][0] == client and end <= self.ranges[at][2]
@@ -197,6 +209,14 @@ def parse(update: bytes) -> tuple[list[Item], Deletions]:
     """Return the items and the deletions of an update. Raises ``Unreadable``."""
     reader = UpdateReader(update)
     return list(reader.items()), reader.deletions()
+
+
+def without_deletions(update: bytes, spared: Deletions) -> bytes:
+    """Return an update with the same items, which does not delete some ids."""
+    reader = UpdateReader(update)
+    list(reader.items())
+    tail = reader.take()
+    return update[: -len(tail)] + UpdateReader(tail).deletions().without(spared).encode()
 
 
 def id_count(text: str) -> int:
