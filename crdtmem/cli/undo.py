@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
-from crdtmem.cli.exit_codes import field_text, print_json
+from crdtmem.cli.exit_codes import EXIT_STORE, field_text, print_json
 from crdtmem.cli.progress import Watching
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from crdtmem.client.client import Client
 
 _SHOWN_FIELDS = 5
+_INCOMPLETE = (
+    "crdtmem: keys are left because this node lacks their history "
+    "(undo again once `crdtmem status` shows no gap, or at another member)"
+)
 
 
 @click.command("undo")
@@ -71,12 +76,14 @@ def undo_command(
     both the writes and their undoing.
 
     After an interruption, run the command again. A node that received a part of the period as a
-    snapshot lacks its history: it changes nothing, and names a member to ask instead.
+    snapshot lacks its history: it changes nothing, and names a member to ask instead. The exit code
+    is then 5, as it is if such a gap keeps a single key from being undone.
 
     \b
     crdtmem undo --author crawler --since 14:30 --dry-run
     crdtmem undo --author crawler --since 14:30 --as ops
     """
+    from crdtmem.api.undo.places import GAP_REASON
     from crdtmem.api.undo.run import CUT, undo
 
     since_us = time_of(since)
@@ -94,9 +101,18 @@ def undo_command(
     if as_json:
         keys = [one.as_value() for one in undone]
         print_json({"dry_run": dry_run, "keys": keys, "cut": [list(name) for name in cut]})
-        return
-    for name in cut:
-        click.echo(f"in {one_line(space_text(name)) or 'all spaces'} {CUT}", err=True)
+    else:
+        for name in cut:
+            click.echo(f"in {one_line(space_text(name)) or 'all spaces'} {CUT}", err=True)
+        _print_table(undone, limit, dry_run=dry_run)
+    # No member can undo more where the history has expired.
+    if () not in cut and any(GAP_REASON in one.left and one.space not in cut for one in undone):
+        if not as_json:
+            click.echo(_INCOMPLETE, err=True)
+        sys.exit(EXIT_STORE)
+
+
+def _print_table(undone: list[Undone], limit: int, *, dry_run: bool) -> None:
     # What needs a decision comes first.
     rows = [row for one in undone for row in _left(one)]
     left = len(rows)

@@ -15,10 +15,10 @@ it. A context that this replica has not joined is waited for.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Sequence
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from crdtmem.api.versions import (
@@ -60,7 +60,7 @@ from crdtmem.history.timeline import (
     history_gap,
     narrowed_in_slices,
 )
-from crdtmem.history.written_keys import AuthorWrites, Take, written_keys
+from crdtmem.history.written_keys import AuthorWrites, Take, wait_for_peers, written_keys
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.reader import ReadSide
 from crdtmem.replica.subjects.erased import ErasedSubjects
@@ -77,6 +77,8 @@ _TIMES_KEPT: Final = 64
 _MANY: Final = 128
 """A read of more records than this stores an anchor."""
 
+T = TypeVar("T")
+
 
 class HistoryReader:
     """The past of one memory. Belongs to the event loop."""
@@ -91,7 +93,7 @@ class HistoryReader:
         self._recent = RecentExcerpts(runtime, self._log)
         self._times = BoundedDict[frozenset[tuple[int, int]], tuple[object, int]](_TIMES_KEPT)
         self._finding_time = WeakValueDictionary[frozenset[tuple[int, int]], asyncio.Lock]()
-        self._first = FirstPages(lambda asked: self._log.attempt(partial(self._pages, asked)))
+        self._first = FirstPages(lambda asked: self._uncut(partial(self._pages, asked)))
 
     @property
     def backlog(self) -> int:
@@ -131,6 +133,44 @@ class HistoryReader:
         gaps = await self.gaps()
         explain(error, self._runtime.engine, await self._log.beginning(), gaps, blocks_read)
 
+    async def _explained(
+        self,
+        read: Callable[[], Awaitable[T]],
+        blocks_read: Callable[[SnapshotGap], bool] | None = None,
+    ) -> T:
+        """Run a read and explain its ``HistoryGap``; start again if the gap is filled meanwhile."""
+
+        async def attempt() -> T:
+            try:
+                return await read()
+            except HistoryGap as error:
+                await self.explain(error, blocks_read)
+                raise
+
+        return await self._log.attempt(attempt)
+
+    @asynccontextmanager
+    async def exporting(self) -> AsyncIterator[None]:
+        """Check the history before and after a block that exports it.
+
+        Raises as ``require_complete_history``, and ``HistoryGap`` at the end if a snapshot or
+        fetched history has arrived meanwhile: the export may have passed its place in the log.
+        """
+
+        async def installations() -> list[JoinedState]:
+            await self._log.catch_up()
+            return await self._log.with_index(joined_states)
+
+        before = await self._log.attempt(installations)
+        await self.require_complete_history()
+        yield
+        if any(one not in before for one in await self._log.attempt(installations)):
+            raise HistoryGap(
+                "the export may be incomplete: a snapshot or its history has arrived meanwhile",
+                hint="export again",
+                resume=str(self._runtime.engine.replica.context),
+            )
+
     async def require_complete_history(self) -> None:
         """Raise ``HistoryGap`` if this history has a gap, and that of another member has none.
 
@@ -157,11 +197,8 @@ class HistoryReader:
         longer held, and ``StoreError``.
         """
         space = main_space_of(space)
-        try:
-            past = await self._log.attempt(partial(self._past, (space, key), vector))
-        except HistoryGap as error:
-            await self.explain(error, lambda gap: gap.divides(vector))
-            raise
+        read = partial(self._past, (space, key), vector)
+        past = await self._explained(read, lambda gap: gap.divides(vector))
         erased = self._runtime.engine.replica.erased
         if erased.erasures:
             await self._turns.run(hide_erased(erased, past.state))
@@ -265,28 +302,25 @@ class HistoryReader:
         ``point_in_time`` defines each. Raises ``InvalidValue``, ``NotCovered``, ``UnknownName``,
         ``HistoryGap`` and ``StoreError``.
         """
-        try:
-            return await self._moment(at_us, region, dot)
-        except HistoryGap as error:
-            await self.explain(error)
-            raise
+        return await self._explained(partial(self._moment, at_us, region, dot))
 
     async def _moment(self, at_us: int | None, region: str | None, dot: str | None) -> Context:
         moments = self._moments
         if dot is not None and at_us is None and region is None:
-            return await self._log.attempt(partial(moments.context_of_event, dot))
+            return await moments.context_of_event(dot)
         if at_us is None or at_us < 0 or dot is not None:
             raise InvalidValue(
                 "a moment is given by a time, by a time and a region, or by a dot",
                 hint="give at_us, at_us and region, or dot",
             )
         if region in (None, self._runtime.engine.identity.region):
-            return await self._log.attempt(partial(moments.context_here, at_us))
+            return await moments.context_here(at_us)
         assert region is not None
-        return await self._log.attempt(partial(moments.context_in_region, at_us, region))
+        return await moments.context_in_region(at_us, region)
 
     async def written_keys(self, written: AuthorWrites, take: Take) -> Context | None:
         """Pass the keys that an author has written to ``take``: see ``history.written_keys``."""
+        await wait_for_peers(self._runtime)
         return await self._log.attempt(
             partial(written_keys, self._runtime, self._log, written, take)
         )
@@ -315,8 +349,16 @@ class HistoryReader:
             page = await self._first.page(PageRequest(space, datatype, key, limit))
         if page is None:
             work = partial(self._page, (space, key), datatype, after, limit)
-            page = await self._log.attempt(work)
+            page = await self._uncut(work)
         return with_labels_removed_by_deleter(page) if datatype == FACT else page
+
+    async def _uncut(self, read: Callable[[], Awaitable[T]]) -> T:
+        """Read pages, and again if the history is cut meanwhile: ``missing`` would not say so."""
+        while True:
+            cuts = self._cuts
+            result = await self._log.attempt(read)
+            if cuts == self._cuts:
+                return result
 
     async def _page(
         self, place: SpaceKey, datatype: int, after: str | None, limit: int

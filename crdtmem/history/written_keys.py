@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chosen_segments import chosen_segments
@@ -18,7 +18,7 @@ from crdtmem.crdt.entries import Metadata
 from crdtmem.crdt.subjects import PSEUDONYM
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import HistoryGap
+from crdtmem.errors import HistoryGap, NotCaughtUp, NotCovered
 from crdtmem.history.batch_excerpt import AUTHOR, author_place
 from crdtmem.history.log_index import LogIndex
 from crdtmem.history.log_indexer import LogIndexer
@@ -33,6 +33,9 @@ Key = tuple[SpaceName, str, int]
 
 Take = Callable[[list[Key]], Awaitable[None]]
 """Receives the next keys that were found, in the order of writing."""
+
+_CATCH_UP_US: Final = 5_000_000
+"""How long a search waits for the writes that peers hold: half of a client's usual time-out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +72,28 @@ class AuthorWrites:
     def _is_by_author(self, _: SpaceName, shared: Metadata | None, part: Any) -> bool:
         named = part[6] if part[6] and AUTHOR in part[6] else shared
         return named is not None and named.get(AUTHOR) == self.author
+
+
+async def wait_for_peers(runtime: Runtime) -> None:
+    """Wait for the writes that the connected peers are known to hold; raises ``NotCaughtUp``.
+
+    The author's writes may be among them, and an undo would report success without these.
+    """
+    engine, now_us = runtime.engine, runtime.now_us()
+    held = engine.membership.held_by_peers()
+    if engine.state.vector.dominates(held):
+        return
+    ticket = runtime.ticket()
+    runtime.apply(engine.wait(ticket, held, now_us, now_us + _CATCH_UP_US))
+    try:
+        await ticket
+    except NotCovered:
+        raise NotCaughtUp(
+            "this node is catching up, and may lack writes of the author that its peers hold",
+            hint="undo again later, or at another member",
+        ) from None
+    finally:
+        engine.forget(ticket)
 
 
 async def written_keys(

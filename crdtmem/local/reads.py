@@ -11,6 +11,7 @@ from collections.abc import (
     Callable,
     Generator,
 )
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -106,17 +107,16 @@ class LocalReads:
 
         Raises ``InvalidValue`` for an empty name, ``NotCaughtUp`` while this replica still fetches
         older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
-        another member has a more complete history.
+        another member has a more complete history or a part of the history arrives meanwhile.
         """
         from crdtmem.runtime.subjects.export import export_subject
 
         held = self.stored_name(space)
-        if history:
-            await self._memory.histories.require_complete_history()
-        async for part in export_subject(
-            self._runtime, self._turns, about, history=history, space=held, among=among
-        ):
-            yield part
+        async with self._memory.histories.exporting() if history else nullcontext():
+            async for part in export_subject(
+                self._runtime, self._turns, about, history=history, space=held, among=among
+            ):
+                yield part
 
     async def mentions_among(
         self,

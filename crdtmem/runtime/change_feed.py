@@ -28,7 +28,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.policy import ERASURES_SPACE
@@ -63,6 +63,8 @@ _ERASED_HINT: Final = (
     "read the state again, delete what it lacks from your copy, then open a feed after "
     "details['resume']"
 )
+
+T = TypeVar("T")
 
 
 class _Queue:
@@ -203,15 +205,26 @@ class Feed(ChangeReader):
             raise _invalid_cursor_error(
                 self._vector, cut, "was cut off when its replica was evicted"
             )
-        try:
-            await self._find_position()
-        except HistoryGap as gap:
-            await self._add_cause(gap)
-            raise
+        await self._explained(self._find_position)
 
-    async def _add_cause(self, gap: HistoryGap) -> None:
-        if self._explain is not None and gap is not self._fatal_gap and "cause" not in gap.details:
-            await self._explain(gap)
+    async def _explained(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Run a step of the feed, and add the cause to its ``HistoryGap``.
+
+        A gap that was filled just after the step met it looks like one of the retention. So that
+        cause is reported only if the step fails in the same way again.
+        """
+        missing = None
+        while True:
+            try:
+                return await step()
+            except HistoryGap as gap:
+                if self._explain is None or gap is self._fatal_gap or "cause" in gap.details:
+                    raise
+                await self._explain(gap)
+                if gap.details["cause"] != "retention" or gap.details["missing"] == missing:
+                    raise
+                missing, self._reread = gap.details["missing"], False
+                self._replay_again()
 
     async def close(self) -> None:
         """Close the feed. Idempotent."""
@@ -268,11 +281,7 @@ class Feed(ChangeReader):
         Raises ``HistoryGap`` if the next changes are missing, ``Closed`` after the end, and
         ``StoreError``s if the log cannot be read; after these, the call may be repeated.
         """
-        try:
-            return await self._next_part()
-        except HistoryGap as gap:
-            await self._add_cause(gap)
-            raise
+        return await self._explained(self._next_part)
 
     async def _next_part(self) -> SharedPart | Lagging:
         while True:

@@ -104,6 +104,9 @@ class HoleFiller:
             if added is None:
                 return None
             hole, points = added
+            # A feed now passes the hole, so the index must not go on reporting it.
+            for notify in () if hole.lacking else self._executor.on_history_changed:
+                notify()
             for point in points:
                 yield from self._cuts.add_point(point)
         return hole

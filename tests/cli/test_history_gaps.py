@@ -69,6 +69,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             dot = space.put("drink", drink).dot
         at_us = memory.now_us()
         _count(memory, "k")
+        _count(memory, "left")
         memory.session(about="vera").space("s").put("ticket", "of vera")
         erasure = memory.erase("vera", reason="asked")
         wait_until(lambda: memory.receipt(erasure)["acknowledgements"], "erased bytes")
@@ -105,6 +106,21 @@ def test_undo_of_a_period_after_the_gap_works(run: Run, cluster: Cluster, name: 
         _count(memory, name)
     assert run("undo", f"--author=crawler-{name}", "--since", since, "--node", node.url).code == 0
     assert _counted(node, name) == 3
+
+
+def test_undo_fails_if_a_gap_before_the_period_leaves_a_key(run: Run, cluster: Cluster) -> None:
+    with connect_sync(cluster.present.url) as memory:
+        since_us = memory.now_us()
+        _count(memory, "left")
+        # It also takes back counts within the gap, which the other node cannot tell apart.
+        memory.session(author="ops").undo(author="crawler-left", since=0)
+        assert _counted(cluster.away, "left", memory.joined()) == 6
+    given = "undo", "--author=crawler-left", f"--since={since_us}", "--node"
+    failed = run(*given, cluster.away.url)
+    assert (failed.code, "lacks their history" in failed.err) == (5, True)
+    as_json = run(*given, cluster.away.url, "--json")
+    assert (as_json.code, [one["key"] for one in as_json.json["keys"]]) == (5, ["left"])
+    assert run(*given, cluster.present.url).code == 0
 
 
 def test_commands_that_read_the_past_name_the_holder(run: Run, cluster: Cluster) -> None:

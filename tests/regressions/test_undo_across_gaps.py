@@ -127,7 +127,7 @@ def test_counter_is_left_if_a_later_undo_reaches_into_the_gap() -> None:
     asyncio.run(run())
 
 
-def test_key_is_left_if_a_snapshot_arrives_during_the_undo(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undo_is_refused_if_a_snapshot_arrives_during_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         async with two_memories() as (present, away):
             agent = present.session(author="agent").space("s")
@@ -144,8 +144,9 @@ def test_key_is_left_if_a_snapshot_arrives_during_the_undo(monkeypatch: pytest.M
                 return await commit(transaction)
 
             monkeypatch.setattr(ops, "commit", late)
-            (left,) = await ops.undo(author="agent", since=since)
-            assert (left.left, await away.space("s").get("k")) == ({GAP_REASON: (None,)}, None)
+            with pytest.raises(HistoryGap, match="nothing was undone"):
+                await ops.undo(author="agent", since=since)
+            assert await away.space("s").get("k") is None
 
     asyncio.run(run())
 

@@ -445,6 +445,7 @@ class FactsRead:
         """
         query = FactQuery(self._scopes(everybody), _filter(where))
         wanted, moment = query.compiled(), Context.of(moment)
+        listed_from = await self._joined_with(moment)
         since = await self._changed_since(moment)
         same_policy: bool | None = None
         found: dict[str, Fact] = {}
@@ -461,6 +462,8 @@ class FactsRead:
                 judged.add(fact.id)
             elif fact.id not in since and wanted(look_up(fact.as_value())):
                 found[fact.id] = fact
+        # The list shows the present, also of the facts that have changed while it was read.
+        since |= await self._changed_since(listed_from)
         since.update(dict.fromkeys(sorted(judged)))
         unread = list(since)
         for fact_id in unread:
@@ -498,9 +501,18 @@ class FactsRead:
         """Return the policy that counts for this space, now or at a moment."""
         return (await find_policy(self._backend, self._space, as_of=moment))[0]
 
+    async def _joined_with(self, moment: Context) -> Context:
+        """Return the context of this space's replica, once it has all writes of a moment."""
+        backend = await backend_of(self._backend, self._space)
+        now = await backend.joined()
+        if moment <= now:
+            return now
+        await backend.wait_for(moment)
+        return await backend.joined()
+
     async def _changed_since(self, moment: Context) -> dict[str, None]:
         """Return the ids of the facts that were written after a moment."""
-        now = await (await backend_of(self._backend, self._space)).joined()
+        now = await self._joined_with(moment)
         changed: dict[str, None] = {}
         if moment.vector.dominates(now.vector):
             return changed

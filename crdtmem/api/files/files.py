@@ -155,7 +155,8 @@ class Files:
                             record.path, record.exists, record.size, record.hash, *by
                         )
                         versions[one.dot] = one.order, version
-                cursor, found.missing = page.cursor, page.missing
+                # A gap may be filled before the next page, and still hide versions of this one.
+                cursor, found.missing = page.cursor, page.missing or found.missing
                 if cursor is None:
                     break
         ordered = sorted(versions.values(), key=lambda one: (one[0], one[1].dot))

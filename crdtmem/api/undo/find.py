@@ -4,6 +4,9 @@ Where the history has no gap, the index of the log names them. Otherwise, and at
 the change feed does. If a part of the period came in a snapshot, the undo is refused, because
 another member can do all of it. Where the history has expired, a search finds the author's live
 entries, and a warning says that the rest is unknown.
+
+A node that is catching up gets writes of the period while the undo runs. So an undo begins at the
+context of ``caught_up``, and is complete only if ``has_late_writes`` is false at its end.
 """
 
 from __future__ import annotations
@@ -34,6 +37,9 @@ Key = tuple[SpaceName, str, int]
 MOST_KEYS: Final = 1_000_000
 """The most keys that one run undoes."""
 
+NOTHING_UNDONE: Final = "nothing was undone: "
+"""The beginning of a refusal's message."""
+
 _SKEW_US: Final = 60_000_000
 """How far the clock of another region may be ahead of this one."""
 
@@ -51,6 +57,40 @@ class AuthorKeys:
     keys: dict[Key, None] = field(default_factory=dict)
     before: Context = field(default_factory=Context)
     cut: dict[SpaceName, None] = field(default_factory=dict)
+
+
+async def caught_up(
+    memory: InternalBackend, author: str, since_us: int, space: SpaceName | None
+) -> AuthorWrites:
+    """Return the writes to undo, once the node has what its peers hold. Raises ``NotCaughtUp``."""
+    # The node waits before each search, also before this empty one.
+    await memory.written_keys(space, author, since_us, await memory.joined(), 1)
+    return AuthorWrites(author, since_us, await memory.joined())
+
+
+async def has_late_writes(
+    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, began_us: int
+) -> bool:
+    """Return whether writes of the author from before ``began_us`` may have arrived since.
+
+    A new gap may hide such writes. Raises ``NotCaughtUp`` if the node lacks writes of its peers.
+    """
+    author, since_us = writes.author, writes.since_us
+    keys, reached = await memory.written_keys(space, author, since_us, writes.until, 1)
+    end = await memory.joined()
+    after = writes.until if keys or reached is None else reached
+    if end <= after:
+        return False
+    try:
+        async with await memory.changes(space, after=after, redacted=True) as feed:
+            while not end <= feed.cursor:
+                part = await feed.next()
+                for one in part.changes if isinstance(part, Part) else ():
+                    if one.author == author and since_us <= one.time_us < began_us:
+                        return True
+    except HistoryGap:
+        return True
+    return False
 
 
 async def find_keys(
@@ -103,7 +143,7 @@ async def find_keys(
 
 def _refusal(gap: HistoryGap, writes: AuthorWrites) -> HistoryGap:
     """Return the error of an undo whose period has a gap, with the members that have none in it."""
-    said = f"nothing was undone: this node does not know all that {writes.author!r:.80} wrote"
+    said = f"{NOTHING_UNDONE}this node does not know all that {writes.author!r:.80} wrote"
     if "members" not in gap.details:
         hint = "undo at a node that was there all the time"
         return HistoryGap(f"{said}: {gap.message}", hint=hint, **gap.details)

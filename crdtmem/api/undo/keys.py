@@ -48,6 +48,10 @@ _BY_FIELD: Final = frozenset({AddWinsSet.code, RemoveWinsSet.code, MapType.code,
 """Datatypes whose keys may have a million fields, which do not depend on each other."""
 
 
+class NewGap(Exception):
+    """The node got a snapshot since the keys were found, or the client uses another node."""
+
+
 class KeyPlanner:
     """Reads the versions of one key, and plans the undo of the author's writes to it."""
 
@@ -68,7 +72,7 @@ class KeyPlanner:
         return bool(self._edited) or any(len(held) > _PAGE for held in self._fields.values())
 
     async def read(self, backend: Backend) -> None:
-        """Read the versions of the key. Raises ``HistoryGap`` at a gap that was not expected."""
+        """Read the versions of the key. Raises ``NewGap``, and ``HistoryGap`` at an older gap."""
         if await self._read_versions(backend):
             await self._drop_removed(backend)
 
@@ -82,9 +86,7 @@ class KeyPlanner:
         if page.cursor is not None and datatype in _BY_FIELD:
             wanted = await self._written_fields(backend)
         while True:
-            if any(first > 1 for _, first, _ in self._writes.unknown(page.missing)):
-                # The node got a snapshot since the undo began, or the client uses another node.
-                raise HistoryGap("the history has a new gap", hint="undo again")
+            self._require_no_new_gap(page.missing)
             if datatype == FactType.code:
                 # A node does this only within one page, and before 0.5.0 not at all.
                 page = with_labels_removed_by_deleter(page, last_claim)
@@ -96,6 +98,13 @@ class KeyPlanner:
             if after is None:
                 return bool(page.missing)
             page = await backend.history(*name, after=after, limit=_LONG_PAGE)
+
+    def _require_no_new_gap(self, missing: list[list[int]]) -> None:
+        """Raise ``NewGap`` unless the missing deltas are older than the period, or have expired."""
+        known = self._writes.until.vector
+        for replica, first, last in self._writes.unknown(missing):
+            if first > 1 or last > known.get(replica, 0):
+                raise NewGap
 
     async def _drop_removed(self, backend: Backend) -> None:
         """Drop the entries older than ``since_us`` that the key no longer holds.
@@ -130,6 +139,7 @@ class KeyPlanner:
         after: str | None = cursor_text(max(0, self._writes.since_us - 1), pack_dot(1, 1))
         while after is not None:
             page = await backend.history(space, datatype, key, after=after, limit=_LONG_PAGE)
+            self._require_no_new_gap(page.missing)
             found.update(
                 self._address(version)
                 for version in page.versions

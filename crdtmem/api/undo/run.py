@@ -2,6 +2,7 @@
 
 Each key is planned from its history, and written on condition that it has not changed meanwhile;
 otherwise it is planned again. An interrupted run can be repeated: what was restored stays as it is.
+So the undo repeats itself if writes of the period, or a snapshot, have arrived while it ran.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import InternalBackend
@@ -21,12 +22,21 @@ from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backends_of, tenant_of
 from crdtmem.api.undo.files import ReturningFiles
-from crdtmem.api.undo.find import AuthorKeys, Key, Progress, find_keys
-from crdtmem.api.undo.keys import KeyPlanner
+from crdtmem.api.undo.find import (
+    NOTHING_UNDONE,
+    AuthorKeys,
+    Key,
+    Progress,
+    caught_up,
+    find_keys,
+    has_late_writes,
+)
+from crdtmem.api.undo.keys import KeyPlanner, NewGap
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
+from crdtmem.crdt.counted import counted
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
@@ -38,6 +48,7 @@ from crdtmem.errors import (
     HistoryGap,
     InvalidValue,
     LimitExceeded,
+    NotCaughtUp,
     UnknownName,
 )
 from crdtmem.replica.tasks import (
@@ -60,6 +71,9 @@ _FIRST_BATCH: Final = 64
 _LARGEST_BATCH: Final = 1_000
 _BATCH_US: Final = 500_000
 """The number of keys per batch doubles while a batch takes less than this, else it halves."""
+
+_ROUNDS: Final = 3
+"""How often one call begins anew, with the first time, before it gives up."""
 
 _ATTEMPTS: Final = 5
 _STEPS: Final = 1_000
@@ -126,21 +140,49 @@ async def undo(
     if since_us is None:
         raise InvalidValue("an undo has no moment", hint="pass since=, such as a datetime")
     report, named = progress or _ignore, space_name(space)
-    # Each shard has a history of its own. A gap in any of them leaves everything as it is.
-    searched: list[tuple[_Run, AuthorKeys]] = []
     # The client of a single shard does not know the placement.
-    tenants = partial(tenant_of, memory)
-    for shard in await backends_of(memory, named):
-        writes = AuthorWrites(author, since_us, await shard.joined())
-        found = await find_keys(shard, writes, named, report)
-        for name in found.cut:
-            (on_cut or _warn)(name)
-        writes = replace(writes, before=found.before)
-        searched.append((_Run(shard, session, writes, tenants, dry_run=dry_run), found))
-    undone: list[Undone] = []
-    for run, found in searched:
-        undone += await _undo_keys(run, found, report, memory.now_us)
-    return sorted(undone, key=lambda one: (one.space, one.key, one.datatype))
+    tenants, began_us = partial(tenant_of, memory), memory.now_us()
+    on_cut = cache(on_cut or _warn)
+    written: list[Undone] = []
+    try:
+        for _ in range(_ROUNDS):
+            # Each shard has a history of its own. A gap in any of them leaves everything as it is.
+            searched: list[tuple[_Run, AuthorKeys]] = []
+            for shard in await backends_of(memory, named):
+                writes = await caught_up(shard, author, since_us, named)
+                found = await find_keys(shard, writes, named, report)
+                for name in found.cut:
+                    on_cut(name)
+                writes = replace(writes, before=found.before)
+                searched.append((_Run(shard, session, writes, tenants, dry_run=dry_run), found))
+            undone: list[Undone] = []
+            for run, found in searched:
+                undone += await _undo_keys(run, found, report, memory.now_us)
+            undone = _with_earlier(undone, written)
+            written = [] if dry_run else [one for one in undone if one.undone]
+            if not any([await run.is_outdated(named, began_us) for run, _ in searched]):
+                return undone
+        raise NotCaughtUp(
+            "writes of the period keep arriving at this node",
+            hint="undo again later, or at another member",
+        )
+    except (HistoryGap, NotCaughtUp) as error:
+        if written:
+            error.state_left = f"the undo stopped after {counted(len(written), 'key')}"
+            error.message = f"{error.state_left}: {error.message.removeprefix(NOTHING_UNDONE)}"
+            error.details["undone"] = len(written)
+        raise
+
+
+def _with_earlier(undone: list[Undone], earlier: list[Undone]) -> list[Undone]:
+    """Return the outcomes of a round in order, with the fields that earlier rounds restored."""
+    by_key = {(one.space, one.key, one.datatype): one for one in undone}
+    for one in earlier:
+        key = one.space, one.key, one.datatype
+        last = by_key.get(key, replace(one, left={}))
+        fields = {repr(field): field for field in (*one.undone, *last.undone)}
+        by_key[key] = replace(last, undone=(*fields.values(),))
+    return [by_key[key] for key in sorted(by_key)]
 
 
 async def _undo_keys(
@@ -155,7 +197,7 @@ async def _undo_keys(
     names = [sorted(some) for some in by_name.values()]
     undone: list[Undone] = []
     done, count = 0, _FIRST_BATCH
-    while done < len(names):
+    while done < len(names) and not run.has_new_gap:
         began_us = now_us()
         undone += await run.undo(names[done : done + count])
         done = min(done + count, len(names))
@@ -186,6 +228,7 @@ class _Run:
         dry_run: bool,
     ) -> None:
         self.writes = writes
+        self.has_new_gap = False
         self._memory = memory
         self._session = session
         self._tenant_of = tenant_of
@@ -216,6 +259,10 @@ class _Run:
                     # What was erased does not return. Soon the history does not show it either.
                     return list(_outcomes(keys, plans, error.message))
         return list(_outcomes(keys, plans, "it is written all the time: undo it later"))
+
+    async def is_outdated(self, space: SpaceName | None, began_us: int) -> bool:
+        """Return whether this run may have missed writes from before the call's time."""
+        return self.has_new_gap or await has_late_writes(self._memory, self.writes, space, began_us)
 
     async def _undo_singly(
         self, names: list[list[Key]], planned: list[list[UndoPlan]], committed: set[int]
@@ -253,7 +300,8 @@ class _Run:
                 return replace(new_plan(), left=[NotUndone(None, _TASK_REASON)])
         try:
             await past.read(memory)
-        except HistoryGap:
+        except (HistoryGap, NewGap) as gap:
+            self.has_new_gap |= isinstance(gap, NewGap)
             return replace(new_plan(), left=[NotUndone(None, GAP_REASON)])
         is_ordered = DATATYPES_BY_CODE[datatype].trust_ordered or await self._is_ordered(space)
         by = UndoContext(self._session.options.trust, is_ordered, memory.now_us())

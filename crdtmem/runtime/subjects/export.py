@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.export import Record, event_record, overwritten_records, records_of_search_hit
@@ -84,25 +85,41 @@ async def export_subject(
         for place in await places_about(runtime, turns, name)
         if is_sought(place[0], space, among) and not _has_only_verdicts(place)
     ]
+    replica = runtime.engine.replica
+    live: list[list[Record]] = []
+    erasures, published = replica.erased.digest, replica.state.vector.copy()
     if history:
+        # Reading the log takes long. An entry that is overwritten meanwhile would be in no part.
+        live = [records async for records in _live_records(runtime, found)]
         async for part in _past_versions(runtime, name, found):
             yield [
                 record
                 for one in part
                 if is_sought(one.space, space, among)
+                and published.covers(one.entry[0])
                 and not (one.datatype == FACT and other_of(one.field))
                 for record in overwritten_records(*one)
             ]
-    replica = runtime.engine.replica
-    for places in sliced(found, _PLACES_AT_ONCE):
-        now_us = runtime.now_us()
-        yield [one for place in places for one in records_of_search_hit(replica, place, now_us)]
+    # After an erasure, the remaining places are read again.
+    for records in takewhile(lambda _: replica.erased.digest == erasures, live):
+        del found[:_PLACES_AT_ONCE]
+        yield records
         await asyncio.sleep(0)
+    async for records in _live_records(runtime, found):
+        yield records
     async for rows in archived_events(runtime, space, among):
         yield _records_about(name, rows, replica.erased)
     async for rows in stored_events(runtime, name):
         sought = [row for row in rows if is_sought(row.space, space, among)]
         yield _records_about(name, sought, replica.erased)
+
+
+async def _live_records(runtime: Runtime, found: list[Found]) -> AsyncIterator[list[Record]]:
+    """Yield the records of the found entries that are still live, a slice of places at a time."""
+    for places in sliced(found, _PLACES_AT_ONCE):
+        replica, now_us = runtime.engine.replica, runtime.now_us()
+        yield [one for place in places for one in records_of_search_hit(replica, place, now_us)]
+        await asyncio.sleep(0)
 
 
 def _has_only_verdicts(place: Found) -> bool:
