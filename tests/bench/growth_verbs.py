@@ -27,6 +27,7 @@ APART: Final = {
     **dict.fromkeys(
         (
             "MemoryProtocol.space", "MemoryProtocol.session", "MemoryProtocol.transaction",
+            "MemoryProtocol.made_from",
             "OpenTransaction.space", "Space.register", "Space.multi_value", "Space.flag",
             "Space.counter", "Space.bounded_counter", "Space.set", "Space.map", "Space.log",
             "Space.stream",

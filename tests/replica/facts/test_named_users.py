@@ -120,7 +120,9 @@ def test_pages_counts_and_the_past_equal_those_of_a_plain_scan(seed, monkeypatch
             for _ in range(45):
                 await _write(random.choice(regions.memories), random)
             await regions.exchange()
-            for _ in range(4):
+            for drawn in range(40):
+                if drawn >= 4 and has_matched:
+                    break
                 if random.random() < 0.4:
                     _pack_all(memory)
                 where, scopes = _filter(random), random.choice(({}, {}, {}, {"agent": "bot"}))
