@@ -89,9 +89,9 @@ _FEW: Final = 32
 """Deltas of a short transaction."""
 
 _NEEDING_PREPARATION: Final = frozenset(
-    {"apply", "clear", "delete", "extend", OVERWRITTEN, "pop", "remove", "update", "write"}
+    {"apply", "clear", "cut", "delete", "extend", OVERWRITTEN, "pop", "remove", "update", "write"}
 )
-"""Operations that may have many deltas, pass a long log, or need a vector."""
+"""Operations that may have many deltas, pass a long log, need a vector, or cut a topic."""
 
 _GROUP_OPERATIONS: Final = ("share", "commit_from")
 """Operations of a stream that a consumer group may add to a transaction about a person."""

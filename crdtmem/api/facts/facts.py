@@ -38,6 +38,7 @@ from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.reader import FactsRead, missing
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
+from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
@@ -58,7 +59,7 @@ from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExc
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.facts.index import Position, check_scopes
-from crdtmem.replica.transaction import Committed, Operation, Options
+from crdtmem.replica.transaction import Committed, Operation, Options, made_from
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import CommitSteps, InternalBackend
@@ -276,12 +277,13 @@ class Facts(FactsRead):
                 "one key cannot name all facts of a conversation",
                 hint='let extract return it with each fact: {"key": …, "text": …}',
             )
+        read = await joined_at(self._backend, self._space)
         # All are checked before the first one is written.
         found = [
             (fields.pop("key", None), CheckedStatement(cast("Said", fields), self.scopes))
             for fields in await extracted(text, extract, said)
         ]
-        outcomes = [await self._propose(statement, named) for named, statement in found]
+        outcomes = [await self._propose(statement, named, read) for named, statement in found]
         return [await self._with_nearest(one, nearest) if nearest else one for one in outcomes]
 
     async def _with_nearest(self, added: Remembered, count: int) -> Remembered:
@@ -328,8 +330,13 @@ class Facts(FactsRead):
                 return identity
         return identities[0]
 
-    async def _propose(self, statement: CheckedStatement, key: str | None) -> Remembered:
-        """Ask the policy and commit its decision; repeat both if the facts changed meanwhile."""
+    async def _propose(
+        self, statement: CheckedStatement, key: str | None, read: Context | None = None
+    ) -> Remembered:
+        """Ask the policy and commit its decision; repeat both if the facts changed meanwhile.
+
+        ``read`` is the context from before a model was asked: see ``Session.made_from``.
+        """
         identity = await self._identify(statement, key)
         now_us = self._backend.now_us()
         statement.claim["created_at_us"] = now_us
@@ -352,6 +359,8 @@ class Facts(FactsRead):
             held, context = await self._candidates(proposal, reading, since), reading.context
             if attempt == 0:
                 await self._check_evidence(proposal.options.metadata.get("v", ()), context)
+            if read is None and self.policy is not DEFAULT_POLICY:
+                read = context
             decision = await self.policy.decide(proposal, held)
             record = record_of(decision, self.policy, held, context)
             target = next((fact for fact in held if fact.id == decision.id), None)
@@ -362,6 +371,7 @@ class Facts(FactsRead):
                 return Remembered(decision.id, decision.action, decision.reason)
             is_restated = target is not None and is_restatement(target, proposal.claim)
             beside = await self._verdicts().reopening(target) if is_restated and target else []
+            operation = made_from(operation, read)
             written = await self._commit(operation, beside, is_last=attempt == attempts - 1)
             if not isinstance(written, Context):
                 done = self._outcome(decision.id, decision.action, decision.reason, target, written)
@@ -559,6 +569,9 @@ class Facts(FactsRead):
             )
             if operation is None:
                 return Remembered(fact_id, "noop", "it is already so")
+            if self._in_transaction:
+                # Outside a transaction, the write's condition notices an erasure.
+                operation = made_from(operation, fact.context)
             is_last = expect is None and attempt == _ATTEMPTS - 1
             written = await self._commit(operation, is_last=is_last)
             if not isinstance(written, Context):
@@ -791,7 +804,7 @@ class Facts(FactsRead):
         assert operation.options is not None
         # A claim that arrived meanwhile stays beside it, as a new conflict.
         options, written = (
-            replace(operation.options, conditional=False),
+            replace(operation.options, conditional=False, made_from=fact.context),
             operation.arguments[0]["claim"],
         )
         is_other = claim_digest(written) != claim_digest(fact.as_value())
