@@ -392,6 +392,26 @@ def test_decision_policy_gets_similar_facts_of_same_user() -> None:
     with_memory(fresh_url(), body)
 
 
+def test_decision_policy_gets_a_similar_fact_below_the_floor_of_the_model() -> None:
+    shown: list[str] = []
+
+    class Watching:
+        name, version, similar = "watching", 1, 3
+
+        async def decide(self, proposal: Proposal, held: Sequence[Fact]) -> Decision:
+            shown.extend(map(str, held))
+            return Decision("add", proposal.id)
+
+    async def body(memory: Memory) -> None:
+        facts = facts_of(memory)
+        await facts.add("Works as a nurse.")
+        assert not (await facts.recall("Took a job at a bank.", min_score=0)).hits
+        await facts.decided_by(Watching()).add("Took a job at a bank.")
+        assert shown == ["Works as a nurse."]
+
+    with_memory(fresh_url(), body)
+
+
 def test_words_with_accents_are_found_in_both_unicode_forms() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(blind())

@@ -37,6 +37,7 @@ from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.reader import FactsRead, missing
+from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
@@ -435,7 +436,11 @@ class Facts(FactsRead):
         if similar and text and not self._in_transaction:
             context = reading.context if since is None else since
             found = await self.recall(
-                text, count=similar, at_least=context, min_score=0, everybody=not self.scopes
+                text,
+                count=similar,
+                at_least=context,
+                min_score=WITHOUT_FLOOR,
+                everybody=not self.scopes,
             )
             held += [hit.fact for hit in found.hits if hit.fact.id != proposal.id]
         return held
