@@ -130,7 +130,7 @@ _GROUPS: Final = {
         "rescue": CommandEntry("crdtmem.cli.rescue", "List or re-apply writes beyond a cut."),
         "rejoin": CommandEntry("crdtmem.cli.rescue", "Rejoin the cluster that evicted this node."),
         "budgets": CommandEntry("crdtmem.cli.budgets", "Take back the budgets of lost nodes."),
-        "downgrade": CommandEntry("crdtmem.cli.backup", "Let version 0.4.0 open a store again."),
+        "downgrade": CommandEntry("crdtmem.cli.downgrade", "Let version 0.4.0 open a store again."),
     },
 }
 """The commands under their headings in the overview."""

@@ -213,10 +213,11 @@ class Store(Protocol):
         ``are_all`` declares that the caller has searched all data for them.
         """
 
-    def downgrade(self) -> None:
-        """Lower the format to one that 0.4.0 opens, durably, until the next open for writing.
+    def downgrade(self, cleared: frozenset[str] = frozenset()) -> None:
+        """Lower the format to one that 0.4.0 opens, durably, until a later feature is stored.
 
-        Raises ``ConditionFailed`` if the store has a feature that 0.4.0 lacks.
+        ``cleared`` are features whose data the caller has made readable for 0.4.0. Raises
+        ``ConditionFailed`` if the store has another feature that 0.4.0 lacks.
         """
 
     def append(self, records: Sequence[LogRecord], *, arrived_at_us: int) -> None:

@@ -4,9 +4,12 @@ A version that lacks one of these features would misread the store, so it has to
 0.5.0 on a version compares the list with its own features, so a new feature needs no new format.
 Earlier versions compare only a number, which rises with the list: see ``sqlite_format``.
 
-The list changes in the commit that stores the data. It never shrinks, since the log and the history
-keep what the state has lost. Versions up to 0.4.0 write without keeping the list, so it names the
-last boot for which it is complete. After any other boot, recovery searches the state.
+The list changes in the commit that stores the data. Only a downgrade shortens it, since the log and
+the history keep what the state has lost. Versions up to 0.4.0 write without keeping the list, so it
+names the last boot for which it is complete. After any other boot, recovery searches the state.
+
+Opening a store never locks out the release that used it last. No format admits 0.4.0 and refuses
+0.3.0, so a store in which 0.4.0 has used its features stays open to both: see ``admits_0_4_0``.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.features import FEATURES, later_than
-from crdtmem.errors import StoreCorrupt, StoreVersion
+from crdtmem.errors import ConditionFailed, StoreCorrupt, StoreVersion
 
 HELD: Final = "store.features"
 """The metadata with the ``HeldFeatures``."""
@@ -34,14 +37,32 @@ class HeldFeatures(NamedTuple):
 
     names: frozenset[str] = frozenset()
     boot: int = 0
+    admits_0_4_0: bool = False
+    """Whether the features of 0.4.0 leave the format as it is."""
+
+    @property
+    def guarded(self) -> frozenset[str]:
+        """The features that decide the format version."""
+        if self.admits_0_4_0 and not later_than(LAST_WITHOUT_LIST, self.names):
+            return self.names.difference(later_than("0.3.0", self.names))
+        return self.names
 
     def encode(self) -> bytes:
         """Return the value of the metadata ``HELD``."""
-        return json.dumps({"boot": self.boot, "names": sorted(self.names)}).encode()
+        return json.dumps(self._asdict() | {"names": sorted(self.names)}).encode()
 
     def at_boot(self, former: int, boot: int) -> HeldFeatures:
         """Return the list for a new boot: it stays complete if it was at the former one."""
-        return self._replace(boot=boot) if self.boot == former else self
+        return self._replace(boot=boot) if self.boot == former else self.found((), self.boot)
+
+    def found(self, features: Iterable[str], boot: int) -> HeldFeatures:
+        """Return the list with the features found in a store that a release without it has used.
+
+        Later features are left out: that release has had this data, so it may go on with it.
+        """
+        found = frozenset(features)
+        names = self.names | found.difference(later_than(LAST_WITHOUT_LIST, found))
+        return HeldFeatures(names, boot, self.admits_0_4_0 or bool(later_than("0.3.0", names)))
 
 
 def read_held(metadata: Mapping[str, bytes], where: str) -> HeldFeatures:
@@ -53,7 +74,8 @@ def read_held(metadata: Mapping[str, bytes], where: str) -> HeldFeatures:
         return HeldFeatures()
     try:
         content = json.loads(metadata[HELD])
-        held = HeldFeatures(frozenset(map(str, content["names"])), int(content["boot"]))
+        names = frozenset(map(str, content["names"]))
+        held = HeldFeatures(names, int(content["boot"]), bool(content.get("admits_0_4_0")))
     except (ValueError, TypeError, KeyError) as error:
         raise StoreCorrupt(
             f"the features of {where} cannot be read: {error!r}",
@@ -66,6 +88,17 @@ def read_held(metadata: Mapping[str, bytes], where: str) -> HeldFeatures:
             features=unknown,
         )
     return held
+
+
+def require_readable(features: Iterable[str], where: str) -> None:
+    """Raise ``ConditionFailed`` if 0.4.0 lacks one of the features of a store."""
+    if later := later_than(LAST_WITHOUT_LIST, features):
+        raise ConditionFailed(
+            f"{where} holds data that {LAST_WITHOUT_LIST} would misread: {', '.join(later)}",
+            hint="if a policy or a rule has such a setting, remove it; otherwise restore a backup "
+            "from before the upgrade",
+            features=later,
+        )
 
 
 def sqlite_format(features: Iterable[str]) -> int:

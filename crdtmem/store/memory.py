@@ -171,7 +171,7 @@ class MemoryStore(StoreEngine):
         """True: no other version has written a disk in memory."""
         return True
 
-    def downgrade(self) -> None:
+    def downgrade(self, cleared: frozenset[str] = frozenset()) -> None:
         """Do nothing: no other version opens a disk in memory."""
         self._require_writable()
 

@@ -89,7 +89,7 @@ def test_release_refuses_exactly_the_stores_with_a_feature_that_it_lacks(
 
 
 @in_both_engines
-def test_store_of_a_release_opens_whole_and_is_then_refused_by_the_release_before(
+def test_store_of_a_release_opens_whole_and_stays_open_to_that_release(
     engine: str, tmp_path: Path
 ) -> None:
     releases = [one for one in WHEELS if one >= FIRST_READER[engine]]
@@ -98,7 +98,9 @@ def test_store_of_a_release_opens_whole_and_is_then_refused_by_the_release_befor
         wanted = {url: expected(names) for url, names in stores.items()}
         assert released(release, "write", stores, tmp_path) == wanted
         assert {url: visit("read", url, names) for url, names in stores.items()} == wanted
-        if before is not None:
+        assert released(release, "read", stores, tmp_path) == wanted
+        # No format admits 0.4.0 and refuses 0.3.0.
+        if before not in (None, "0.3.0"):
             known = known_to("0.3.0" if before == "0.4.0" else before)
             assert released(before, "read", stores, tmp_path) == {
                 url: wanted[url] if names[0] in known else REFUSED for url, names in stores.items()
@@ -119,7 +121,24 @@ def test_feature_that_0_4_0_writes_after_a_downgrade_is_found(engine: str, tmp_p
         assert (read(memory, both), memory.replica_id) == (expected(both), replica)
     with closing(open_store(url, read_only=True)) as store:
         assert store.features == {*both}
-    assert released("0.3.0", "read", {url: both}, tmp_path) == {url: REFUSED}
+    assert released("0.4.0", "read", {url: both}, tmp_path) == {url: expected(both)}
+
+
+@in_both_engines
+def test_0_4_0_goes_on_after_its_calls_have_stored_later_features(
+    engine: str, tmp_path: Path
+) -> None:
+    url = new_store(engine, tmp_path, "store")
+    with SyncMemory.open(url) as memory:
+        write(memory, [PLAIN, "worker-names"])
+        memory.space("rule-formats").stream("days").rule("*", version=1, schema={"format": "date"})
+    report = json.loads(crdtmem("downgrade", url, "--json").stdout)
+    assert (report["tasks"], report["rules"]) == (1, 1)
+    # The program sets its rule again, as at each start.
+    rules = ["rule-formats"]
+    assert released("0.4.0", "write", {url: rules}, tmp_path) == {url: expected(rules)}
+    assert visit("read", url, [PLAIN]) == expected([PLAIN])
+    assert released("0.4.0", "read", {url: [PLAIN]}, tmp_path) == {url: expected([PLAIN])}
 
 
 @in_both_engines

@@ -17,7 +17,11 @@ from tests.tools import outcomes
 FILE = "tests/api/test_planted.py"
 PLANTED = {
     "tests/__init__.py": "",
-    "tests/support/memories.py": "import crdtmem\nfrom crdtmem import inner\nopened = crdtmem.Memory\n",
+    "tests/support/memories.py": """
+import crdtmem
+from crdtmem import inner
+opened = crdtmem.Memory
+""",
     "tests/helpers.py": """
 from crdtmem import Memory
 from crdtmem.gone import Kernel

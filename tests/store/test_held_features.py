@@ -19,7 +19,7 @@ from crdtmem import (
     StoreVersion,
     SyncMemory,
 )
-from crdtmem.cli.backup import downgrade_command
+from crdtmem.cli.downgrade import downgrade_command
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.features import FEATURE_TABLE, FEATURES, Feature, later_than, used_features
 from crdtmem.crdt.policy import SETTING_FEATURES
@@ -92,7 +92,9 @@ def test_feature_is_listed_by_its_commit_and_found_in_a_store_without_the_list(
     as_before_the_list(path)
     with SyncMemory.open(path, unpacked_bytes=0) as memory:
         assert read(memory, [name]) == expected([name])
-    assert (features_of(path), format_of(path)) == (needed, version)
+    of_0_4_0 = needed - {*later_than("0.4.0", needed)}
+    assert features_of(path) == of_0_4_0
+    assert format_of(path) == (3 if since == "0.3.0" or "streams" in needed else 2)
 
 
 def test_record_of_a_shard_is_listed() -> None:
@@ -193,7 +195,7 @@ def test_unreadable_list_is_reported_as_damage(tmp_path: Path) -> None:
         open_store(path)
 
 
-def test_downgrade_lowers_the_format_until_the_next_open(tmp_path: Path) -> None:
+def test_downgrade_lowers_the_format_until_a_later_feature_is_stored(tmp_path: Path) -> None:
     path = written(tmp_path / "a.db", "verdicts", "policies-below")
 
     def downgrade(store: Path) -> str:
@@ -206,7 +208,8 @@ def test_downgrade_lowers_the_format_until_the_next_open(tmp_path: Path) -> None
         assert store.boot.continuous
         with pytest.raises(StoreLocked):
             downgrade(path)
-    assert format_of(path) == 4
+    assert format_of(written(path, "task-scheduling")) == 3
+    assert format_of(written(path, "task-retention")) == 4
     with pytest.raises(StoreFailed, match="no store"):
         downgrade(tmp_path / "mistyped.db")
     assert not list(tmp_path.glob("mistyped*"))

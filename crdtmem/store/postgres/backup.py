@@ -55,7 +55,7 @@ def copy_tables(source: PostgresDatabase, path: Path, progress: Progress) -> Non
                 done += len(page)
                 progress(done, total)
         with copy.transaction(durable=False):
-            copy.set_format(read_held(copy.get_metadata(), source.where).names)
+            copy.set_format(read_held(copy.get_metadata(), source.where).guarded)
         progress(total, total)
 
 

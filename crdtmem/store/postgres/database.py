@@ -291,7 +291,7 @@ class PostgresDatabase(SqlDatabase):
 
     def record_place(self, token: bytes, secret: bytes) -> None:
         """Record the present server and timeline with the writer's token, inside a transaction."""
-        version = postgres_format(self.held.names)
+        version = postgres_format(self.held.guarded)
         self.connection.command("DELETE FROM place")
         self.connection.execute(
             "INSERT INTO place(version, server, timeline, written_by, token, secret) "

@@ -131,7 +131,7 @@ class SqlDatabase(ABC):
         The caller sets ``held`` after the commit.
         """
         self.put_metadata([(HELD, held.encode())])
-        self.set_format(held.names)
+        self.set_format(held.guarded)
 
     @abstractmethod
     def close(self) -> None:

@@ -13,8 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TypeVar
 
-from crdtmem.crdt.features import later_than
-from crdtmem.errors import ConditionFailed, InvalidValue, StoreError, StoreFull, StoreReadOnly
+from crdtmem.errors import InvalidValue, StoreError, StoreFull, StoreReadOnly
 from crdtmem.store.base import (
     RESERVED_PREFIX,
     BootReport,
@@ -25,7 +24,7 @@ from crdtmem.store.base import (
 )
 from crdtmem.store.engine import StoreEngine
 from crdtmem.store.error_translation import IO_ERRORS, is_doubtful, store_error
-from crdtmem.store.held_features import LAST_WITHOUT_LIST, HeldFeatures
+from crdtmem.store.held_features import require_readable
 from crdtmem.store.identity_check import BootState, StorePosition
 from crdtmem.store.open_transaction import PendingWrites, corrupt_record, require_covered
 from crdtmem.store.sql.checkpoint import SqlCheckpoints, SqlCheckpointWriter
@@ -79,9 +78,10 @@ class SqlStore(StoreEngine):
             metadata[BOOT] = state.encode()
         database = self._database
         held = database.held
-        if pending.features is not None:
-            boot = state.boot if pending.has_all_features else held.boot
-            held = HeldFeatures(held.names | pending.features, boot)
+        if pending.has_all_features:
+            held = held.found(pending.features or (), state.boot)
+        elif pending.features is not None:
+            held = held._replace(names=held.names | pending.features)
         revision = self._position.revision + bool(metadata)
         if metadata:
             metadata[REVISION] = b"%d" % revision
@@ -116,18 +116,14 @@ class SqlStore(StoreEngine):
         """Whether only versions that note features have written since the data was searched."""
         return self._database.held.boot == self._state.boot
 
-    def downgrade(self) -> None:
+    def downgrade(self, cleared: frozenset[str] = frozenset()) -> None:
         """Lower the format to one that 0.4.0 opens."""
         self._require_writable()
-        if later := later_than(LAST_WITHOUT_LIST, self.features):
-            raise ConditionFailed(
-                f"{self.where} holds data that {LAST_WITHOUT_LIST} would misread: "
-                f"{', '.join(later)}",
-                hint="restore a backup from before the upgrade",
-                features=later,
-            )
+        held = self._database.held._replace(names=self.features - cleared, admits_0_4_0=True)
+        require_readable(held.names, self.where)
         with self._guard("lowering the format"), self._database.transaction():
-            self._database.set_format(self.features.difference(later_than("0.3.0", self.features)))
+            self._database.put_features(held)
+        self._database.held = held
 
     @abstractmethod
     def _committed(self) -> None:
