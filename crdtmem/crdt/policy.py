@@ -303,6 +303,22 @@ def _predicates(value: dict[str, Any]) -> tuple[tuple[str, str, int], ...]:
 
 DEFAULT_POLICY: Final = Policy()
 
+PARTIAL: Final = "$partial"
+"""Marks a received policy whose client may not know all settings: see ``local.older_policies``."""
+
+_ALL_OFF: Final = {**dict.fromkeys(OPTIONAL), **dict.fromkeys(SETTING_FEATURES, False)}
+
+
+def as_sent(value: Any) -> Any:
+    """Return a policy's value as a client sends it, which also names the settings that are off."""
+    return _ALL_OFF | value if type(value) is dict and PARTIAL not in value else value
+
+
+def as_received(value: Any) -> Any:
+    """Return a policy's value from a client, marked ``PARTIAL`` unless it names every setting."""
+    is_partial = type(value) is dict and not value.keys() >= _ALL_OFF.keys()
+    return value | {PARTIAL: True} if is_partial else value
+
 
 def policy_key(space: SpaceName) -> str:
     """Return the key of a space's policy in the system space."""

@@ -18,11 +18,11 @@ from typing import Any, TypeVar
 
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import (
     AUDIT_SPACE,
     ERASURES_SPACE,
     GATED_SETTINGS,
+    PARTIAL,
     POLICIES_BELOW,
     SYSTEM_SPACE,
     Policy,
@@ -35,11 +35,13 @@ from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
 from crdtmem.local.memory_parts import MemoryParts
+from crdtmem.local.older_policies import with_unknown_settings
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
 from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.members import Epoch, require_features
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.long_deletes import is_long_delete
+from crdtmem.replica.replica import Replica
 from crdtmem.replica.shard import require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
 from crdtmem.replica.staging.put_group import PutGroup
@@ -300,7 +302,7 @@ class LocalWrites:
         for index, step in enumerate(transaction.steps):
             if step.space == SYSTEM_SPACE:
                 transaction.steps[index] = _system_write(
-                    step, self._runtime.engine.replica.limits, self._runtime.engine.epoch
+                    step, transaction, self._runtime.engine.replica, self._runtime.engine.epoch
                 )
             elif step.space == AUDIT_SPACE:
                 raise InvalidValue("the audit log is written by nodes only", hint="read it")
@@ -383,7 +385,9 @@ def _rule_write(step: Operation, epoch: Epoch) -> Operation:
     return replace(step, arguments=(name, rule))
 
 
-def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
+def _system_write(
+    step: object, transaction: Transaction, replica: Replica, epoch: Epoch
+) -> Operation:
     """Return a write of the system space in the form that every member can read.
 
     Raises ``InvalidValue`` for any write but that of a whole policy under its own key, and
@@ -391,10 +395,12 @@ def _system_write(step: Any, limits: Limits, epoch: Epoch) -> Operation:
     """
     if type(step) is Operation and step.datatype == REGISTER:
         space = policy_space(step.key)
-        is_named = space is not None and policy_key(check_space(space, limits)) == step.key
+        is_named = space is not None and policy_key(check_space(space, replica.limits)) == step.key
         if is_named and step.name == "delete":
             return step
-        if is_named and step.name == "set" and len(step.arguments) == 1:
+        if space and is_named and step.name == "set" and len(step.arguments) == 1:
+            if type(step.arguments[0]) is dict and PARTIAL in step.arguments[0]:
+                step = with_unknown_settings(step, space, transaction, replica)
             policy = Policy.from_value(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}

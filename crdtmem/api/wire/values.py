@@ -22,6 +22,7 @@ from crdtmem.crdt.codec import SCALARS, Frozen, pack, thaw, unpack, unstorable
 from crdtmem.crdt.columns import unpack_keys
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
+from crdtmem.crdt.policy import SYSTEM_SPACE, as_received, as_sent
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, MalformedFrame, error_from_code
@@ -172,6 +173,8 @@ def encode_transaction(transaction: Transaction) -> list[Any]:
             arguments = step.arguments
             if not SCALARS.issuperset(map(type, arguments)):
                 arguments = tuple([_portable(argument) for argument in arguments])
+                if step.space == SYSTEM_SPACE:
+                    arguments = tuple(map(as_sent, arguments))
             options = None if step.options is None else _encode_options(step.options)
             steps.append(
                 (_OPERATION, step.space, step.datatype, step.key, step.name, arguments, options)
@@ -287,6 +290,8 @@ def _operation(step: tuple[Any, ...], space: SpaceName) -> Operation:
     )
     if not SCALARS.issuperset(map(type, arguments)):
         arguments = tuple([thaw(argument) for argument in arguments])
+        if space == SYSTEM_SPACE:
+            arguments = tuple(map(as_received, arguments))
     given = None if options is None else _options(options)
     return Operation(space, datatype, key, name, arguments, given)
 
