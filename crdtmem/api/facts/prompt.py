@@ -47,12 +47,16 @@ HITS_FOR_PROMPTS: Final = 50
 BUDGET: Final = "budget"
 REPLACED: Final = "replaced"
 FILTER: Final = "filter"
+PRESENT: Final = "present"
+REPEATED: Final = "repeated"
 
 REASONS: Final = {
     BUDGET: "it does not fit into the budget",
     REPLACED: "a verdict says that another fact replaces it",
     SAME: "a verdict says that another fact is the same",
     FILTER: "it replaces or contradicts a hit, but the filter excludes it",
+    PRESENT: "the conversation has it already",
+    REPEATED: "an equal turn has a line",
 }
 """The reasons for which a prompt lacks a fact, with their descriptions for users."""
 
@@ -72,7 +76,11 @@ class LeftOut:
     text: str
     """What the fact says; empty if the filter excludes it."""
     reason: str
-    """``"budget"``; by a verdict ``"replaced"`` or ``"same"``; or ``"filter"``."""
+    """``"budget"``; by a verdict ``"replaced"`` or ``"same"``; or ``"filter"``.
+
+    ``Facts.prompt`` adds ``"present"`` for what the conversation has, and ``"repeated"`` for a turn
+    that equals another.
+    """
     other_id: str = ""
     """The hit that replaces or repeats it; for ``filter`` the hit that it replaces or disputes."""
 
@@ -109,6 +117,8 @@ class Assembled:
     """The hits that the text lacks, and the facts that the filter kept from answering a hit."""
     degraded: str = ""
     """Why the text may lack answers: see ``Recalled.degraded``."""
+    standing_left_out: int = 0
+    """The number of facts of the kind ``always`` that the text of ``Facts.prompt`` lacks."""
 
     def __str__(self) -> str:
         return self.text
@@ -127,6 +137,7 @@ class Assembled:
             "quoted": [fact.as_value() for fact in self.quoted],
             "left_out": [one.as_value() for one in self.left_out],
             "degraded": self.degraded,
+            "standing_left_out": self.standing_left_out,
         }
 
 

@@ -149,7 +149,7 @@ class LeftOutAnswer(AnswerModel):
 
     id: str
     text: str = Field(description="What the fact says; empty if the filter excludes it.")
-    reason: Literal["budget", "replaced", "same", "filter"]
+    reason: Literal["budget", "replaced", "same", "filter", "present", "repeated"]
     other_id: str = Field(description="The hit that a verdict relates it to, or empty.")
 
 
@@ -166,6 +166,9 @@ class AssembledAnswer(AnswerModel):
     quoted: list[FactAnswer] = Field([], description="The facts in the line of another fact.")
     left_out: list[LeftOutAnswer] = Field([], description="The hits that the text lacks.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
+    standing_left_out: int = Field(
+        description="The number of facts of the kind `always` that a conversation's prompt lacks."
+    )
 
 
 class AnswersUsage(AnswerModel):
