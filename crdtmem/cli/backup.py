@@ -1,9 +1,8 @@
-"""``crdtmem backup``, ``restore`` and ``downgrade``: copies of a store, and ways back."""
+"""``crdtmem backup`` and ``restore``: copies of a store."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import call_with_progress
 from crdtmem.client.client import Client
 from crdtmem.crdt.counted import counted, size_text
-from crdtmem.store import open_store
 
 
 @click.command("backup")
@@ -64,26 +62,3 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     records = restore(backup, store)
     text = f"{store}: {counted(records, 'record')}; start it with --store sqlite:///{store}"
     print_result({"store": f"sqlite:///{store}", "records": records}, text, as_json=as_json)
-
-
-@click.command("downgrade")
-@click.argument("store")
-@json_option
-def downgrade_command(store: str, as_json: bool) -> None:
-    """Let version 0.4.0 open STORE again: a file or a URL that no process has open.
-
-    A store with data that 0.3.0 would misread, such as delayed tasks, has a format that 0.4.0
-    refuses too. This lowers the format, and changes no data. It lasts until this version opens
-    the store again; meanwhile keep 0.3.0 away from it. A store with data that 0.4.0 would misread
-    is refused.
-
-    \b
-    crdtmem downgrade agents.db
-    """
-    url = store if "://" in store else Path(store)
-    # Unlike a writer, a reader creates no store at a mistyped path.
-    open_store(url, read_only=True).close()
-    with closing(open_store(url)) as opened:
-        opened.downgrade()
-    report = {"store": opened.url, "features": sorted(opened.features)}
-    print_result(report, f"{opened.where}: version 0.4.0 opens it now", as_json=as_json)

@@ -148,11 +148,6 @@ class LocalWrites:
         That is a delete that takes several transactions, the first pop from a long log, a fact
         that needs a vector, or the cut of a Kafka topic.
         """
-        for step in transaction.steps:
-            if type(step) is Operation and step.name == "cut":
-                if topic_cuts(self._runtime.engine.state, transaction):
-                    return True
-                break
         if transaction.is_short:
             return False
         replica = self._runtime.engine.replica
@@ -160,6 +155,7 @@ class LocalWrites:
             is_long_delete(replica, transaction)
             or bool(replica.log_orders.needed_by(replica.state, transaction.steps))
             or self._memory.shared_vectors.wants(transaction)
+            or bool(topic_cuts(replica.state, transaction))
         )
 
     async def _await_needs(self, transaction: Transaction, options: WriteOptions) -> None:

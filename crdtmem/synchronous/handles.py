@@ -2632,7 +2632,8 @@ class SyncMemoryProtocol(Shell):
 
         Raises ``HistoryGap``, and undoes nothing, if this replica got changes of the period in a
         snapshot; the hint names members that have them. Raises ``LimitExceeded`` for over a million
-        keys.
+        keys, and ``NotCaughtUp`` while the node lacks writes of its peers. If a snapshot or such
+        writes arrive in mid-call, ``details["undone"]`` counts the keys that are undone already.
         """
 
     def move_facts(
