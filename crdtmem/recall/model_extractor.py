@@ -19,6 +19,7 @@ from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.learning.extractor import NewFact
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of
@@ -63,6 +64,7 @@ _FIELDS: Final = {
     "text": {"type": "string"},
     **{name: {"type": "array", "items": {"type": "integer"}} for name in _RELATIONS},
 }
+_SPELLINGS: Final = {ALWAYS: {"always"}, WISH: {"wish", "wishes", "preference"}}
 _ANSWER_TOKENS: Final = 1_024
 _CONTEXT_CHARACTERS: Final = 500
 _FACT_CHARACTERS: Final = 1_000
@@ -147,7 +149,8 @@ class ModelExtractor:
             quote, said = _letters(item["quote"]), " ".join(item["text"].split())
             if quote and quote in letters and 0 < len(said) <= _FACT_CHARACTERS:
                 named = {name: _ids_of(item.get(name), ids) for name in _RELATIONS}
-                found[said] = NewFact(said.encode("utf-8", "replace").decode(), **named)
+                kind = _kind_of(item.get("kind"))
+                found[said] = NewFact(said.encode("utf-8", "replace").decode(), kind=kind, **named)
         return [*found.values()]
 
     def _items(self, answer: str) -> list[dict[str, Any]]:
@@ -177,6 +180,12 @@ def _question(text: str, at_us: int, before: Sequence[Message], known: Sequence[
 def _letters(text: str) -> str:
     """Return the letters and digits of a text, since a model's quote may differ in all else."""
     return re.sub(r"[\W_]", "", unicodedata.normalize("NFKC", text).casefold())
+
+
+def _kind_of(given: Any) -> str:
+    """Return the kind that a model means by ``"Always."`` or ``["wishes"]``; empty if unclear."""
+    letters = _letters(str(given))
+    return next((kind for kind in (ALWAYS, WISH) if letters in _SPELLINGS[kind]), "")
 
 
 def _ids_of(numbers: Any, ids: dict[str, str]) -> tuple[str, ...]:

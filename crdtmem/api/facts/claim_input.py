@@ -12,8 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypedDict, cast
 
 from crdtmem.api.facts.instructions import Instruction
+from crdtmem.api.facts.kinds import checked_kind
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.datatypes.fact import SCOPES, scopes_in
+from crdtmem.crdt.datatypes.fact import KIND, SCOPES, scopes_in
 from crdtmem.crdt.fact_ids import fact_id, identity_parts
 from crdtmem.crdt.look_alikes import typed_forms
 from crdtmem.crdt.spelling import other_forms, same_text
@@ -70,6 +71,8 @@ class Said(TypedDict, total=False):
     """Up to 64 labels, which merge one by one."""
     metadata: Mapping[str, Any]
     """Further values by name, which merge one by one."""
+    kind: str | None
+    """``"always"`` marks a fact for every prompt, ``"wish"`` a preference; ``""`` unmarks it."""
 
 
 _NAMES: Final = frozenset(Said.__annotations__)
@@ -130,7 +133,9 @@ class CheckedStatement:
 
     @staticmethod
     def _check(said: Said) -> None:
-        """Raise ``InvalidValue`` for an empty text, and for metadata that is not a dict."""
+        """Raise ``InvalidValue`` for an empty text, an unknown kind, or invalid metadata."""
+        if said.get("kind") is not None:
+            checked_kind(said["kind"])
         text, metadata = said.get("text"), said.get("metadata")
         if isinstance(text, list):
             raise InvalidValue(
@@ -242,6 +247,8 @@ class CheckedStatement:
                 changes["tags"] = tags
         if self.said.get("metadata"):
             changes["metadata"] = dict(self.said["metadata"])
+        if (kind := self.said.get("kind")) is not None:
+            changes.setdefault("metadata", {})[KIND] = kind
         return changes
 
 

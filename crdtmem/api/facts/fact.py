@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Self
 
+from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
@@ -214,6 +215,11 @@ class Fact(Claim):
     """The verdicts that relate it to other facts, without those that say ``compatible``."""
     heads_conflict: bool = False
     """Whether ``Facts.conflicts`` lists this fact for a conflict with its ``rivals``."""
+
+    @property
+    def kind(self) -> str:
+        """The mark that gives the fact room in prompts: ``"always"``, ``"wish"`` or empty."""
+        return stored_kind(self.metadata) or ""
 
     @property
     def rivals(self) -> dict[str, Claim]:

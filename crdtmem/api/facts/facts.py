@@ -78,7 +78,7 @@ _CUSTOM_ATTEMPTS: Final = 8
 
 _ORIGIN: Final = ("source", "instruction", "created_at_us")
 _PARTS: Final = ("text", "subject", "predicate", "object")
-_LABELS: Final = frozenset({"tags", "metadata"})
+_LABELS: Final = frozenset({"tags", "metadata", "kind"})
 _VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve", "relate")
 _DELETED_PER_PAGE: Final = 100
 _DELETED_PER_TURN: Final = 25

@@ -21,6 +21,8 @@ class NewFact:
     """The ids of those that cannot be true as well, although nothing has changed."""
     repeats: Sequence[str] = ()
     """The ids of those that say the same."""
+    kind: str = ""
+    """``"always"`` for identity, health, safety and how to answer; ``"wish"`` for a preference."""
 
 
 class Extractor(Protocol):

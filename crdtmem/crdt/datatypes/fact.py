@@ -52,6 +52,9 @@ CLAIM: Final = "claim"
 DECISION: Final = "decision"
 """The field that holds how the last write of the fact was decided."""
 
+KIND: Final = "_kind"
+"""The metadata name that holds a fact's mark: see ``api.facts.kinds``."""
+
 SAME_FACT: Final = "same_fact"
 """The name of the default policy in decisions."""
 
