@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+from crdtmem.crdt.verdicts import digest_of
+
 USER_TURN: Final = "turn:user"
 ASSISTANT_TURN: Final = "turn:assistant"
 
@@ -16,3 +18,11 @@ SPEAKERS: Final[Mapping[str | None, str]] = MappingProxyType(
 
 ANSWER: Final = "answer"
 """The kind of the event whose value names an assistant's turn, as ``{"turn": id}``."""
+
+LEARNED: Final = "_learned"
+"""The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""
+
+
+def text_digest(text: str) -> str:
+    """Return the digest of a learned text, by which a reader notices a later correction."""
+    return digest_of(text.encode("utf-8", "replace"))

@@ -9,24 +9,29 @@ each other: the replacement gets the higher score and half of the lower one. But
 repeat the same evidence: two capitals of Chile match a question about that of Peru twice. So
 support lifts no fact above the best hit.
 
+A turn whose fact has changed carries the claims that hold now: see ``outdated_turns``.
+
 Invariant: the result is a pure function of the hits and of the facts that the ``Rulings`` read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from crdtmem.api.facts.fact import Claim
+from crdtmem.api.facts.outdated_turns import derived_verdict, outdated_turns, replacements
 from crdtmem.api.facts.search_query import WEAK, RecallHit, RecallQuery
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import (
     CONFLICTS,
     JUDGED,
     REPLACED_BY,
     REPLACES,
-    SAME,
+    VERDICTS,
     Rulings,
     has_effects,
 )
@@ -53,19 +58,43 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
 
     ``hits`` may be more than the query asks for, since a verdict or trust may keep another.
     """
-    if not any(JUDGED in hit.fact for hit in hits):
+    is_judged = any(JUDGED in hit.fact for hit in hits)
+    has_turns = any(hit.fact.get("source") in SPEAKERS for hit in hits)
+    if not (is_judged or has_turns):
         return JudgedHits(_best(hits, query.count))
     for hit in hits:
         rulings.note(hit.id, hit.fact)
     matches = FactQuery(query.scopes, query.where).compiled()
-    sought = wanted(query.question)
-    # The facts that the best hit brings stand one below it.
-    most_supported = max(hit.score for hit in hits) - 2
-    scores = {hit.id: max(hit.score, 0) for hit in hits}
 
     def is_admitted(key: str) -> bool:
         return matches(look_up({**rulings.shown(key, rulings.fact(key) or {}), "id": key}))
 
+    best, filtered = (
+        _ranked(hits, query, rulings, is_admitted) if is_judged else (_best(hits, query.count), ())
+    )
+    outdated = outdated_turns([hit.id for hit in hits], rulings) if has_turns else {}
+    for at, hit in enumerate(best):
+        for key in outdated.get(hit.id, ()):
+            claim = Claim.of(rulings.fact(key) or {})
+            if not is_admitted(key):
+                claim = replace(claim, text=None, subject=None, predicate=None, object=None)
+                filtered += (key,)
+            verdicts = [*best[at].fact.get(VERDICTS, ()), derived_verdict(key, claim).as_value()]
+            best[at] = replace(hit, fact={**hit.fact, VERDICTS: verdicts})
+    return JudgedHits(best, tuple(dict.fromkeys(filtered)))
+
+
+def _ranked(
+    hits: Sequence[RecallHit],
+    query: RecallQuery,
+    rulings: Rulings,
+    is_admitted: Callable[[str], bool],
+) -> JudgedHits:
+    """Return the best of the hits and of the facts that they bring."""
+    sought = wanted(query.question)
+    # The facts that the best hit brings stand one below it.
+    most_supported = max(hit.score for hit in hits) - 2
+    scores = {hit.id: max(hit.score, 0) for hit in hits}
     ranked = {hit.id: _without_overruled_guess(hit, rulings) for hit in hits}
     instead: dict[str, str] = {}
     for hit in [hit for hit in hits if has_effects(hit.fact)]:
@@ -126,11 +155,7 @@ def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
 
 def _brought(key: str, rulings: Rulings, *, is_present: bool) -> Iterator[tuple[str, str]]:
     """Yield the ids of the facts that a hit brings, each with the hit's relation to it."""
-    trust = (rulings.fact(key) or {})["trust"]
-    equals = [
-        one for one in rulings.others(key, SAME) if (rulings.fact(one) or {})["trust"] >= trust
-    ]
-    replacing = [holding for one in (key, *equals) for holding in rulings.holding(one)]
+    replacing = replacements(key, rulings)
     for holding in replacing[:_MOST_BROUGHT]:
         yield holding, REPLACED_BY
         yield from [(one, CONFLICTS) for one in rulings.rivals(holding)[:_MOST_BROUGHT]]

@@ -10,6 +10,7 @@ guessed from words orders the lines and does no more.
 - Facts that conflict by a verdict share a line, the most trusted first.
 - The line of a contested fact quotes its other claims of the same trust, if there is room.
 - A turn is quoted in the line of the fact that was learned from it.
+- An outdated turn has a line of its own, which quotes the facts that hold now.
 
 Hits are offered the budget one at a time, the best first, but trusted answers before hits of lower
 trust (see ``trusted_answers``). A hit that does not fit is skipped, and shorter ones may follow;
@@ -29,6 +30,8 @@ from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
 from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
+from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
@@ -236,7 +239,7 @@ def _holders(hits: Mapping[str, Fact]) -> dict[str, str]:
     for name, fact in hits.items():
         equals = [one for one in _related(fact, hits, SAME) if one.trust >= fact.trust]
         newer = [one for each in (fact, *equals) for one in each.replaced_by if one in hits]
-        newer = [one for one in newer if one != name]
+        newer = [one for one in newer if one != name and one not in changes_of(fact)]
         if newer and len(str(fact)) <= _ONE_STATEMENT_LETTERS:
             successors[name] = newer[0]
     holders = {}
@@ -306,8 +309,8 @@ def _line(
     before: tuple[Fact, ...] = (),
     turns: tuple[Fact, ...] = (),
 ) -> _Line:
-    said = "".join([f"; {SPEAKERS[one.source]} said: {one_line(str(one))}" for one in turns])
-    text = f"- {one_line(str(fact))} ({_notes(fact, rivals, before)}{said})"
+    said = "".join([f"; {SPEAKERS[one.source]} said: {quoted_text(str(one))}" for one in turns])
+    text = f"- {quoted_text(str(fact))} ({_notes(fact, rivals, before)}{said})"
     return _Line(fact, rivals, before, turns, text)
 
 
@@ -427,17 +430,22 @@ def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
     if fact.text is not None and fact.object is not None:
         # ``update`` may have changed the object alone.
         if str(fact.object).casefold() not in fact.text.casefold():
-            notes.append(str(replace(fact, text=None)))
+            notes.append(quoted_note(str(replace(fact, text=None))))
     if len(rivals) < len(fact.rivals) and not fact.contested:
         notes[0] += ", contested"
     if fact.replaced_by:
         notes[0] += ", outdated"
-    for rival in rivals:
-        said = str(rival)
-        said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
-        notes.append(f"contradicted by: {said}, {_origin_text(rival, (rival.author,))}")
-    notes += [f"before: {one}, {_provenance_text(one)}" for one in before]
+    notes += [f"now: {_cited(one)}" for one in changes_of(fact).values() if str(one)]
+    notes += [f"contradicted by: {_cited(rival)}" for rival in rivals]
+    notes += [f"before: {quoted_note(str(one))}, {_provenance_text(one)}" for one in before]
     return one_line("; ".join(notes))
+
+
+def _cited(claim: Claim) -> str:
+    """Return the beginning of a claim with its origin, for the line of another fact."""
+    said = str(claim)
+    said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
+    return f"{quoted_note(said)}, {_origin_text(claim, (quoted_name(claim.author),))}"
 
 
 def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
@@ -449,7 +457,8 @@ def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
 def _provenance_text(fact: Fact) -> str:
     """Return a line with a fact's authors, its dates, and ``contested`` if its claims differ."""
     contested = ", contested" if fact.contested else ""
-    speakers = (f"{SPEAKERS[fact.source]} said",) if fact.source in SPEAKERS else fact.authors
+    authors = [*map(quoted_name, fact.authors)]
+    speakers = [f"{SPEAKERS[fact.source]} said"] if fact.source in SPEAKERS else authors
     return one_line(_origin_text(fact, speakers) + contested)
 
 
@@ -463,8 +472,8 @@ def _recent_event_lines(
         said = (
             value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
         )
-        origin = ", ".join(filter(None, (event.kind, event.author, as_text(event.at_us)[:10])))
-        line = f"- {one_line(said)} ({one_line(origin)})"
+        origin = filter(None, (event.kind, event.author, as_text(event.at_us)[:10]))
+        line = f"- {quoted_text(said)} ({', '.join(map(quoted_name, origin))})"
         if count("\n".join((line, *lines))) > budget_tokens:
             break
         lines.insert(0, line)
@@ -491,8 +500,8 @@ def _cut(text: str, origin: str, budget_tokens: int, count: Callable[[str], int]
     fits, too_long = 0, len(text)
     while too_long - fits > 1:
         middle = (fits + too_long) // 2
-        if count(f"- {text[:middle]}…{origin}") <= budget_tokens:
+        if count(f"- {quoted_text(text[:middle] + '…')}{origin}") <= budget_tokens:
             fits = middle
         else:
             too_long = middle
-    return f"- {text[:fits]}…{origin}" if fits else ""
+    return f"- {quoted_text(text[:fits] + '…')}{origin}" if fits else ""

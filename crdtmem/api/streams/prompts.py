@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.outdated_turns import MOST_CHANGES, derived_verdict
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.streams.audit import PastFacts, events_at, listed_in
@@ -59,8 +61,17 @@ async def rebuilt_prompt(
             page = await events_at(backend, space, name, {*dots} - found.keys(), context)
             found |= {one.dot: one for one in page}
     events = [found[dot] for dot in dict.fromkeys(dots) if dot in found]
-    text = await asyncio.to_thread(reworded, [fact for _, fact in facts], events)
-    lacking = len(names) - len(facts), len(dots) - len(events)
+    shown, gone = [], set[str]()
+    for _, fact in facts:
+        verdicts = [*fact.verdicts]
+        for name in listed_in(basis.get("outdated"), fact.id)[:MOST_CHANGES]:
+            new = await _fact_at(past, name, context) if name else None
+            verdicts.append(derived_verdict(name, new[1] if isinstance(new, tuple) else Claim()))
+            if name and name not in names and not isinstance(new, tuple):
+                gone.add(name)
+        shown.append(replace(fact, verdicts=tuple(verdicts)))
+    text = await asyncio.to_thread(reworded, shown, events)
+    lacking = len(names) - len(facts) + len(gone), len(dots) - len(events)
     return RebuiltPrompt(text, context, facts, *lacking, is_history_gone)
 
 

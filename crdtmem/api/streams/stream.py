@@ -17,6 +17,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.handles import R, Write
 from crdtmem.api.places import page_size
 from crdtmem.api.streams.groups import Group, StreamPlace, count_events, describe_group
@@ -389,10 +391,17 @@ def _basis_of(basis: Any) -> dict[str, Any]:
     """Return the context and the fact ids of the read on which an event is based.
 
     ``basis`` is a context, or a result that has a context and facts or hits. Of a prompt, the
-    quoted facts count too, and the dots of its events follow.
+    quoted facts count too, and the dots of its events follow. ``outdated`` has for each such turn
+    the ids of the facts that were shown with it, or an empty id if the filter excluded one.
     """
     facts = getattr(basis, "facts", None) or [hit.fact for hit in getattr(basis, "hits", ())]
     context = str(Context.of(getattr(basis, "context", basis)))
-    names = [fact.id for fact in (*facts, *getattr(basis, "quoted", ()))]
+    shown = [*facts, *getattr(basis, "quoted", ())]
+    outdated = {
+        fact.id: [name if str(claim) else "" for name, claim in changes.items()]
+        for fact in shown
+        if isinstance(fact, Fact) and (changes := changes_of(fact))
+    }
     events = [event.dot for event in getattr(basis, "events", ())]
-    return {"context": context, "facts": names, **({"events": events} if events else {})}
+    more = {name: part for name, part in (("events", events), ("outdated", outdated)) if part}
+    return {"context": context, "facts": [fact.id for fact in shown], **more}

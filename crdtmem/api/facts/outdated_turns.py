@@ -1,0 +1,124 @@
+"""Finds the turns that a change of a fact has outdated, and the facts that hold instead.
+
+A verdict relates two facts, but the old card number also stands in the turn that the fact was
+learned from, and in the assistant's reply. Such a turn is shown with a verdict ``replaced_by`` of
+the judge ``evidence``. That verdict is derived and never stored, so it ends with an undo or an
+erasure of the change. It hides nothing, since a turn may say more than the replaced fact.
+
+Invariant: the result is a pure function of the given ids and of the facts that ``Rulings`` read.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, text_digest
+from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES, SAME, Rulings, Value, began
+
+BY_EVIDENCE: Final = "evidence"
+"""The judge of a derived verdict."""
+
+MOST_CHANGES: Final = 8
+"""The most facts that are shown with one outdated turn."""
+
+_MOST_LEARNED: Final = 64
+_ONE_WRITE_US: Final = 60_000_000
+"""A claim that was written longer than this after its fact's creation is an update."""
+
+_VALUE: Final = re.compile(r"\d+(?:[.,]\d+)*|(?<=[\w,] )[A-Z]\w+")
+_WORD: Final = re.compile(r"\d+(?:[.,]\d+)*|[^\W\d]{4,}")
+
+
+def changes_of(turn: Fact) -> dict[str, Claim]:
+    """Return the claims that hold in place of a recalled turn, by the ids of their facts."""
+    verdicts = turn.verdicts if turn.source in SPEAKERS else ()
+    return {one.fact_id: one.claim for one in verdicts if one.judge == BY_EVIDENCE}
+
+
+def derived_verdict(fact_id: str, claim: Claim) -> Verdict:
+    """Return the verdict that a claim holds in place of a turn."""
+    return Verdict(relation=REPLACED_BY, fact_id=fact_id, claim=claim, judge=BY_EVIDENCE)
+
+
+def replacements(key: str, rulings: Rulings) -> list[str]:
+    """Return the facts that hold in place of a fact, or of an equal one of at least its trust."""
+    trust = (rulings.fact(key) or {})["trust"]
+    equals = [
+        one for one in rulings.others(key, SAME) if (rulings.fact(one) or {})["trust"] >= trust
+    ]
+    return [holding for one in (key, *equals) for holding in rulings.holding(one)]
+
+
+def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[str]]:
+    """Return for each outdated turn among some facts the ids of the facts that hold instead."""
+    given = {key: rulings.fact(key) or {} for key in keys}
+    turns = {key: one for key, one in given.items() if one.get("source") in SPEAKERS}
+    near = [*keys, *[key for turn in turns.values() for key in _learned(turn, "facts")]]
+    near += [former for key in near for former in rulings.chain(key, REPLACES)]
+    found: dict[str, dict[str, None]] = {}
+    for key in dict.fromkeys(near):
+        for source, old, new_key in _changes(key, rulings):
+            new = rulings.fact(new_key) or {}
+            for name, turn in turns.items():
+                if name == source or _is_echo(turn, rulings.fact(source) or {}, old, new):
+                    found.setdefault(name, {})[new_key] = None
+    return {name: [*holding][:MOST_CHANGES] for name, holding in found.items()}
+
+
+def _changes(key: str, rulings: Rulings) -> Iterator[tuple[str, str, str]]:
+    """Yield for a changed fact the id of its turn, the old text, and the id of the new fact."""
+    fact = rulings.fact(key) or {}
+    cited = [one for one in fact.get("evidence") or () if one.startswith("fact:")]
+    for source in [one.removeprefix("fact:") for one in cited]:
+        turn = rulings.fact(source) or {}
+        if turn.get("source") not in SPEAKERS or turn.get("user") != fact.get("user"):
+            continue
+        # Any author may cite a turn, but must not outdate one of higher trust by that.
+        if fact["trust"] < turn["trust"] and key not in _learned(turn, "facts"):
+            continue
+        if holding := [one for one in replacements(key, rulings) if one != key]:
+            yield from [(source, str(Claim.of(fact)), one) for one in holding]
+        elif _is_corrected(key, fact, turn):
+            yield source, turn.get("text", ""), key
+
+
+def _learned(turn: Value, name: str) -> list[str]:
+    """Return a list of the learner's mark on a turn; any client may have written that."""
+    mark: Any = turn.get("metadata", {}).get(LEARNED)
+    listed = mark.get(name) if isinstance(mark, dict) else None
+    return [*map(str, listed[:_MOST_LEARNED])] if isinstance(listed, list | tuple) else []
+
+
+def _is_corrected(key: str, fact: Value, turn: Value) -> bool:
+    """Return whether a fact was updated after it was learned; without a digest, by its times."""
+    digests = dict(zip(_learned(turn, "facts"), _learned(turn, "digests"), strict=False))
+    if key in digests:
+        return digests[key] != text_digest(fact.get("text", ""))
+    written_us: int = fact["recorded_at_us"]
+    # An import writes both the turn and the fact again.
+    first_us: int = max(fact.get("created_at_us", written_us), turn["recorded_at_us"])
+    return written_us - first_us > _ONE_WRITE_US
+
+
+def _is_echo(turn: Value, source: Value, old: str, new: Value) -> bool:
+    """Guess whether an assistant's turn, between a statement and its change, repeats the old value.
+
+    The value is the numbers and names that only the old text has, or else all such words. One of
+    them suffices in the conversation of the statement; elsewhere all are needed, and two words.
+    """
+    if turn["source"] != ASSISTANT_TURN or turn.get("user") != source.get("user"):
+        return False
+    if turn["trust"] > source["trust"] or not began(source) <= began(turn) <= new["recorded_at_us"]:
+        return False
+    said, former, present = map(_words, (turn.get("text", ""), old, str(Claim.of(new))))
+    ended = {*map(str.casefold, _VALUE.findall(old))} - present or former - present
+    if turn.get("session") == source.get("session"):
+        return bool(ended & said)
+    return bool(ended) and ended <= said and len(former & said) > 1
+
+
+def _words(text: str) -> set[str]:
+    return {*map(str.casefold, _WORD.findall(text) + _VALUE.findall(text))}
