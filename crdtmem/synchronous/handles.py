@@ -829,6 +829,16 @@ class SyncFactsRead(Shell):
         it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.
         """
 
+    def prompt(
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        conversation: str = "",
+        budget_tokens: int = 1000,
+        rerank: Reranker | None = None,
+    ) -> Assembled:
+        """Build the text with the memories that an agent needs to answer a conversation."""
+
     def history(self, fact_id: str, *, after: str | None = None, limit: int = 100) -> KeyHistory:
         """Return a page of all writes to a fact, oldest first, also if the fact is deleted.
 

@@ -8,7 +8,7 @@ through that scope only.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -20,6 +20,7 @@ from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Fact, Verdict, listing
 from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.instructions import Instructions
+from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
 from crdtmem.api.facts.reranking import CANDIDATES, Reranker, check_reranker, reranked
@@ -407,6 +408,25 @@ class FactsRead:
         """
         recalled = await self.recall(question, count=count, **{"fold_turns": False, **more})
         return assembled(recalled, budget_tokens, count_tokens, events)
+
+    async def prompt(
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        conversation: str = "",
+        budget_tokens: int = 1_000,
+        rerank: Reranker | None = None,
+    ) -> Assembled:
+        """Build the text with the memories that an agent needs to answer a conversation."""
+        said = [*map(message_of, [messages] if isinstance(messages, str) else messages)]
+        asked = [one.text.strip() for one in said if one.role == USER and one.text.strip()]
+        found = Recalled([], None, 0, "")
+        if asked:
+            question = asked[-1].encode("utf-8", "replace").decode()[-2_000:]
+            found = await self.recall(question, count=40, fold_turns=False, rerank=rerank)
+        present = {one.text.strip() for one in said}
+        hits = [h for h in found if h.fact.source not in SPEAKERS or h.fact.text not in present]
+        return assembled(replace(found, hits=hits), budget_tokens)
 
     # ------------------------------------------------------------------ the past
 
