@@ -193,10 +193,11 @@ def show_facts(
 
 
 def marked_text(fact: Fact) -> str:
-    """Return the text of a fact, with its end and what verdicts say against it."""
+    """Return the text of a fact, with its kind, its end and what verdicts say against it."""
     ended = until(fact) and f" [{until(fact).removeprefix(', ')}]"
     against = "".join([f" [contradicted by: {claim}]" for claim in fact.rivals.values()])
-    return f"{fact}{ended}{' [outdated]' if fact.replaced_by else against}"
+    kind = fact.kind and f" [{fact.kind}]"
+    return f"{fact}{kind}{ended}{' [outdated]' if fact.replaced_by else against}"
 
 
 def authors_of(fact: Fact) -> str:

@@ -24,6 +24,7 @@ from crdtmem.api.facts import (
     containing,
     missing,
 )
+from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.cli.base import ask, find_space, node_options, write_options
@@ -55,10 +56,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _SINGLE: Final = (
     "text", "subject", "predicate", "object", "valid_at", "invalid_at", "source", "instruction",
-    "confidence", "ttl_ms",
+    "confidence", "ttl_ms", "kind",
 )  # fmt: skip
 _SINCE: Final = "When the fact became true: 2026-03-01T12:30, 16:20, yesterday; UTC without a zone."
 _LISTED: Final = ("evidence", "about", "tags")
+_EMPTY: Final[dict[str, Any]] = {**dict.fromkeys(_LISTED, ()), "kind": ""}
 
 
 # ------------------------------------------------------------------ options
@@ -103,6 +105,12 @@ def _claim_options(command: F) -> F:
             multiple=True,
             help="A person whose data the fact is, so that `crdtmem erase` removes it; repeatable. "
             "Default: the --user.",
+        ),
+        click.option(
+            "--kind",
+            type=click.Choice([ALWAYS, WISH]),
+            help="Mark the fact for prompts: always for every prompt, wish for a preference. "
+            "`facts update --without kind` unmarks it.",
         ),
         ttl_options("Let the fact expire after this time"),
         click.option(
@@ -385,7 +393,7 @@ def _update(
     \b
     crdtmem facts update team/notes ID --confidence 0.9 --without source
     """
-    taken = {name: () if name in _LISTED else None for name in without}
+    taken = {name: _EMPTY.get(name) for name in without}
     said: dict[str, Any] = {**taken, **_take_claim(given)}
     observed = None if expect is None else Observed.parse(expect)
 

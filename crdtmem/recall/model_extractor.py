@@ -15,13 +15,14 @@ import unicodedata
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import accumulate
 from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
-from crdtmem.api.learning.extractor import NewFact
+from crdtmem.api.learning.extractor import NEAREST_FIRST, TURNS_BEFORE, NewFact
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.errors import InvalidValue
@@ -39,10 +40,14 @@ in it.
 List what the user states in the new message and is worth knowing in a later conversation: \
 circumstances, people, plans, events, preferences and standing wishes.
 - Take facts only from the new message. "before" merely explains it, and "known" is no source.
+- If the user chooses or accepts something from "before", such as "the first one", name it in full.
 - Greetings, thanks, questions and small talk have no facts.
 - "quote": the words of the new message that state the fact, copied exactly.
 - "text": one short sentence that stands alone, in the language of the message. Call the speaker \
-"the user", in that language. Turn "yesterday" or "next May" into dates.
+"the user", in that language. Turn "yesterday" or "next May" into dates, counted from "today".
+- "kind": "always" for the few facts that matter whatever the topic: who the user is, health and \
+safety, how every answer should be. "wish" for a preference or instruction on some topic. "" for \
+all else, which is most facts.
 - "replaces": numbers of known facts that are no longer true because this has changed.
 - "contradicts": numbers of known facts that cannot be true as well, although nothing has changed.
 - "repeats": numbers of known facts that say the same.
@@ -52,7 +57,12 @@ Examples:
 {"today": "Friday 2021-03-12", "known": {"1": "The user rents a flat.", "2": "The user plays \
 chess."}, "before": [], "user": "We left the flat and bought a house yesterday! Any tips?"}
 {"facts": [{"quote": "bought a house yesterday", "text": "The user bought a house on 2021-03-11 \
-and left their flat.", "replaces": [1], "contradicts": [], "repeats": []}]}
+and left their flat.", "kind": "", "replaces": [1], "contradicts": [], "repeats": []}]}
+{"today": "Friday 2021-03-12", "known": {}, "before": [], "user": "I have asthma. I prefer aisle \
+seats."}
+{"facts": [{"quote": "I have asthma", "text": "The user has asthma.", "kind": "always", \
+"replaces": [], "contradicts": [], "repeats": []}, {"quote": "I prefer aisle seats", "text": "The \
+user prefers aisle seats.", "kind": "wish", "replaces": [], "contradicts": [], "repeats": []}]}
 {"today": "Friday 2021-03-12", "known": {}, "before": [{"assistant": "Your train leaves at 9."}], \
 "user": "Great, thanks"}
 {"facts": []}
@@ -62,13 +72,16 @@ _RELATIONS: Final = ("replaces", "contradicts", "repeats")
 _FIELDS: Final = {
     "quote": {"type": "string"},
     "text": {"type": "string"},
+    "kind": {"type": "string"},
     **{name: {"type": "array", "items": {"type": "integer"}} for name in _RELATIONS},
 }
-_SPELLINGS: Final = {ALWAYS: {"always"}, WISH: {"wish", "wishes", "preference"}}
+_SPELLINGS: Final = {"always": ALWAYS, "wish": WISH, "wishes": WISH, "preference": WISH}
 _ANSWER_TOKENS: Final = 1_024
 _CONTEXT_CHARACTERS: Final = 500
 _FACT_CHARACTERS: Final = 1_000
-_MESSAGES_BEFORE: Final = 2
+_SHORT_TURN_CHARACTERS: Final = 500
+_KNOWN_BYTES: Final = 10_000
+"""With the other limits, an English question and its answer fit into 8,192 tokens."""
 
 
 def _object_of(fields: dict[str, Any]) -> dict[str, Any]:
@@ -83,7 +96,7 @@ class ModelExtractor:
     call. There is nothing to close. Calls raise the errors of ``ModelJudge``.
     """
 
-    version: str = "1"
+    version: str = "2"
     """The version of the prompt."""
 
     def __init__(self, url: str, model: str, *, key: str = "", timeout_ms: int = 120_000) -> None:
@@ -136,20 +149,32 @@ class ModelExtractor:
             for _, part in parts_of(message, 0) if message.role in (USER, ASSISTANT) else ():
                 if part.role == USER:
                     found += [one.text for one in await self._ask(part.text, now_us(), before, ())]
-                before = [*before, part][-_MESSAGES_BEFORE:]
+                before = [*before, part][-TURNS_BEFORE:]
         return found
 
     async def _ask(
         self, text: str, at_us: int, before: Sequence[Message], known: Sequence[Fact]
     ) -> list[NewFact]:
-        answer = await self._complete(_INSTRUCTIONS, _question(text, at_us, before, known))
+        sizes = accumulate(len(quoted(fact, _CONTEXT_CHARACTERS).encode()) for fact in known)
+        known = known[: max(NEAREST_FIRST, sum(size <= _KNOWN_BYTES for size in sizes))]
+        # A short turn, such as "the first one", means little without the whole offer.
+        room = PART_CHARACTERS * (2 if len(text) <= _SHORT_TURN_CHARACTERS else 1)
+        question = _question(text, at_us, before, known, room)
+        try:
+            answer = await self._complete(_INSTRUCTIONS, question)
+        except InvalidValue:
+            # The model's context may be too small, and the turn would then be left without facts.
+            known = known[:NEAREST_FIRST]
+            if (shorter := _question(text, at_us, before[-2:], known)) == question:
+                raise
+            answer = await self._complete(_INSTRUCTIONS, shorter)
         ids = {str(number): fact.id for number, fact in enumerate(known, 1)}
         letters, found = _letters(text), {}
         for item in self._items(answer):
             quote, said = _letters(item["quote"]), " ".join(item["text"].split())
             if quote and quote in letters and 0 < len(said) <= _FACT_CHARACTERS:
                 named = {name: _ids_of(item.get(name), ids) for name in _RELATIONS}
-                kind = _kind_of(item.get("kind"))
+                kind = _kind_of(item.get("kind", item.get("Kind")))
                 found[said] = NewFact(said.encode("utf-8", "replace").decode(), kind=kind, **named)
         return [*found.values()]
 
@@ -165,12 +190,18 @@ class ModelExtractor:
         )
 
 
-def _question(text: str, at_us: int, before: Sequence[Message], known: Sequence[Fact]) -> str:
+def _question(
+    text: str, at_us: int, before: Sequence[Message], known: Sequence[Fact], room: int = 0
+) -> str:
+    """Return the JSON for the model. The latest messages share ``room`` characters."""
     today = datetime.fromtimestamp(at_us / 1e6, UTC).strftime("%A %Y-%m-%d")
     facts = [f'"{at}": {quoted(fact, _CONTEXT_CHARACTERS)}' for at, fact in enumerate(known, 1)]
-    # The end of a message is what the next one answers.
-    ends = [(one.role, one.text[-_CONTEXT_CHARACTERS:]) for one in before]
-    said = [f'{{"{role}": {quoted(end, _CONTEXT_CHARACTERS)}}}' for role, end in ends]
+    said: list[str] = []
+    for message in reversed(before):
+        # Without room a message keeps its end, which is what the next one answers.
+        end = message.text[-max(room, _CONTEXT_CHARACTERS) :]
+        said.insert(0, f'{{"{message.role}": {quoted(end, len(end))}}}')
+        room -= len(end)
     return (
         f'{{"today": "{today}", "known": {{{", ".join(facts)}}}, "before": [{", ".join(said)}], '
         f'"user": {quoted(text, PART_CHARACTERS)}}}'
@@ -184,8 +215,8 @@ def _letters(text: str) -> str:
 
 def _kind_of(given: Any) -> str:
     """Return the kind that a model means by ``"Always."`` or ``["wishes"]``; empty if unclear."""
-    letters = _letters(str(given))
-    return next((kind for kind in (ALWAYS, WISH) if letters in _SPELLINGS[kind]), "")
+    first = re.search(r"[^\W_]+", str(given).casefold()) if type(given) in (str, list) else None
+    return _SPELLINGS.get(first[0], "") if first else ""
 
 
 def _ids_of(numbers: Any, ids: dict[str, str]) -> tuple[str, ...]:

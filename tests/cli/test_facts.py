@@ -103,6 +103,13 @@ def test_listing_facts_needs_a_scope_or_everybody(facts: Facts, space: str) -> N
     facts("list", space, "--everybody", "--where", "{", code=2)
 
 
+def test_fact_is_marked_and_unmarked(facts: Facts, space: str) -> None:
+    identity = facts("add", space, "No nuts", "--kind", "always").out.strip()
+    assert "No nuts [always]" in facts("list", space, "--everybody").out
+    facts("update", space, identity, "--without", "kind")
+    assert "kind" not in facts("get", space, identity, "--json").json
+
+
 def test_update_changes_and_removes_named_parts(facts: Facts, space: str) -> None:
     identity = facts("add", space, "one", "--key", "k", "--source", "chat").out.strip()
     seen = facts("get", space, identity, "--json").json["observed"]

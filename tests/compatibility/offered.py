@@ -74,6 +74,7 @@ Document SyncDocument: append_text conflicts replace_text settle splice_text
 DocumentConflict
 DocumentConflict: displaced path value
 Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
+Fact NewFact Said: kind
 Memories: began
 """)
 """The Python names that the next release offers too. Its list takes their place."""

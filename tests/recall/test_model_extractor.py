@@ -54,6 +54,38 @@ def test_nonsense_is_an_invalid_value(answer):
         extracted(answer)
 
 
+@pytest.mark.parametrize(
+    ("kind", "spellings"),
+    [
+        ("always", ["always", " ALWAYS.", ["always", "wish"], "always (health)"]),
+        ("wish", ["Wish", "wishes", "preference"]),
+        ("", ["", None, 1, [], "none", "not always", {"always": False}]),
+    ],
+)
+def test_kind_is_read_in_odd_spellings_and_never_costs_the_fact(kind, spellings):
+    for given in spellings:
+        answer = [{"quote": "Oslo", "text": "In Oslo.", "kind": given}]
+        assert extracted(answer) == [NewFact("In Oslo.", kind=kind)]
+
+
+def test_model_sees_a_whole_offer_and_a_shorter_question_after_a_refusal():
+    offer = Fact(id="o", text="1. Hotel Linde. " + "Quiet. " * 500, source="turn:assistant")
+    known, asked = [Fact(id=str(number), text="x" * 98) for number in range(160)], []
+
+    def complete(_, question):
+        asked.append(json.loads(question))
+        if len(asked) == 1:
+            raise InvalidValue("too long")
+        return json.dumps({"facts": [{"quote": "Oslo", "text": "In Oslo.", "replaces": [1, 11]}]})
+
+    found = asyncio.run(ModelExtractor.using(complete, "m").extract(TURN, [offer, REPLY], known))
+    assert [(len(one["known"]), one["before"][0]["assistant"]) for one in asked] == [
+        (100, offer.text),
+        (10, offer.text[-500:]),
+    ]
+    assert found == [NewFact("In Oslo.", replaces=("0",))]
+
+
 def test_add_extracts_only_from_the_messages_of_the_user():
     extractor = ModelExtractor.using(lambda _, question: homes_and_pets(question), "m")
     messages = [

@@ -255,6 +255,8 @@ class Fact(Claim):
         value["observed"] = str(self.observed)
         if self.context is not None:
             value["context"] = str(self.context)
+        if self.kind:
+            value["kind"] = self.kind
         if not self.metadata:
             del value["metadata"]
         if not self.heads_conflict:

@@ -34,6 +34,7 @@ from crdtmem.api.facts.following_judge import FollowingJudge
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
+from crdtmem.api.facts.kinds import without_kind
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.reader import FactsRead, missing
@@ -43,13 +44,13 @@ from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.datatypes.fact import CONTENT, FactType, claim_digest, content_of, repeats
+from crdtmem.crdt.datatypes.fact import CONTENT, KIND, FactType, claim_digest, content_of, repeats
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement, is_same_statement
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.spelling import is_within, same_text
-from crdtmem.crdt.verdicts import RELATIONS
+from crdtmem.crdt.verdicts import RELATIONS, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,
     Context,
@@ -80,6 +81,7 @@ _ORIGIN: Final = ("source", "instruction", "created_at_us")
 _PARTS: Final = ("text", "subject", "predicate", "object")
 _LABELS: Final = frozenset({"tags", "metadata", "kind"})
 _VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve", "relate")
+_MOST_REPETITIONS: Final = 200
 _DELETED_PER_PAGE: Final = 100
 _DELETED_PER_TURN: Final = 25
 """The number of facts that share a transaction, so that the node does other work in between."""
@@ -483,6 +485,9 @@ class Facts(FactsRead):
             options = replace(options, metadata=beside, observed=agreeing)
             options = replace(options, conditional=seen.dots == agreeing)
         changes = {"claim": claim, **proposal.changes}
+        if target is None and statement.said.get("kind") == "" and not self._in_transaction:
+            # A new fact has no mark to take back, so a learner may still mark its repetitions.
+            changes["metadata"] = without_kind(changes["metadata"])
         if target is not None and target.created_at_us is not None:
             changes["claim"]["created_at_us"] = target.created_at_us
         if record is not None:
@@ -507,7 +512,7 @@ class Facts(FactsRead):
         return Operation(self._space, FactType.code, identity, name, arguments, options)
 
     async def _commit(
-        self, operation: Operation, verdicts: Sequence[Operation] = (), *, is_last: bool
+        self, operation: Operation, beside: Sequence[Operation], *, is_last: bool
     ) -> Committed | Context | None:
         """Write on a condition; if it fails, return the context to read before the next attempt.
 
@@ -517,10 +522,10 @@ class Facts(FactsRead):
         if is_last and operation.options is not None:
             operation = replace(operation, options=replace(operation.options, conditional=False))
         try:
-            if verdicts and not self._in_transaction:
+            if beside and not self._in_transaction:
                 # Their other fact may have gone meanwhile, or have no room: the claim counts more.
                 with suppress(UnknownName, LimitExceeded):
-                    return await self._apply_all([operation, *verdicts])
+                    return await self._apply_all([operation, *beside])
             return await self._apply(operation)
         except ConditionFailed as error:
             if "observed" not in error.details:
@@ -557,6 +562,9 @@ class Facts(FactsRead):
         it was read, it raises ``ConditionFailed`` if the claims have changed;
         ``details["siblings"]`` has the present ones.
 
+        ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
+        the facts with the verdict ``same`` get that kind too.
+
         Raises ``UnknownName`` if this scope has no such fact, and ``InvalidValue`` without any
         field.
         """
@@ -578,13 +586,35 @@ class Facts(FactsRead):
                 # Outside a transaction, the write's condition notices an erasure.
                 operation = made_from(operation, fact.context)
             is_last = expect is None and attempt == _ATTEMPTS - 1
-            written = await self._commit(operation, is_last=is_last)
+            beside = await self._marking_repetitions(fact, said)
+            written = await self._commit(operation, beside, is_last=is_last)
             if not isinstance(written, Context):
+                for step in beside if self._in_transaction else ():
+                    await self._apply(made_from(step, fact.context))
                 return self._outcome(fact_id, "update", "", fact, written)
             since = written
             if expect is not None:
                 raise _condition_failed(await self._require(fact_id, since))
         raise AssertionError("the last attempt makes no condition")
+
+    async def _marking_repetitions(self, fact: Fact, said: Said) -> list[Operation]:
+        """Return the writes of an update's kind to the facts that say the same as ``fact``.
+
+        Without them, a statement that was learned twice would stay in prompts when it is unmarked.
+        """
+        if (kind := said.get("kind")) is None or not said.keys() <= _LABELS:
+            return []
+        reached, seen = [fact], {fact.id}
+        for one in reached:
+            same = {verdict.fact_id for verdict in one.verdicts if verdict.relation == SAME}
+            new = sorted(same - seen)[: _MOST_REPETITIONS + 1 - len(seen)]
+            seen.update(new)
+            reached += filter(None, await asyncio.gather(*map(self.get, new)))
+        return [
+            self._operation(one.id, "write", {"metadata": {KIND: plain(kind)}}, options=Options())
+            for one in reached[1:]
+            if one.trust <= self._trust
+        ]
 
     def _update_of(
         self, fact: Fact, claim: Claim, said: Said, observed: Observed

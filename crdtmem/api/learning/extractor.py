@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from crdtmem.api.facts import Fact
+from crdtmem.older_pickles import reads_older_pickles
+
+TURNS_BEFORE: Final = 4
+"""The number of turns that an extractor gets before the user's turn."""
+
+NEAREST_FIRST: Final = 10
+"""The known facts begin with so many nearest ones, which even a short question should have."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class NewFact:
     """A fact that an ``Extractor`` has found in a turn, with its relations to known facts."""
@@ -38,6 +46,7 @@ class Extractor(Protocol):
     ) -> Sequence[NewFact]:
         """Return the facts that the user states in ``turn``.
 
-        ``before`` are the turns that precede it, the oldest first, and ``known`` the nearest facts.
+        ``before`` are the turns that precede it, the oldest first. ``known`` are the nearest facts
+        and those of the kind ``always``, the most important first.
         Raise ``InvalidValue`` if this turn cannot be read; after any other error it is asked again.
         """

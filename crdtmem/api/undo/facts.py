@@ -21,7 +21,7 @@ from crdtmem.api.undo.writes import (
     restore_options,
 )
 from crdtmem.api.versions import Version
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, is_label, part_of
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label, part_of
 from crdtmem.crdt.entries import Field
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options
@@ -49,6 +49,11 @@ def plan_fact(
     for field, held in sorted(fields.items(), key=lambda item: bool(item[1].without_writes)):
         if field == CLAIM:
             continue
+        # A mark changes only with the trust of the claims, which may have risen since.
+        needed = [one.trust for one in claims.live.values()] if field == KIND_FIELD else []
+        if held.written() and any(trust > by.trust for trust in needed):
+            plan.left.append(NotUndone(KIND_FIELD, "the fact has a claim of higher trust"))
+            continue
         is_left_over = not claims.live and is_label(field)
         if is_left_over and held.live and not claims.is_last_written:
             # The label is of a later fact with this id, which another author has deleted.
@@ -57,7 +62,7 @@ def plan_fact(
             removal = operation_at(place, "write", part_of(str(field), None))
             plan.steps.append(UndoStep(removal, by.trust))
         # The labels of a deleted fact may be collected before the plan is committed.
-        _plan_label(str(field), held, place, by, plan, rewrites=is_left_over)
+        _plan_label(str(field), held, place, by, plan, needed, rewrites=is_left_over)
 
 
 def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: UndoPlan) -> bool:
@@ -86,9 +91,19 @@ def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: Undo
 
 
 def _plan_label(
-    field: str, held: FieldHistory, place: Place, by: UndoContext, plan: UndoPlan, *, rewrites: bool
+    field: str,
+    held: FieldHistory,
+    place: Place,
+    by: UndoContext,
+    plan: UndoPlan,
+    needed: list[int],
+    *,
+    rewrites: bool,
 ) -> None:
-    """Add the operation that restores a label; with ``rewrites`` also if it is still stored."""
+    """Add the operation that restores a label; with ``rewrites`` also if it is still stored.
+
+    ``needed`` are further trusts that a removal of the label has to reach.
+    """
     written, back = held.written(), held.to_restore(by.now_us)
     if not written and not back and not (rewrites and held.without_writes):
         if held.changed_by is not None and field != DECISION:
@@ -103,7 +118,7 @@ def _plan_label(
     value: Any = None if latest is None else latest.value
     options = None if latest is None else restore_options(latest, None, exactly=False)
     # A label has one value, which replaces those of up to its own trust.
-    trusts = [entry.trust for entry in written] + ([] if latest is None else [latest.trust])
+    trusts = [entry.trust for entry in written] + (needed if latest is None else [latest.trust])
     step = operation_at(place, "write", part_of(field, value), options=options)
     plan.steps.append(UndoStep(step, min(by.trust, max(trusts))))
     if field != DECISION:

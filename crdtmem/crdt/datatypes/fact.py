@@ -62,6 +62,9 @@ SCOPES: Final = ("user", "agent", "session", "run")
 """The scopes of a fact: its owners. They are part of its identity and never change."""
 
 _TAG, _METADATA = "tag:", "metadata:"
+KIND_FIELD: Final = _METADATA + KIND
+"""The field that holds the mark."""
+
 _TEXTS: Final = frozenset({"text", "subject", "predicate", "source", *SCOPES})
 _TIMES: Final = frozenset({"valid_at_us", "invalid_at_us", "created_at_us"})
 _ORIGIN: Final = frozenset({"source", "instruction", "created_at_us"})
@@ -136,7 +139,8 @@ class FactType(NestedType):
         ``changes`` may hold ``claim`` (a dict), ``tags`` (name: whether the fact has the tag),
         ``metadata`` (name: value, ``None`` to remove it), ``verdicts`` (id of the other fact:
         verdict or ``None``) and ``decision``. Raises ``InvalidValue`` before anything is staged,
-        ``UnknownName`` for labels without a claim, and ``LimitExceeded`` for too many verdicts.
+        ``UnknownName`` for labels without a claim, and ``LimitExceeded`` for too many verdicts. A
+        mark with too little trust is left out beside a claim, and else raises ``ConditionFailed``.
         """
         if type(changes) is not dict or not changes or not changes.keys() <= _PARTS:
             raise InvalidValue(
@@ -162,6 +166,13 @@ class FactType(NestedType):
             # collected them: a new fact begins without them, whatever their trust. The earlier
             # fact keeps them if it is restored.
             _remove_beside_claims(view, _dots, keeps_labels=view.restores)
+        if KIND in changes.get("metadata", ()) and not _may_mark(view):
+            if claim is None:
+                raise ConditionFailed(
+                    f"the fact {view.key!r} has a claim or a kind of higher trust",
+                    hint="change its kind as an author with at least that trust",
+                )
+            labels = [label for label in labels if label[0] != KIND_FIELD]
         dot = None if claim is None else self._claim(view, claim, changes)
         if claim is not None and is_claimed:
             _remove_ended_verdicts(view)
@@ -556,6 +567,12 @@ def _claims(view: WriteView) -> list[Entry]:
     """Return the claims that a reader would see now, staged changes included."""
     expiries = [(entry, entry[2].expires_at_us) for entry in view.slot(CLAIM)]
     return [entry for entry, expiry in expiries if expiry is None or expiry > view.now_us]
+
+
+def _may_mark(view: WriteView) -> bool:
+    """Return whether a write has the trust of a fact's claims and mark, or restores a mark."""
+    held = *_claims(view), *view.slot(KIND_FIELD)
+    return view.restores or all(entry[2].trust <= view.trust for entry in held)
 
 
 def is_label(field: object) -> bool:

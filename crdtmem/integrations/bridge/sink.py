@@ -30,6 +30,7 @@ _FACT_FIELDS: Final = frozenset(Said.__annotations__) - {
     "predicate",
     "object",
     "metadata",
+    "kind",
 }
 
 _ORIGIN: Final = "crdtmem.origin"

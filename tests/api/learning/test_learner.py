@@ -103,6 +103,58 @@ def test_new_fact_replaces_the_known_one_and_names_its_turn(per_user):
     with_memory(body)
 
 
+class Fixed:
+    """An extractor that finds one fact, which has a relation to the nearest known fact."""
+
+    name, version = "fixed", "1"
+
+    def __init__(self, relation, kind, during=None):
+        self._relation, self._kind, self._during = relation, kind, during
+
+    async def extract(self, turn, before, known):
+        self.known = known
+        if self._during is not None:
+            await self._during()
+        return [NewFact(str(turn), kind=self._kind, **{self._relation: [known[0].id]})]
+
+
+@pytest.mark.parametrize(
+    ("old", "relation", "given", "trust", "stored"),
+    [
+        (None, "repeats", "always", 0, "always"),
+        (None, "repeats", "urgent", 0, None),
+        ("always", "repeats", "", 0, "always"),
+        ("", "repeats", "always", 0, ""),
+        ("", "repeats", "always", 1, "always"),
+        ("always", "replaces", "wish", 0, "always"),
+        ("", "replaces", "always", 0, "always"),
+    ],
+)
+def test_learned_fact_respects_the_kind_of_the_known_fact(old, relation, given, trust, stored):
+    async def body(memory):
+        facts, session = facts_of(memory), memory.session(trust=trust)
+        known = await facts.add("Takes 5 mg.")
+        turn = await say(session, "I take five milligrams.")
+        extractor = Fixed(relation, given, lambda: facts.update(known.id, kind=old))
+        async with learning(session, extractor):
+            (name,) = (await result_of(memory, turn))["facts"]
+        assert (await facts.get(name)).metadata.get("_kind") == stored
+
+    with_memory(body)
+
+
+def test_extractor_gets_sixty_nearest_facts_and_those_marked_always():
+    async def body(memory):
+        facts, extractor = facts_of(memory), Fixed("repeats", "")
+        marked = await facts.add("Uses a wheelchair.", kind="always")
+        await asyncio.gather(*[facts.add(f"Liked the hotel {number}.") for number in range(70)])
+        async with learning(memory, extractor):
+            await result_of(memory, await say(memory, "I liked the hotel."))
+        assert (len(extractor.known), extractor.known[10].id) == (61, marked.id)
+
+    with_memory(body)
+
+
 def test_turn_that_is_learned_late_replaces_no_newer_fact():
     async def body(memory):
         await say(memory, "I moved to Oslo.")

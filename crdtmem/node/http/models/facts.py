@@ -83,6 +83,9 @@ class SaidBody(Body):
     ttl_ms: Ttl | None = None
     tags: Texts = Field([], description="They replace the fact's tags.")
     metadata: dict[Text, Value] = Field({}, description="Values by name; null removes one.")
+    kind: Literal["always", "wish", ""] | None = Field(
+        None, description="always: for every prompt; wish: a preference; empty text unmarks."
+    )
 
     def said(self, plain: Callable[[Any], Any]) -> dict[str, Any]:
         """Return the fields that were given, named as in ``Said``."""
@@ -325,6 +328,7 @@ class FactAnswer(ClaimAnswer):
     decision: dict[str, Any] | None = Field(None, description="The decision behind the last write.")
     drifted: bool | None = None
     verdicts: list[VerdictAnswer] = Field([], description="All that hold, except compatible.")
+    kind: str = Field("", description="always or wish, if the fact is marked for prompts.")
     heads_conflict: bool = Field(False, description="Whether it stands for a conflict by verdicts.")
     observed: ObservedToken
     context: ContextToken | None = None

@@ -9,6 +9,7 @@ from pydantic import Field
 
 from crdtmem.api.export import from_text
 from crdtmem.api.facts import Claim, Facts, Remembered, Verdict, missing
+from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
@@ -36,6 +37,7 @@ class AskingQuery(QueryModel):
     session: str = Field("", description="Only facts of this session.")
     run: str = Field("", description="Only facts of this run.")
     contested: bool = Field(False, description="Only contested facts.")
+    kind: str = Field("", description="Only facts of this kind: always or wish.")
 
     def scopes(self) -> dict[str, str]:
         """Return the scopes by name; empty for the facts of all users."""
@@ -43,7 +45,8 @@ class AskingQuery(QueryModel):
 
     def where(self) -> dict[str, Any]:
         """Return the filter."""
-        return IN_CONFLICT if self.contested else {}
+        marked = of_kind(self.kind) if self.kind else {}
+        return {**IN_CONFLICT, **marked} if self.contested else marked
 
 
 class FactsPageQuery(AskingQuery):
@@ -60,13 +63,14 @@ class RecallPageQuery(AskingQuery):
 
 
 class Settle(SettlingForm):
-    """The form that settles the conflict of a fact."""
+    """The form that settles the conflict of a fact, overrules a verdict, or marks the fact."""
 
     claim: str = Field("", description="The dot of the claim that holds; empty if none does.")
     text: str = Field("", description="The new text, for a fact without a predicate.")
     object: str = Field("", description="The new object, for a fact with a predicate.")
     other: str = Field("", description="The id of another fact, to overrule the verdict on both.")
     relation: str = Field("", description="What this fact is to that one, or replaced_by.")
+    mark: str = Field("", description="The new kind of the fact: always, wish or none.")
 
 
 def _in_scope(visit: Visit, query: AskingQuery) -> Facts:
@@ -138,12 +142,17 @@ async def _fact(visit: Visit) -> web.StreamResponse:
         shown=None if fact.rivals else content_of(fact.as_value()),
         verdicts=[(one, Observed(filter(None, dots))) for one, dots in pairs],
         is_turn=is_turn(fact), turns=await turns_behind(visit, fact),
+        metadata=without_kind(fact.metadata),
     )  # fmt: skip
 
 
 async def _change(visit: Visit) -> web.StreamResponse:
-    """Settle a conflict or overrule a verdict, and redirect to the fact."""
+    """Settle a conflict, overrule a verdict or mark the fact, and redirect to the fact."""
     sent: Settle = await visit.form()
+    if sent.mark:
+        async with visit.recorded("mark"):
+            await _mark(visit, sent)
+        return redirect(path_to("facts", visit.space, visit.key))
     async with visit.recorded("overrule" if sent.other else "settle") as outcome:
         await (_overrule if sent.other else _settle)(visit, sent)
         if is_open := not sent.other and await _is_still_open(visit, sent):
@@ -182,6 +191,13 @@ async def _settle(visit: Visit, sent: Settle) -> None:
     await remember(visit.memory, work, options, Remembered(visit.key, "update", "settled"))
 
 
+async def _mark(visit: Visit, sent: Settle) -> None:
+    """Store the kind of the form, unless the fact's claims have changed since the page."""
+    options, kind = sent.options(visit), "" if sent.mark == "none" else sent.mark
+    work = visit.opened(options).facts.update(visit.key, expect=sent.observed, kind=kind)
+    await remember(visit.memory, work, options, Remembered(visit.key, "update"))
+
+
 async def _overrule(visit: Visit, sent: Settle) -> None:
     """Store the verdict of the form, unless one of its claims has changed since the page."""
     options, seen = sent.options(visit), Observed.parse(sent.observed).dots
@@ -206,7 +222,7 @@ ROUTES: Final = (
     page("/recall/{space}", "page_of_recall", "What answers a question", _recall, RecallPageQuery),
     page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact, SettledQuery),
     form(
-        "/facts/{space}/{id}", "settle_on_page", "Settle a conflict, or overrule a verdict,",
+        "/facts/{space}/{id}", "settle_on_page", "Settle or mark a fact, or overrule a verdict,",
         _change, Settle, SettledQuery,
     ),
 )  # fmt: skip

@@ -161,6 +161,21 @@ def test_verdict_compatible_is_listed_and_overruled(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_fact_is_marked_over_http_and_unmarked_on_its_page(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        route, body = "/v1/spaces/team/facts", {"text": "No nuts", "user": "eve", "kind": "always"}
+        name = (await served.ask("POST", route, body, {"X-Trust": "2"})).value["id"]
+        assert (await served.ask("GET", f"{route}/{name}")).value["kind"] == "always"
+        assert "No nuts" in (await look(served, "/facts/team?kind=always")).text
+        path = f"/facts/team/{name}"
+        fields = {**(await look(served, path)).fields, "mark": "none"}
+        assert (await press(served, path, fields)).code == "condition_failed"
+        assert (await press(served, path, {**fields, "trust": "2"})).status == 303
+        assert "No nuts" not in (await look(served, "/facts/team?kind=always")).text
+
+    run(tmp_path, scene)
+
+
 def test_erasure_removes_what_its_preview_showed_and_nothing_else(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory, path = served.node.memory, "/persons/erase"

@@ -20,7 +20,7 @@ _OF_ADA = f"{_FACTS}?user=ada"
 def test_fact_models_have_every_field_of_facts() -> None:
     assert set(SaidBody.model_fields) == set(Said.__annotations__)
     assert set(ClaimAnswer.model_fields) == {item.name for item in dataclasses.fields(Claim)}
-    told = {item.name for item in dataclasses.fields(Fact)} | {"observed"}
+    told = {item.name for item in dataclasses.fields(Fact)} | {"observed", "kind"}
     assert set(FactAnswer.model_fields) == told
 
 
