@@ -991,6 +991,9 @@ class SyncFacts(SyncFactsRead):
         it was read, it raises ``ConditionFailed`` if the claims have changed;
         ``details["siblings"]`` has the present ones.
 
+        ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
+        the facts with the verdict ``same`` get that kind too.
+
         Raises ``UnknownName`` if this scope has no such fact, and ``InvalidValue`` without any
         field.
         """

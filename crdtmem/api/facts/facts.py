@@ -34,7 +34,7 @@ from crdtmem.api.facts.following_judge import FollowingJudge
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
-from crdtmem.api.facts.kinds import without_kind
+from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.reader import FactsRead, missing
@@ -50,7 +50,7 @@ from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement,
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.spelling import is_within, same_text
-from crdtmem.crdt.verdicts import RELATIONS, SAME
+from crdtmem.crdt.verdicts import RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,
     Context,
@@ -611,9 +611,7 @@ class Facts(FactsRead):
             seen.update(new)
             reached += filter(None, await asyncio.gather(*map(self.get, new)))
         return [
-            self._operation(one.id, "write", {"metadata": {KIND: plain(kind)}}, options=Options())
-            for one in reached[1:]
-            if one.trust <= self._trust
+            self._marking(one.id, plain(kind)) for one in reached[1:] if one.trust <= self._trust
         ]
 
     def _update_of(
@@ -814,6 +812,9 @@ class Facts(FactsRead):
         if winner is not None:
             losers.pop(winner[0], None)
             steps += await self._verdicts().settlement(winner, losers)
+            if said.get("kind") is None:
+                replaced = await asyncio.gather(*map(self.get, losers))
+                steps += await self._passing_mark_on(winner, filter(None, replaced))
         settled = fact.id if winner is None else winner[0]
         done = self._outcome(settled, "update", "settled", fact, await self._apply_all(steps))
         now = await self.get(settled) if fact.rivals and done.committed is not None else None
@@ -857,6 +858,20 @@ class Facts(FactsRead):
             return None, steps
         about = tuple(options.metadata.get("s", ()))
         return (key, Claim.of({**written, "about": about, "trust": trust})), steps
+
+    async def _passing_mark_on(self, heir: Side, replaced: Iterable[Fact]) -> list[Operation]:
+        """Return the write that gives a never marked fact the kind of those that it replaces."""
+        heir_id, claim = heir
+        kinds = [old.kind for old in replaced if old.kind and old.trust <= claim.trust]
+        if not kinds or claim.trust > self._trust:
+            return []
+        held = await self.get(heir_id)
+        if held is not None and stored_kind(held.metadata) is not None:
+            return []
+        return [self._marking(heir_id, min(kinds, key=KINDS.index))]
+
+    def _marking(self, fact_id: str, kind: str) -> Operation:
+        return self._operation(fact_id, "write", {"metadata": {KIND: kind}}, options=Options())
 
     async def _apply_all(self, steps: Sequence[Operation]) -> Committed | None:
         """Commit operations as one transaction, or add them to the open one."""
@@ -906,6 +921,8 @@ class Facts(FactsRead):
                 hint="name two different facts of the same user",
             )
         steps = await self._verdicts().relating(first, relation, second, judge, version)
+        if relation == REPLACES:
+            steps += await self._passing_mark_on((first.id, first), [second])
         committed = await self._apply_all(steps)
         reason = ""
         if committed is not None:

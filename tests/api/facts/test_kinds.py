@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import ConditionFailed, InvalidValue, SyncMemory
+from crdtmem.api.copy_memory import copy_memory
 from crdtmem.api.facts.kinds import KINDS, of_kind
 from tests.support.regions import in_regions
 
@@ -47,6 +48,15 @@ def test_unmarking_reaches_a_chain_of_repetitions(store):
     assert facts.count(where=of_kind("always")) == 0
 
 
+def test_replacement_and_settlement_pass_a_mark_on(store):
+    facts = facts_of(store)
+    old, new = facts.add("Takes 5 mg", kind="always"), facts.add("Takes 10 mg")
+    facts.relate(new.id, "replaces", old.id)
+    assert facts.get(new.id).kind == "always"
+    facts.relate(facts.add("Takes 20 mg").id, "conflicts", new.id)
+    assert facts.get(facts.resolve(new.id, text="Takes 15 mg").id).kind == "always"
+
+
 def test_concurrent_marks_converge_on_the_most_trusted():
     async def body(regions):
         name = (await facts_of(regions[0]).add("No nuts", kind="wish")).id
@@ -67,10 +77,15 @@ def corrected(store):
     return name
 
 
-def test_import_keeps_a_mark(store, corrected):
-    with SyncMemory.open("memory:") as other:
-        other.import_records(store.export())
-        assert facts_of(other).get(corrected).kind == "always"
+def test_import_keeps_a_mark_of_lower_trust_than_its_claim():
+    async def body(regions):
+        source, target = regions.memories
+        name = (await facts_of(source).add("No nuts", kind="always")).id
+        await facts_of(source, trust=2).update(name, text="No peanuts")
+        await copy_memory(source, target, "export")
+        assert (await facts_of(target).get(name)).kind == "always"
+
+    in_regions(body, "eu", "us")
 
 
 def test_move_keeps_a_mark(store, corrected):
