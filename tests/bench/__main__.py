@@ -22,6 +22,7 @@ SUITES = (
     "history",
     "facts",
     "recall",
+    "prompts",
     "simulator",
     "gossip",
     "fleet",
@@ -50,7 +51,7 @@ def measure(given: argparse.Namespace) -> tuple[list[Row], dict[str, Any]]:
         suite.Plan.whole() if given.whole else suite.Plan.quick() if given.quick else suite.Plan()
     )
     known = {item.name for item in fields(plan)}
-    names = "directory", "part", "plot", "rounds", "against", "instructions", "only", "congestion"
+    names = vars(given).keys() - {"suite", "json", "quick", "whole"}
     chosen = {name: value for name in names if name in known and (value := getattr(given, name))}
     rows, about = suite.run(replace(plan, **chosen))
     return rows, about | interpreter()
@@ -78,8 +79,11 @@ def main() -> int:
     )
     parser.add_argument("--plot", default="", help="where gossip's picture (SVG) is written")
     parser.add_argument(
-        "--only", default="", help="parts of agent, bounds, streams, tenants or wan: batches,redis"
+        "--only",
+        default="",
+        help="parts of agent, bounds, prompts, streams, tenants or wan: batches,redis",
     )
+    parser.add_argument("--show", action="store_true", help="the suite prompts prints each prompt")
     given = parser.parse_args()
     rows, about = measure(given)
     if given.json:
