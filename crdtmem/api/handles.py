@@ -32,7 +32,7 @@ from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import RIGHTS_LABEL
-from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Observed
+from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context, Observed
 from crdtmem.errors import HistoryGap, InsufficientRights, InvalidValue
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -185,16 +185,18 @@ class Handle(Generic[R]):
         ttl_ms: int | None = None,
         whole_key: bool = False,
         metadata: dict[str, Any] | None = None,
+        read: Context | None = None,
     ) -> R:
         """Pass an operation with its options to ``write``. Raises ``InvalidValue``.
 
         With ``whole_key``, other entries of the key then expire no earlier than the new one.
+        ``read`` is the context that the write was made from.
         """
         expires_at_us = None if ttl_ms is None else self._expiry_us(ttl_ms)
         if metadata and PROLONGS in metadata:
             raise InvalidValue(f"metadata cannot hold {PROLONGS}", hint="use another name")
         options: Options | None = None
-        if observed is not None or expect is not None or ttl_ms is not None or metadata:
+        if observed is not None or expect is not None or ttl_ms is not None or metadata or read:
             seen = expect if expect is not None else observed
             seen = None if seen is None else Observed.of(seen)
             options = Options(
@@ -203,6 +205,7 @@ class Handle(Generic[R]):
                 expires_at_us=expires_at_us,
                 metadata=metadata or {},
                 whole_key=whole_key and expires_at_us is not None,
+                made_from=read,
             )
         return self._write(Operation(self._space, self._code, self.key, name, arguments, options))
 
@@ -794,7 +797,9 @@ class Document(Handle[R]):
                 reading = await self._backend.read_updates(self._space, self.key)
                 held = filter(opened.holds, reading.entries)
                 whole = whole_value_update(held, before, opened.document)
-            written: Any = self.update(opened.superseding(changes, whole or changes))
+            written: Any = self._do(
+                "update", (opened.superseding(changes, whole or changes),), read=opened.context
+            )
             committed = None if written is None else await written
             if whole is not None or not isinstance(committed, Committed):
                 # The open document made its changes otherwise; or they are only a step of a

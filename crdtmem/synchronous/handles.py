@@ -2206,8 +2206,8 @@ class SyncSession(Shell):
         """Return a session for data that was read at a context, such as a model's answer to it.
 
         An erasure that the context lacks applies to the session's writes, so slow work cannot bring
-        erased data back. A write about the erased person, or to an erased key, raises
-        ``ConditionFailed`` with ``details["is_erased"]``. At a node that the erasure has not
+        erased data back. A write about the erased person, or to a key of the erasure's ``places``,
+        raises ``ConditionFailed`` with ``details["is_erased"]``. At a node that the erasure has not
         reached yet, the write succeeds and is erased when the erasure arrives.
 
         Pass the ``context`` of the first read, or ``memory.joined()`` from before it. Only the

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from itertools import permutations
 
+import pycrdt
 import pytest
 
 from crdtmem import ConditionFailed, InvalidToken, SyncMemory
@@ -105,6 +106,17 @@ def test_result_of_an_erased_task_is_not_stored_when_its_key_is_reused(memory) -
         tasks.done(task, SECRET)
     assert SECRET not in str(list(memory.export(about="alice", history=True)))
     tasks.done(tasks.claim(), "is new here")
+
+
+def test_edit_of_a_document_that_spans_an_erasure_is_refused(memory) -> None:
+    def edit() -> None:
+        with memory.session(about="alice").space("s").document("k").edit() as document:
+            memory.erase("alice", reason="asked")
+            document.get("notes", type=pycrdt.Array).append(SECRET)
+
+    with pytest.raises(ConditionFailed):
+        edit()
+    assert memory.mentions(SECRET) == []
 
 
 def test_facts_that_were_extracted_during_an_erasure_are_refused(memory) -> None:
