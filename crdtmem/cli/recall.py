@@ -1,4 +1,4 @@
-"""``crdtmem recall`` and ``crdtmem index``: searches facts by a question; maintains the indexes."""
+"""``crdtmem recall``, ``prompt`` and ``index``: searches facts, and maintains the indexes."""
 
 from __future__ import annotations
 
@@ -147,6 +147,58 @@ def recall_command(
         _show_prompt(prompt, explain=explain)
     if found.degraded:
         click.echo(one_line(found.degraded), err=True)
+
+
+@click.command("prompt")
+@click.argument("space")
+@click.argument("messages", nargs=-1, required=True)
+@click.option("--conversation", default="", help="The session in which its turns are stored.")
+@click.option(
+    "--budget",
+    type=click.IntRange(1),
+    default=1_000,
+    show_default=True,
+    metavar="TOKENS",
+    help="The most tokens of the text.",
+)
+@click.option("--rerank", metavar="MODEL", help="A cross-encoder, as for `crdtmem recall`.")
+@scopes
+@node_options
+def prompt_command(
+    space: str,
+    messages: tuple[str, ...],
+    conversation: str,
+    budget: int,
+    rerank: str | None,
+    as_json: bool,
+    **given: Any,
+) -> None:
+    """Show the memories that an agent gets for a user's MESSAGES.
+
+    The oldest message comes first. Nothing is stored. --json also lists the hits that were left
+    out, each with the reason.
+
+    \b
+    crdtmem prompt team/notes "Find a hotel in Porto." "Yes, book it." --user alice
+    """
+    if given["user"] is None:
+        raise click.UsageError("a prompt is made for one user: pass --user")
+
+    async def build(facts: Facts) -> Assembled:
+        return await facts.prompt(
+            messages, conversation=conversation, budget_tokens=budget, rerank=rerank
+        )
+
+    prompt = ask_facts(space, given, build)
+    if as_json:
+        print_json(prompt.as_value())
+        return
+    for line in prompt.text.splitlines():
+        click.echo(one_line(line))
+    if prompt.standing_left_out:
+        click.echo(f"{prompt.standing_left_out} marked always left out: raise --budget", err=True)
+    if prompt.degraded or not prompt.text:
+        click.echo(one_line(prompt.degraded) or "no memory fits these messages", err=True)
 
 
 def _show_prompt(prompt: Assembled, *, explain: bool) -> None:

@@ -28,6 +28,13 @@ def test_every_part_of_a_score_is_explained() -> None:
     assert tuple(PARTS_EXPLAINED) == (*PARTS, "verdict")
 
 
+def test_prompt_prints_memories_of_one_user(run: Run, ask: Run, node: NodeProcess) -> None:
+    run("facts", "add", "prompted", "Eve cannot eat nuts.", "--user", "eve", "--node", node.url)
+    asked = ("prompt", "prompted", "Order a meal.", "Yes, please.", "--user")
+    assert ask(*asked, "eve").out.startswith("- Eve cannot eat nuts. (")
+    assert ask(*asked, "bob", "--json").json["text"] == ""
+
+
 def test_recall_prints_hits_and_explains_their_scores(
     run: Run, ask: Run, node: NodeProcess
 ) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
@@ -66,6 +67,18 @@ def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[str]
                 if name == source or _is_echo(turn, rulings.fact(source) or {}, old, new):
                     found.setdefault(name, {})[new_key] = None
     return {name: [*holding][:MOST_CHANGES] for name, holding in found.items()}
+
+
+def with_changes(facts: Sequence[Fact], rulings: Rulings) -> list[Fact]:
+    """Return the facts of a listing, with each outdated turn as recall shows it."""
+    if not any(fact.source in SPEAKERS for fact in facts):
+        return [*facts]
+    outdated, shown = outdated_turns([fact.id for fact in facts], rulings), []
+    for fact in facts:
+        keys = [key for key in outdated.get(fact.id, ()) if key not in fact.replaced_by]
+        derived = [derived_verdict(key, Claim.of(rulings.fact(key) or {})) for key in keys]
+        shown.append(replace(fact, verdicts=(*fact.verdicts, *derived)))
+    return shown
 
 
 def _changes(key: str, rulings: Rulings) -> Iterator[tuple[str, str, str]]:

@@ -7,8 +7,10 @@ MCP's reference memory server. This module does not import the SDK.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -16,14 +18,16 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
+from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
+from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.stream import Stream
 from crdtmem.crdt.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import UnknownName
+from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.mcp.graph import KnowledgeGraph, observation_start
 from crdtmem.integrations.mcp.tasks import AgentTasks
 from crdtmem.wall_clock import now_us
@@ -33,6 +37,9 @@ _MOST_LISTED: Final = 100
 
 _LETTERS: Final = 40_000
 """The most letters of the texts of an answer, about 10,000 tokens; clients refuse much more."""
+
+_RECALL_TOKENS: Final = 12_000
+"""The most tokens of the memories that ``recall`` returns, with their ids, authors and times."""
 
 _NEAREST: Final = 3
 """The number of earlier memories that ``remember`` returns."""
@@ -149,6 +156,12 @@ class _Remember(_Strict):
     replaces: str | None = Field(
         None, description="The id of an outdated or contested memory that this one replaces"
     )
+    kind: Literal["always", "wish", "none"] | None = Field(
+        None,
+        description="always: every prompt needs it, such as identity, health or how to answer. "
+        "wish: a preference for some topic. none: remove such a mark. To change the mark of a "
+        "memory, repeat its text and pass its id as replaces",
+    )
 
 
 class _Relate(_Strict):
@@ -167,6 +180,21 @@ class _Recall(_Strict):
         description="What you want to know, in your own words; without it, the newest memories",
     )
     count: int = Field(10, ge=1, le=_MOST_LISTED, description="The most memories to return")
+
+
+class _Message(_Strict):
+    role: str = Field(description="user or assistant")
+    content: str = Field(description="The text of the message")
+
+
+class _Prompt(_Strict):
+    messages: list[_Message] = Field(
+        min_length=1, max_length=1_000, description="The conversation so far, the oldest first"
+    )
+    conversation: str = Field("", description="The name under which its turns are stored, if any")
+    budget_tokens: int = Field(
+        1_000, ge=1, le=_RECALL_TOKENS, description="The most tokens of the text"
+    )
 
 
 class _Id(_Strict):
@@ -268,6 +296,10 @@ def _shown(fact: Fact) -> dict[str, Any]:
         shown["true_until"] = as_text(fact.invalid_at_us)
     if fact.replaced_by:
         shown["replaced_by"] = [*fact.replaced_by]
+    if changes := changes_of(fact):
+        shown["now"] = [{"text": str(one), **_author_and_time(one)} for one in changes.values()]
+    if fact.kind:
+        shown["kind"] = fact.kind
     return shown
 
 
@@ -292,14 +324,15 @@ def _listed(name: str, facts: Sequence[Fact], *, more: bool) -> dict[str, Any]:
 
 
 def _truncate_texts(
-    shown: list[dict[str, Any]], hint: str = "history shows all"
+    shown: list[dict[str, Any]], hint: str = "history shows all", left: int = _LETTERS
 ) -> list[dict[str, Any]]:
     """Truncate, in place, the texts that exceed a response's size limit; return ``shown``.
 
     Each truncated fact or version gets a field ``cut`` with its full length and ``hint``.
     """
-    left = _LETTERS
-    for one in (part for fact in shown for part in (fact, *fact.get("contested", ()))):
+    for one in (
+        part for fact in shown for part in (fact, *fact.get("contested", ()), *fact.get("now", ()))
+    ):
         text = one["text"] or ""
         if len(text) > max(left, _CUT_LETTERS):
             one["text"] = text[:_CUT_LETTERS]
@@ -308,11 +341,35 @@ def _truncate_texts(
     return shown
 
 
+def _within_tokens(shown: list[dict[str, Any]], *, more: bool = False) -> dict[str, Any]:
+    """Return the first memories that fit ``_RECALL_TOKENS``; a long one is cut to fit."""
+
+    def size(memory: dict[str, Any]) -> int:
+        return about_tokens(json.dumps({"memories": [memory]}, ensure_ascii=False, indent=2))
+
+    left = _RECALL_TOKENS
+    for at, memory in enumerate(_truncate_texts(shown)):
+        if size(memory) > left:
+            _truncate_texts([memory], left=0)
+        left -= size(memory)
+        if left < 0:
+            return {"memories": shown[:at], "more": True}
+    return {"memories": shown, **({"more": True} if more else {})}
+
+
 async def _remember(caller: ToolContext, given: Any) -> Any:
+    mark: dict[str, Any] = {}
+    if given.kind is not None:
+        mark["kind"] = "" if given.kind == "none" else given.kind
     if given.replaces is None:
-        done = await caller.facts.add(given.text, nearest=_NEAREST)
+        done = await caller.facts.add(given.text, nearest=_NEAREST, **mark)
+    elif mark and str(await caller.facts.get(given.replaces) or "") == given.text:
+        # Only the mark changes, so the memory keeps its author.
+        done = await caller.facts.update(given.replaces, **mark)
     else:
         done = await caller.graph.replace(given.replaces, given.text)
+        if mark:
+            await caller.facts.update(done.id, **mark)
     if done.action != "add" or not done.nearest:
         return _outcome(done)
     return {**_outcome(done), **_listed("nearest", done.nearest, more=False)}
@@ -336,12 +393,26 @@ def _outcome(done: Remembered) -> dict[str, Any]:
 async def _recall(caller: ToolContext, given: Any) -> Any:
     if given.question is None:
         newest = await caller.facts.get_all(limit=given.count, everybody=caller.everybody)
-        return _listed("memories", newest.facts, more=newest.after is not None)
+        facts = await caller.facts._stored().ruled(partial(with_changes, newest.facts))
+        return _within_tokens([*map(_shown, facts)], more=newest.after is not None)
     found = await caller.facts.recall(given.question, count=given.count, everybody=caller.everybody)
     marks: list[dict[str, Any]] = [{"weak": True} if hit.weak else {} for hit in found.hits]
     shown = [_shown(hit.fact) for hit in found.hits]
     marked = [{**one, **mark} for one, mark in zip(shown, marks, strict=True)]
-    return {"memories": _truncate_texts(marked), **_degradation(found)}
+    return {**_within_tokens(marked), **_degradation(found)}
+
+
+async def _prompt(caller: ToolContext, given: Any) -> Any:
+    if "user" not in caller.facts.scopes:
+        raise InvalidValue(
+            "a prompt is made for one user, and this server has none",
+            hint="use recall, or start the server with --user",
+        )
+    made = await caller.facts.prompt(
+        given.messages, conversation=given.conversation, budget_tokens=given.budget_tokens
+    )
+    notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
+    return {"text": made.text, **{name: note for name, note in notes.items() if note}}
 
 
 def _degradation(found: Recalled) -> dict[str, str]:
@@ -519,6 +590,12 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
             "correct a memory, pass its id as replaces. The result lists the nearest earlier "
             "memories: if the new one outdates or contradicts one of them, say so with relate",
             _Remember, _remember,
+        ),
+        ToolSpec(
+            "prompt",
+            "Get one text with what you should know about the user for a conversation: the facts "
+            "that always matter, and the memories that fit its last messages. Nothing is stored",
+            _Prompt, _prompt, reads=True,
         ),
         ToolSpec(
             "relate",

@@ -18,6 +18,7 @@ from mcp import Client
 
 from crdtmem import attach
 from crdtmem.api.export import from_json
+from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
 from tests.integrations.mcp.serving import connected, result_of, run, text_of
@@ -473,12 +474,45 @@ def test_answer_with_long_memories_is_cut_and_says_so(tmp_path: Path) -> None:
     run(body)
 
 
+def test_recall_of_costly_script_stays_within_its_tokens(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:
+            for number in range(12):
+                await result_of(client, "remember", text=f"tea {number} {'茶' * 2_000}")
+            for asked in ({}, {"question": "tea"}):
+                answer = text_of(await client.call_tool("recall", {"count": 12, **asked}))
+                assert 10_000 < about_tokens(answer) <= 12_000
+                assert json.loads(answer)["more"]
+
+    run(body)
+
+
+def test_remember_marks_and_unmarks_and_prompt_has_the_memory(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with connected("--node", f"sqlite:///{tmp_path}/a.db", "--user", "ann") as client:
+            done = await result_of(client, "remember", text="No nuts.", kind="always")
+            assert (await result_of(client, "recall"))["memories"][0]["kind"] == "always"
+            for text, kind, more in (
+                ("No nuts.", "none", {"replaces": done["id"]}),
+                ("No nuts.", "wish", {}),
+                ("No nuts.", "none", {}),
+                ("No eggs.", "always", {"replaces": done["id"]}),
+            ):
+                await result_of(client, "remember", text=text, kind=kind, **more)
+                (held,) = (await result_of(client, "recall"))["memories"]
+                assert (held["text"], held.get("kind", "none")) == (text, kind)
+            said = [{"role": "user", "content": "Hello"}]
+            assert "- No eggs. (" in (await result_of(client, "prompt", messages=said))["text"]
+
+    run(body)
+
+
 def test_unknown_argument_is_refused_with_the_known_ones(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:
             refused = await client.call_tool("remember", {"text": "Alice likes tea.", "user": "a"})
             assert refused.is_error
-            assert "user: unknown argument (it takes text, replaces)" in text_of(refused)
+            assert "user: unknown argument (it takes text, replaces, kind)" in text_of(refused)
 
     run(body)
 

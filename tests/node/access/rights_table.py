@@ -70,6 +70,7 @@ _BODIES: Final[dict[str, Any]] = {
     "undo": _UNDO,
     "preview_undo": _UNDO,
     "find_mentions": {"about": "alice"},
+    "facts_prompt": {"messages": "office", "user": "ann"},
     "facts_assemble": {"question": "office", "budget_tokens": 100, **_EVERYBODY},
     "change_document": {"operation": "update", "update": {"$bytes": "AAA="}},
     "change_fact": {"operation": "write", "changes": {"tags": {"office": True}}},

@@ -63,6 +63,7 @@ def _requests(space: list[str], folder: Path) -> dict[str, tuple[str, Any]]:
         "facts_search": {"user": "ann"},
         "facts_relate": {"relation": "same", "other": "other"},
         "facts_recall": asked,
+        "facts_prompt": {"messages": "Tea?", "user": "ann"},
         "facts_assemble": {**asked, "budget_tokens": 50},
         "groups_commit": {"batch": "none"},
         "groups_fail": {"batch": "none", "dot": f"{_NOBODY}:1", "error": "late"},

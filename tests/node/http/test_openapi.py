@@ -183,6 +183,7 @@ def test_answers_about_facts_match_their_description(tmp_path: Path) -> None:
             ("GET", f"{one}/history", "?user=bob", None),
             ("POST", f"{facts}/recall", "", {"question": "one", "everybody": True}),
             ("POST", f"{facts}/recall", "", {"question": "one"}),
+            ("POST", f"{facts}/prompt", "", {"messages": "1", "user": "a"}),
             ("POST", f"{facts}/assemble", "", {"question": "1", "user": "a", "budget_tokens": 9}),
             ("GET", "/v1/index", "", None),
             ("GET", index, "", None),

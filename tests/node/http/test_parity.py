@@ -54,7 +54,8 @@ _ROUTE_OF: Final = {
     "every=facts_list as_of=facts_list of=facts_list search=facts_search count=facts_count "
     "conflicts=facts_conflicts conflicts_page=facts_conflicts drift=facts_drift "
     "disagreements=facts_disagreements history=facts_history nearest=facts_nearest "
-    "verdict=facts_verdict relate=facts_relate recall=facts_recall assemble=facts_assemble",
+    "verdict=facts_verdict relate=facts_relate recall=facts_recall assemble=facts_assemble "
+    "prompt=facts_prompt",
     "Instructions": "current=instructions_current require=instructions_current "
     "names=instructions_list versions=instructions_versions write=instructions_write",
     "Blob": "read=read_blob size=read_blob write=write_blob delete=delete_blob",
@@ -124,7 +125,7 @@ _NAMED_OTHERWISE: Final = {
 
 _WITHOUT_FIELD: Final = {
     "it is a function, or loads a model in the caller's process": "Facts.add.extract "
-    "Facts.recall.rerank Facts.assemble.rerank Facts.assemble.count_tokens "
+    "Facts.recall.rerank Facts.assemble.rerank Facts.assemble.count_tokens Facts.prompt.rerank "
     "MemoryProtocol.move_facts.progress Stream.summary.summarize",
     "it says when to call a function of the caller": "Stream.summary.every",
     "the caller puts it in place of an absent value": "Space.get.default Map.get.default "

@@ -258,11 +258,16 @@ class Basis(Body):
     events: Annotated[list[DotText], Field(strict=False)] = Field(
         [], description="The dots of its events."
     )
+    outdated: dict[str, Annotated[list[str], Field(strict=False)]] = Field(
+        {},
+        description="By the id of each outdated turn, the `fact_id` of its verdicts whose `judge` "
+        "is `evidence`; an empty text for a fact that the filter excluded.",
+    )
 
     def header(self) -> dict[str, Any]:
         """Return the header that ``Stream.publish`` makes; raises ``InvalidToken``."""
-        events = {"events": self.events} if self.events else {}
-        return {"context": str(Context.parse(self.context)), "facts": self.facts, **events}
+        more = self.model_dump(include={"events", "outdated"}, exclude_defaults=True)
+        return {"context": str(Context.parse(self.context)), "facts": self.facts, **more}
 
 
 class Publish(OperationBody):

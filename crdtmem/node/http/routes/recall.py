@@ -99,6 +99,23 @@ class AssembleFacts(RecallFacts):
     )
 
 
+class PromptFacts(Body):
+    """A user's conversation, and the size of the text with its memories."""
+
+    messages: Text | list[dict[str, Value]] = Field(
+        description="The messages so far, each with `role` and `content`; or the user's last one.",
+        examples=[[{"role": "user", "content": "Order me a pad thai."}]],
+    )
+    user: Text
+    agent: Text | None = None
+    session: Text | None = None
+    run: Text | None = None
+    conversation: str = Field("", description="The session in which its turns are stored.")
+    budget_tokens: int = Field(
+        1_000, ge=1, le=10_000_000, description="The most tokens of the text."
+    )
+
+
 class VerifyIndex(Body):
     """Whether to repair what a verification finds."""
 
@@ -232,6 +249,18 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply(answer, context=None if made.events else answer["context"])
 
 
+async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
+    """Return the memories for a conversation as one text."""
+    body: PromptFacts = await exchange.body()
+    await exchange.join_context()
+    made = await facts_of(exchange, body).prompt(
+        exchange.plain(body.messages),
+        conversation=body.conversation,
+        budget_tokens=body.budget_tokens,
+    )
+    return exchange.reply(made.as_value())
+
+
 async def _indexes(exchange: HttpExchange) -> web.StreamResponse:
     """Return the state of all indexes."""
     return exchange.reply({"indexes": await exchange.ask("index", (None, "status"))})
@@ -275,6 +304,12 @@ ROUTES: Final = (
         "POST", f"{_FACTS}/assemble", "facts_assemble", "Ask a question for a prompt.", _assemble,
         tag="facts", description="Returns one text with the best answers, each with its author and "
         "time, within a budget of tokens.", answer=AssembledAnswer, body=AssembleFacts, **_ASKING,
+    ),
+    Route(
+        "POST", f"{_FACTS}/prompt", "facts_prompt", "Get the memories for a conversation.", _prompt,
+        tag="facts", description="Returns the text that an agent gets: the facts that always "
+        "matter, and the memories that fit the last messages. Nothing is stored.",
+        answer=AssembledAnswer, body=PromptFacts, **_ASKING,
     ),
     Route(
         "GET", "/v1/index", "indexes", "Show the indexes of recall.", _indexes,

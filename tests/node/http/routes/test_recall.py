@@ -91,6 +91,27 @@ def test_prompt_is_filled_up_to_its_budget(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_prompt_of_conversation_equals_that_of_python(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("shop").facts.of(user="eve")
+        turn = await facts.add("Book it on my Visa.", source="turn:user")
+        old = await facts.add("Eve pays by Visa.", evidence=[f"fact:{turn.id}"])
+        new = await facts.add("Eve pays by Amex.")
+        await facts.relate(new.id, "replaces", old.id)
+        said = [{"role": "user", "content": [{"type": "text", "text": "Book a train."}]}]
+        asked = {"messages": said, "user": "eve"}
+        made = await served.good("POST", "/v1/spaces/shop/facts/prompt", asked)
+        assert "outdated; now: Eve pays by Amex." in made["text"]
+        assert made["text"] == (await facts.prompt(said)).text
+        basis = {"context": made["context"], "facts": [turn.id], "outdated": {turn.id: [new.id]}}
+        event = {"operation": "publish", "value": "Booked.", "basis": basis}
+        await served.good("POST", "/v1/spaces/shop/stream/calls", event)
+        (held,) = (await served.node.memory.space("shop").stream("calls").read()).events
+        assert held.headers["basis"] == basis
+
+    run(tmp_path, scene)
+
+
 def test_facts_are_read_listed_searched_and_recalled_as_of_past_moment(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         known = await _remember(served)
