@@ -57,7 +57,9 @@ errors ProtocolMismatch QuotaExceeded RemoteError ReplicaHalted SiblingLimit Sto
 errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion Unauthenticated
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
-integrations.agent_memory AgentMemory Conversation Memories
+integrations.agent_memory AgentMemory
+integrations.conversation Conversation
+integrations.memories Memories
 memory Memory
 recall.model_extractor ModelExtractor
 recall.model_judge ModelJudge

@@ -113,8 +113,8 @@ from crdtmem.errors import WrongCluster as WrongCluster
 from crdtmem.errors import WrongShard as WrongShard
 from crdtmem.hosting.attach import attach as attach
 from crdtmem.integrations.agent_memory import AgentMemory as AgentMemory
-from crdtmem.integrations.agent_memory import Conversation as Conversation
-from crdtmem.integrations.agent_memory import Memories as Memories
+from crdtmem.integrations.conversation import Conversation as Conversation
+from crdtmem.integrations.memories import Memories as Memories
 from crdtmem.memory import Memory as Memory
 from crdtmem.recall.model_extractor import ModelExtractor as ModelExtractor
 from crdtmem.recall.model_judge import ModelJudge as ModelJudge

@@ -4,7 +4,8 @@
   share ``reach`` (calls from any thread or event loop), ``transcripts`` (a conversation as a log)
   and ``run_events`` (the runs of agents as a stream).
 - ``adk``, ``langchain``, ``openai`` and ``pydantic_ai`` give agents long-term memory, by
-  ``agent_memory``. ``own_connections`` lets the learner call an agent's model object.
+  ``agent_memory`` with ``conversation``, ``memories`` and ``memory_tools``. ``own_connections``
+  lets the learner call an agent's model object.
 - ``mcp`` serves a memory over the Model Context Protocol.
 - ``folder`` syncs a local folder with a space, and ``sessions`` the transcripts of coding agents.
 - ``bridge`` connects a memory with PostgreSQL, Redis or Kafka.

@@ -18,18 +18,14 @@ from google.adk.plugins import BasePlugin
 from google.adk.tools import BaseTool
 from google.genai import types
 
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, time_us
 from crdtmem.api.facts.prompt import line_of
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.bounded_dict import BoundedDict
-from crdtmem.integrations.agent_memory import (
-    TOOLS,
-    TURN_GOES_ON,
-    AgentMemory,
-    Conversation,
-    Memories,
-    parameters_of,
-)
+from crdtmem.integrations.agent_memory import AgentMemory
+from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
+from crdtmem.integrations.memories import Memories, tagged
+from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
@@ -41,7 +37,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     """A memory service; as a plugin, it puts memories into each model call and stores the turns.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model)
+    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
     app = App(name="shop", root_agent=Agent(name="clerk", model=model), plugins=[memory])
     runner = Runner(app=app, memory_service=memory, session_service=InMemorySessionService())
     ```
@@ -97,16 +93,19 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         await self.memory.of(user_id, agent=app_name).acall_tool("forget", memory_id)
 
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
-        """Add the memories to the system instruction."""
+        """Add the memories to the request, but not to the session."""
         run = callback_context
         # The messages of other agents have the user's role too, so the question is named last.
-        said = [Message(one.role, _text(one)) for one in llm_request.contents]
-        said.append(Message(USER, _text(run.user_content)))
+        said = [
+            Message(USER if one.role == USER else ASSISTANT, _text(one))
+            for one in llm_request.contents
+        ]
+        said = ending_with(said, [Message(USER, _text(run.user_content))])
         said += [TURN_GOES_ON] if run.invocation_id in self._running else []
         self._running.put(run.invocation_id, None)
         memories = await self._conversation(run.session).abefore(said, store=False)
         if memories.text:
-            llm_request.append_instructions([memories.text])
+            _add_memories(llm_request, memories, _text(run.user_content))
         if _is_users(run):
             self._recalled.put((run.invocation_id, run.agent_name), memories)
 
@@ -143,6 +142,22 @@ class _Tool(BaseTool):
         return await chat.acall_tool(self.name, args.get(TOOLS[self.name][0]))
 
 
+def _add_memories(request: Any, memories: Memories, question: str) -> None:
+    """Put the memories at their place. Tools and other agents have the user's role too."""
+    contents = request.contents
+    asked = [
+        at
+        for at, one in enumerate(contents)
+        if one.role == USER and one.parts and not any(part.function_response for part in one.parts)
+    ]
+    if memories.place != "message" or not asked:
+        request.append_instructions([memories.text])
+        return
+    at = max([at for at in asked if _text(contents[at]) == question] or asked)
+    parts = [types.Part(text=tagged(memories)), *contents[at].parts]
+    contents[at] = contents[at].model_copy(update={"parts": parts})
+
+
 def _is_users(run: Any) -> bool:
     """Return whether the user has started a run; in that of an ``AgentTool``, a model asks."""
     return run.get_invocation_context()._parent_invocation_id is None
@@ -154,9 +169,9 @@ def _turns(events: Iterable[Event]) -> Iterator[Message]:
         if event.partial or not event.content or event.get_function_responses():
             continue
         if event.author == USER and not event.node_info.path:
-            yield Message(USER, _text(event.content), event.id)
+            yield Message(USER, _text(event.content), event.id, time_us(event.timestamp))
         elif event.content.role == "model":
-            yield Message(ASSISTANT, _text(event.content), event.id)
+            yield Message(ASSISTANT, _text(event.content), event.id, time_us(event.timestamp))
 
 
 def _text(content: Any) -> str:

@@ -14,13 +14,10 @@ from langgraph.runtime import get_runtime
 
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.agent_memory import (
-    TOOLS,
-    AgentMemory,
-    Conversation,
-    Memories,
-    parameters_of,
-)
+from crdtmem.integrations.agent_memory import AgentMemory
+from crdtmem.integrations.conversation import Conversation
+from crdtmem.integrations.memories import Memories, appended, message_index, prepended, tagged
+from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
 
@@ -29,7 +26,7 @@ class CrdtMemory(AgentMiddleware):
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model)
+    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
     agent = create_agent(model, middleware=[memory])
     agent.invoke({"messages": "I moved to Oslo."}, {"configurable": {"user_id": "alice"}})
     ```
@@ -120,14 +117,16 @@ def _spoken(request: ModelRequest) -> list[BaseMessage]:
 
 
 def _with_memories(request: ModelRequest, memories: Memories) -> ModelRequest:
-    """Add the memories after the system prompt, whose cached beginning so stays the same."""
+    """Return a request with the memories at their place; the agent's state keeps its messages."""
     if not memories.text:
         return request
+    messages = [*request.messages]
+    if (at := message_index(memories, messages)) is not None:
+        content = prepended(messages[at].content, tagged(memories))
+        messages[at] = messages[at].model_copy(update={"content": content})
+        return request.override(messages=messages)
     system = request.system_message or SystemMessage("")
-    if isinstance(system.content, str):
-        content: Any = f"{system.content}\n\n{memories.text}".lstrip()
-    else:
-        content = [*system.content, {"type": "text", "text": memories.text}]
+    content = appended(system.content, memories.text)
     return request.override(system_message=system.model_copy(update={"content": content}))
 
 

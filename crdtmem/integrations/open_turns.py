@@ -1,21 +1,25 @@
-"""Remembers the context at which each running turn of an agent began.
+"""Remembers the context at which each running turn of an agent began, and its prompt.
 
 A turn may call its model several times, and a tool may erase the user in between. The model still
 has the earlier messages then, so all that the turn stores is made from its first context: see
-``Session.made_from``. Only digests are kept here, neither names nor messages.
+``Session.made_from``. Names and messages are kept only as digests. A kept prompt may have facts
+that were deleted since, so the caller checks it before each use.
 """
 
 from __future__ import annotations
 
 import hashlib
+import itertools
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.version_vector import Context
 
 _MOST_TURNS: Final = 10_000
+_MOST_PROMPTS: Final = 256
 _DIGEST_BYTES: Final = 8
 
 
@@ -25,6 +29,7 @@ class OpenTurn(NamedTuple):
     began: Context
     question: bytes
     """The digest of the message's text."""
+    number: int
 
     def end_in(self, said: Sequence[Message]) -> int:
         """Return the index of the first message that the user has sent after this turn's."""
@@ -34,16 +39,18 @@ class OpenTurn(NamedTuple):
 
 
 class OpenTurns:
-    """The latest 10,000 turns of a process, each with a context and three digests."""
+    """The latest 10,000 turns of a process, and the prompts of the 256 last active turns."""
 
     def __init__(self) -> None:
         self._by_question = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
         self._by_conversation = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
+        self._prompts = BoundedDict[int, Assembled](_MOST_PROMPTS)
+        self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
         """Note that the last message of the user begins a turn."""
         asked = _of_user(said)
-        turn = OpenTurn(at, _digest([one.text for one in asked[-1:]]))
+        turn = OpenTurn(at, _digest([one.text for one in asked[-1:]]), next(self._numbers))
         self._by_question.put(_digest((scopes, asked[-1:])), turn)
         self._by_conversation.put(_digest(scopes), turn)
         return turn
@@ -57,6 +64,14 @@ class OpenTurns:
     def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
         """Return the turn of a conversation that began last."""
         return self._by_conversation.get(_digest(scopes))
+
+    def keep_prompt(self, turn: OpenTurn, prompt: Assembled) -> None:
+        """Keep a prompt for the further calls of a turn."""
+        self._prompts.put(turn.number, prompt)
+
+    def prompt_of(self, turn: OpenTurn) -> Assembled | None:
+        """Return the prompt of a turn's previous call, if it is still kept."""
+        return self._prompts.get(turn.number)
 
 
 def _of_user(said: Sequence[Message]) -> list[Message]:

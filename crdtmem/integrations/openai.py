@@ -39,15 +39,10 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.agent_memory import (
-    TOOLS,
-    TURN_GOES_ON,
-    AgentMemory,
-    Conversation,
-    Memories,
-    parameters_of,
-    unanswered,
-)
+from crdtmem.integrations.agent_memory import AgentMemory
+from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
+from crdtmem.integrations.memories import Memories, message_index, tagged
+from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
@@ -62,7 +57,7 @@ class CrdtMemory:
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model)
+    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
     agent = Agent(name="Assistant", model=model, tools=memory.tools)
     Runner.run_sync(agent, "I moved to Oslo.", **memory.for_run("alice"))
     ```
@@ -127,9 +122,13 @@ class _Run(RunHooks):
         data = self._filter(call) if self._filter else call.model_data
         data = await data if inspect.isawaitable(data) else data
         # If the server keeps the conversation, a call after a tool lacks the user's message.
-        said = [*data.input, *unanswered(self._input)]
+        said = ending_with(data.input, unanswered(self._input))
         said += [] if self._memories.began is None else [TURN_GOES_ON]
         self._memories = await self.chat.abefore(said, store=False)
+        if self._memories.text and (at := message_index(self._memories, data.input)) is not None:
+            # An item of its own, since the SDK tracks the user's item by its identity.
+            item = {"role": USER, "content": tagged(self._memories)}
+            return replace(data, input=[*data.input[:at], item, *data.input[at:]])
         instructions = "\n\n".join(filter(None, (data.instructions, self._memories.text)))
         return replace(data, instructions=instructions or None)
 

@@ -16,20 +16,18 @@ from pydantic_ai.messages import (
     DataCapabilityPart,
     ModelRequest,
     ModelResponse,
+    SystemPromptPart,
     UserPromptPart,
 )
 from pydantic_ai.models import Model, ModelRequestContext, infer_model
 
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content, time_us
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.agent_memory import (
-    TOOLS,
-    AgentMemory,
-    Conversation,
-    Memories,
-    parameters_of,
-)
+from crdtmem.integrations.agent_memory import AgentMemory
+from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation
+from crdtmem.integrations.memories import Memories
+from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
@@ -49,7 +47,7 @@ class CrdtMemory(AbstractCapability[Any]):
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model)
+    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
     agent = Agent(model, capabilities=[memory])
     agent.run_sync("I moved to Oslo.", user_id="alice")
     ```
@@ -78,6 +76,7 @@ class CrdtMemory(AbstractCapability[Any]):
         self._user = user
         self._stores = True
         self._memories: Memories | None = None
+        self._said: list[Message] = []
 
     def _conversation(self, ctx: RunContext[Any]) -> Conversation:
         if not (user := ctx.user_id or self._user):
@@ -116,9 +115,12 @@ class CrdtMemory(AbstractCapability[Any]):
     async def prepare_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
-        """Put the memories before the user's prompt, in this request but not in the history."""
+        """Put the memories at their place, in this request but not in the history."""
         if self._memories is None:
-            self._memories = await self._conversation(ctx).abefore(_said(ctx), store=self._stores)
+            said = self._said = [*_said(ctx)]
+        else:
+            said = [*self._said, TURN_GOES_ON]
+        self._memories = await self._conversation(ctx).abefore(said, store=self._stores)
         messages = [*request_context.messages]
         places = [
             (at, index)
@@ -126,7 +128,12 @@ class CrdtMemory(AbstractCapability[Any]):
             for index, part in enumerate(message.parts)
             if isinstance(part, UserPromptPart)
         ]
-        if self._memories.text and places:
+        if self._memories.text and places and self._memories.place == "system":
+            at, index = places[0]
+            parts = [*messages[at].parts]
+            parts.insert(index, SystemPromptPart(self._memories.text))
+            messages[at] = replace(messages[at], parts=parts)
+        elif self._memories.text and places:
             at, index = places[-1]
             source, parts = CapabilitySource("crdtmem", authority="none"), [*messages[at].parts]
             parts.insert(index, _MemoriesPart(content=self._memories.text, source=source))
@@ -153,7 +160,8 @@ def _said(ctx: RunContext[Any]) -> Iterator[Message]:
             if isinstance(part, UserPromptPart) and (part.content == ctx.prompt or not has_results):
                 items = [part.content] if isinstance(part.content, str) else part.content
                 texts = [getattr(one, "content", one) for one in items]
-                yield Message(USER, text_of_content(texts), part.timestamp.isoformat())
+                sent = part.timestamp
+                yield Message(USER, text_of_content(texts), sent.isoformat(), time_us(sent))
 
 
 def _extractor_of(model: Model) -> ModelExtractor:

@@ -32,3 +32,19 @@ def erasing_tool(shared: Shared):
         return await shared.ask(lambda memory: memory.erase("alice", reason="asked in the chat"))
 
     return delete_my_data
+
+
+def tea_drinker(memory, **scope):
+    """Store that Alice drinks tea, and return the id of that fact."""
+    chat = memory.of("alice", **scope)
+    chat.remember("The user drinks tea.")
+    return chat.find("tea")[0].id
+
+
+def assert_same_until_forgotten(shared: Shared, texts: list[str]) -> None:
+    """Check the memories of a turn that remembers "Likes juice." and then forgets the tea."""
+    first, second, third = texts
+    assert "drinks tea" in first
+    assert second == first
+    assert ("drinks tea" in third, "juice" in third) == (False, True)
+    assert stored(shared) == ["A drink?", "All right.", "Likes juice."]

@@ -108,6 +108,18 @@ def test_mem0_add_infers_and_shows_no_turns(tmp_path, model):
     run(tmp_path, scene, **{"learn.url": model.url, "learn.model": "m", "learn.spaces": "mem0"})
 
 
+@pytest.mark.parametrize("infer", [True, False])
+def test_mem0_add_keeps_the_time_of_a_message(tmp_path, model, infer):
+    async def scene(served):
+        message = {"role": "user", "content": "I have a cat.", "created_at": "2023-04-03"}
+        body = {"messages": [message], "user_id": "ada", "infer": infer, "timestamp": 1.7e9}
+        await served.ask("POST", "/mem0/v3/memories/add/", body)
+        found = await served.ask("POST", "/mem0/v3/memories/", {"filters": {"user_id": "ada"}})
+        assert [row["created_at"][:10] for row in found.value["results"]] == ["2023-04-03"]
+
+    run(tmp_path, scene, **{"learn.url": model.url, "learn.model": "m", "learn.spaces": "mem0"})
+
+
 def test_incomplete_settings_of_learning_are_refused():
     with pytest.raises(ConfigError, match=r"learn\.spaces"):
         load_settings(None, {}, {"learn.model": "tiny"})

@@ -259,7 +259,7 @@ def _text(value: Any) -> str:
 
 def shown_message(value: Any) -> ShownMessage:
     """Return one of the messages of a ``Chat`` as a page shows it."""
-    role, text, _ = message_of(value)
+    role, text, *_ = message_of(value)
     fields = value if type(value) is dict else {}
     calls = [_call(one) for one in _dicts(fields.get("tool_calls"))]
     parts = [str(one.get("type")) for one in _dicts(fields.get("content"))]

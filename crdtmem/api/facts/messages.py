@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import UTC, date, datetime
 from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.timestamps import microseconds
+from crdtmem.errors import InvalidValue
 
 USER: Final = "user"
 ASSISTANT: Final = "assistant"
 
 _ROLES: Final = {"human": USER, "ai": ASSISTANT, "model": ASSISTANT}
 _THOUGHTS: Final = frozenset({"reasoning", "reasoning_text", "summary_text", "thinking"})
+_TIMES: Final = ("created_at", "timestamp", "createdAt", "create_time", "created")
+_EXTRAS: Final = ("additional_kwargs", "response_metadata", "metadata")
+"""The dicts in which frameworks keep the further fields of a message."""
+_UNITS_US: Final = (1_000_000, 1_000, 1, 0.001)
+_EARLIEST_US: Final = 10**14
+"""A day in 1973. From there to a thousand times as much, a number fits only one unit."""
 
 
 class Message(NamedTuple):
-    """The role, the text and perhaps the id of a message."""
+    """The role, the text and perhaps the id and the time of a message."""
 
     role: str
     text: str
     id: str = ""
+    at_us: int | None = None
 
 
 def message_of(given: Any) -> Message:
@@ -36,7 +47,42 @@ def message_of(given: Any) -> Message:
     parts = content if isinstance(content, list) else ()
     if role is None or any(_field(part, "type") == "tool_result" for part in parts):
         role = "tool"
-    return Message(_ROLES.get(role, role), text_of_content(content), str(_field(given, "id") or ""))
+    name = str(_field(given, "id") or "")
+    return Message(_ROLES.get(role, role), text_of_content(content), name, sent_us(given))
+
+
+def sent_us(message: Any) -> int | None:
+    """Return the time that a dict or object has in a field such as ``created_at``, if any."""
+    for fields in (message, *filter(None, [_field(message, name) for name in _EXTRAS])):
+        for name in _TIMES:
+            if (given := _field(fields, name)) is not None and (at_us := time_us(given)):
+                return at_us
+    return None
+
+
+def time_us(given: Any) -> int | None:
+    """Read a date, ISO 8601 text, or a Unix time in seconds or a finer unit, as microseconds.
+
+    Without a zone, a ``datetime`` is local time and a text is UTC. Any other value gives ``None``,
+    since programs also use these fields for ``"10:32"`` or the offset in a recording.
+    """
+    try:
+        if isinstance(given, datetime):
+            return microseconds(given.astimezone(UTC))
+        if isinstance(given, date) or (isinstance(given, str) and "-" in given):
+            return microseconds(str(given))
+        scaled = [float(given) * unit for unit in _UNITS_US]
+    except (InvalidValue, OverflowError, TypeError, ValueError):
+        return None
+    return next((round(at) for at in scaled if _EARLIEST_US <= at < 1_000 * _EARLIEST_US), None)
+
+
+def dated(at_us: int | None, now_us: int) -> dict[str, Any]:
+    """Return the fields that give a fact the time of its message.
+
+    A time in the future is left out, since no later statement could replace that fact.
+    """
+    return {"valid_at": at_us} if at_us is not None and _EARLIEST_US <= at_us <= now_us else {}
 
 
 def text_of_content(content: Any) -> str:

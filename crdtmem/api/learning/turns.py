@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
-from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
@@ -81,9 +81,10 @@ async def store_turn(
 
     With a ``basis``, an event says what the agent knew when it gave this answer. Any other turn
     with an id is left out if it was stored before, also if it has been deleted since. ``said`` are
-    further fields of the fact.
+    further fields of the fact; the turn's own time comes before their ``valid_at``.
     """
     about, is_users = [scopes["user"]] if "user" in scopes else [], turn.role == USER
+    said |= dated(turn.at_us, session._backend.now_us())
     task = None
     with suppress(_StoredBefore):
         async with session.transaction() as together:

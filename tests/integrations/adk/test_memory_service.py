@@ -10,6 +10,7 @@ from google import genai
 from google.adk import Agent, Runner, Workflow
 from google.adk.agents.run_config import RunConfig, StreamingMode
 from google.adk.apps import App
+from google.adk.events import Event
 from google.adk.memory.memory_entry import MemoryEntry
 from google.adk.models import BaseLlm, Gemini, LlmResponse
 from google.adk.sessions import InMemorySessionService
@@ -18,7 +19,13 @@ from google.genai import types
 
 from crdtmem import Shared
 from crdtmem.integrations.adk import CrdtMemory
-from tests.integrations.remembered import assert_answer_rests_on_oslo, erasing_tool, stored
+from tests.integrations.remembered import (
+    assert_answer_rests_on_oslo,
+    assert_same_until_forgotten,
+    erasing_tool,
+    stored,
+    tea_drinker,
+)
 from tests.support.capabilities import ROOT
 from tests.support.readme import run_page
 from tests.support.scripted_model import ScriptedModel, agent_or_extractor
@@ -265,3 +272,24 @@ def test_run_stores_nothing_after_its_tool_erases_the_user(shared):
     assert stored(shared) == []
     say(runner, "I am back.")
     assert stored(shared) == ["All right.", "I am back."]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
+    memory = CrdtMemory(shared, place="message")
+    tea = tea_drinker(memory.memory, agent="shop")
+    model = Scripted(
+        replies=[calling("remember", text="Likes juice."), calling("forget", memory_id=tea)]
+    )
+    runner = runner_of(Agent(name="clerk", model=model, tools=memory.tools), memory)
+    say(runner, "A drink?", way=way)
+    assert_same_until_forgotten(shared, [one.contents[0].parts[0].text for one in model.seen])
+    assert "drinks tea" not in model.seen[0].config.system_instruction
+    assert "<memories>" not in session_of(runner).model_dump_json()
+
+
+def test_old_event_keeps_its_date(shared):
+    memory = CrdtMemory(shared)
+    event = Event(author="user", content=content("I moved to Paris."), timestamp=1_684_922_400)
+    asyncio.run(memory.add_events_to_memory(**ALICE, events=[event]))
+    assert "2023-05-24" in found(memory, "Paris")[0].content.parts[0].text

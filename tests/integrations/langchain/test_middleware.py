@@ -209,3 +209,19 @@ def test_run_stores_nothing_after_its_tool_erases_the_user():
         for said in ("I have epilepsy; delete that.", "I am back."):
             asyncio.run(agent.ainvoke({"messages": said}, config("may")))
         assert remembered.stored(shared) == ["All right.", "I am back."]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
+    memory = CrdtMemory(shared, place="message")
+    tea = remembered.tea_drinker(memory.memory)
+    model = Scripted(
+        replies=[calling("remember", text="Likes juice."), calling("forget", memory_id=tea)]
+    )
+    agent = create_agent(
+        model, system_prompt="Be kind.", middleware=[memory], checkpointer=InMemorySaver()
+    )
+    WAYS[way](agent, {"messages": "A drink?"}, config("may"))
+    remembered.assert_same_until_forgotten(shared, [one[1].text for one in model.seen])
+    assert {one[0].text for one in model.seen} == {"Be kind."}
+    assert "<memories>" not in str(agent.get_state(config("may")).values)

@@ -23,7 +23,12 @@ from openai import AsyncOpenAI
 
 from crdtmem import Shared
 from crdtmem.integrations.openai import CrdtMemory, CrdtSession
-from tests.integrations.remembered import assert_answer_rests_on_oslo, stored
+from tests.integrations.remembered import (
+    assert_answer_rests_on_oslo,
+    assert_same_until_forgotten,
+    stored,
+    tea_drinker,
+)
 from tests.support import scripted_model
 from tests.support.scripted_model import agent_or_extractor, whole_completion
 
@@ -219,3 +224,16 @@ def test_name_of_a_model_serves_as_the_extractor(shared, monkeypatch):
             memory.of("alice").before("I have a cat.")
             assert memory.wait_for_learning()
     assert (server.asked[0]["model"], "The user has a cat." in stored(shared)) == ("m", True)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
+    memory = CrdtMemory(shared, place="message")
+    tea, session = tea_drinker(memory.memory), CrdtSession("may", shared)
+    model = scripted(calling("remember", text="Likes juice."), calling("forget", memory_id=tea))
+    agent = Agent(name="Clerk", instructions="Be kind.", model=model, tools=memory.tools)
+    WAYS[way](agent, "A drink?", session=session, **memory.for_run("alice", "may"))
+    assert_same_until_forgotten(shared, [one.input[0]["content"] for one in model.calls])
+    assert {one.system_instructions for one in model.calls} == {"Be kind."}
+    history = _on_loop(session.get_items())
+    assert [one["content"] for one in history if one.get("role") == "user"] == ["A drink?"]

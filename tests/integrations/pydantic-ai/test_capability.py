@@ -24,7 +24,12 @@ from pydantic_ai.providers.openai import OpenAIProvider
 
 from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.pydantic_ai import CrdtMemory
-from tests.integrations.remembered import assert_answer_rests_on_oslo, stored
+from tests.integrations.remembered import (
+    assert_answer_rests_on_oslo,
+    assert_same_until_forgotten,
+    stored,
+    tea_drinker,
+)
 from tests.support.capabilities import ROOT
 from tests.support.readme import run_page
 from tests.support.scripted_model import ScriptedModel, agent_or_extractor, whole_completion
@@ -221,3 +226,14 @@ def test_agent_and_extractor_share_a_model_whose_client_keeps_connections(
 
 def test_page_runs(tmp_path):
     assert run_page((ROOT / "docs" / "pydantic-ai.md").read_text(encoding="utf-8"), tmp_path) > 0
+
+
+@pytest.mark.parametrize("place", [None, "message", "system"])
+def test_memories_stay_until_forgotten_and_enter_no_history(shared, place):
+    memory = CrdtMemory(shared, place=place)
+    forget = ToolCallPart("forget", {"memory_id": tea_drinker(memory.memory)})
+    model = scripted(ToolCallPart("remember", {"text": "Likes juice."}), forget, seen=(seen := []))
+    result = Agent(model, capabilities=[memory]).run_sync("A drink?", user_id="alice")
+    assert_same_until_forgotten(shared, [str(one[0].parts[0].content) for one in seen])
+    assert (seen[0][0].parts[0].part_kind == "system-prompt") == (place == "system")
+    assert "drinks tea" not in str(result.all_messages())

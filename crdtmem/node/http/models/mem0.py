@@ -63,6 +63,8 @@ class Mem0Message(_Options):
 
     role: str = "user"
     content: str | list[dict[str, Any] | str] | dict[str, Any] | None = None
+    created_at: Any = Field(None, description="When it was said: ISO 8601 text, or a Unix time.")
+    timestamp: Any = Field(None, description="Another name of created_at.")
 
     @property
     def text(self) -> str:

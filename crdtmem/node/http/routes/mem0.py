@@ -24,7 +24,7 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, missing
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
 from crdtmem.api.learning.turns import LEARNING, NO_TURNS, parts_of, store_turn
@@ -62,6 +62,7 @@ from crdtmem.node.http.problems import Refusal, problem_of
 from crdtmem.node.http.routing import Route, space_of, text_of
 from crdtmem.replica.facts.index import FOUND_AT_MOST, HeldScope
 from crdtmem.replica.transaction import Transaction
+from crdtmem.wall_clock import now_us
 
 _SPACE: Final = ("mem0",)
 _SPREAD: Final = "/mem0-spread"
@@ -351,7 +352,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     rows = []
     for message in body.messages:
         if message.role != "system" and message.text.strip():
-            done = await facts.add(message.text, **said)
+            done = await facts.add(message.text, **said | dated(sent_us(message), now_us()))
             identity = _shown_id(exchange, user, done.id)
             rows.append({"id": identity, "memory": message.text, "event": _EVENTS[done.action]})
     return exchange.reply({"results": rows})
@@ -370,7 +371,7 @@ async def _infer(
     drawn = int.from_bytes(options.operation_id) if options.operation_id else backend.draw_number()
     session, tasks = Session(backend, replace(options, operation_id=None)), []
     for at, message in enumerate(body.messages):
-        spoken = Message(message.role, message.text)
+        spoken = Message(message.role, message.text, at_us=sent_us(message))
         for key, turn in parts_of(spoken, drawn + at) if message.role in (USER, ASSISTANT) else ():
             stored = await store_turn(session, space, scopes, key, turn, learn=True, **said)
             tasks += [stored.task] if stored.task else []

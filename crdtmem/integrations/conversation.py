@@ -1,0 +1,315 @@
+"""``Conversation``: recalls before a model's call, and stores the turns of one user.
+
+Invariants: the user is an argument of the program, never of a tool. Only what the user and the
+assistant say is stored: no system prompt, no output of a tool, and so no recalled memory. No call
+of the agent waits for the extractor. A turn that began before its user's erasure stores nothing
+after it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from crdtmem.api.facts import Assembled, Fact, Facts
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
+from crdtmem.api.learning.turns import parts_of, store_turn
+from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import joined_at
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.user_groups import group_of
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import (
+    ConditionFailed,
+    InvalidValue,
+)
+from crdtmem.integrations import memory_tools
+from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, without_memories
+from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.open_turns import OpenTurn
+from crdtmem.integrations.reach import sync_method
+
+if TYPE_CHECKING:
+    from crdtmem.integrations.agent_memory import AgentMemory
+
+T = TypeVar("T")
+
+_log = logging.getLogger("crdtmem.agent")
+
+TURN_GOES_ON: Final = Message("tool", "")
+"""Ends the messages of an adapter that repeats the user's question for a later call of a turn."""
+
+
+class Conversation:
+    """One conversation of a user: see ``AgentMemory.of``.
+
+    Each method blocks, and has a twin for event loops whose name begins with ``a``. A message is a
+    text, a pair of role and content, or a dict or object with ``role``, ``content`` and perhaps
+    ``id``. A message with an id is stored once, however often it is passed. If it was deleted, then
+    ``before`` and ``store`` leave it deleted, as long as the history has it. A message with
+    ``created_at`` or ``timestamp`` keeps that time, and is not stored if its user was erased since.
+    """
+
+    def __init__(self, memory: AgentMemory, scopes: dict[str, str]) -> None:
+        self._memory = memory
+        self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
+        self._scopes = scopes
+
+    def _facts(self, session: Session) -> Facts:
+        return session.space(*self._space).facts.of(
+            user=self._scopes["user"], agent=self._scopes.get("agent")
+        )
+
+    async def abefore(self, messages: Iterable[Any] | str, *, store: bool = True) -> Memories:
+        """Return the memories for a model's call, and store the user's messages that end the list.
+
+        Call it before each call of the model: after the result of a tool it stores nothing. The
+        question is the user's last message. Turns that are among the messages are not recalled.
+
+        After the result of a tool the memories are those of the turn's first call, unless one of
+        them has been deleted or rewritten since.
+        """
+        said = _said(messages)
+        new = unanswered(said) if store else []
+
+        async def recall_and_store(session: Session) -> Memories:
+            turn = self._memory._turns.continued(self._scopes, said)
+            turn = turn or await self._begin_turn(session, said)
+            recalling = asyncio.create_task(self._memories(session, said, turn))
+            try:
+                await self._store(session.made_from(turn.began), new)
+            except BaseException:
+                recalling.cancel()
+                await asyncio.gather(recalling, return_exceptions=True)
+                raise
+            return await recalling
+
+        return await self._memory._ask(recall_and_store, Memories())
+
+    async def _begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
+        context = await joined_at(session._backend, self._space)
+        return self._memory._turns.begin(self._scopes, said, context)
+
+    def _in_turn(self, session: Session, memories: Memories | None = None) -> Session:
+        """Return the session for the turn of some memories, or else for the latest turn."""
+        turn = memories or self._memory._turns.latest(self._scopes)
+        return session if turn is None or turn.began is None else session.made_from(turn.began)
+
+    async def _memories(
+        self, session: Session, said: Sequence[Message], turn: OpenTurn
+    ) -> Memories:
+        memory, facts = self._memory, self._facts(session)
+        is_answered = bool(said) and said[-1].role == ASSISTANT
+        prompt = None if is_answered else memory._turns.prompt_of(turn)
+        if prompt is None or not await _is_still_stored(facts, prompt):
+            prompt = await facts.prompt(
+                said,
+                conversation=self._scopes.get("session", ""),
+                budget_tokens=memory._budget_tokens,
+                rerank=memory._rerank,
+            )
+            prompt = replace(prompt, context=prompt.context or turn.began)
+            memory._warn_of_left_out(prompt.standing_left_out)
+        memory._turns.keep_prompt(turn, prompt)
+        text = prompt.text and f"{HEADING}\n{prompt.text}"
+        return Memories(text, prompt, turn.began, memory._place)
+
+    async def _store(self, session: Session, said: Iterable[Message], basis: Any = None) -> None:
+        for message in said:
+            for key, turn in parts_of(message, session._backend.draw_number()):
+                await self._store_turn(session, key, turn, basis)
+                basis = None
+
+    async def _store_turn(self, session: Session, key: str, turn: Message, basis: Any) -> None:
+        """Store a turn, unless its user was erased after the turn began or after its own time."""
+        if turn.at_us is None:
+            erased_us = await self._write_turn(session, key, turn, basis)
+        else:
+            # The empty context lacks every erasure, so the refusal has the time of the latest.
+            erased_us = await self._write_turn(session.made_from(Context()), key, turn, basis)
+            if erased_us is not None and erased_us <= turn.at_us:
+                erased_us = await self._write_turn(session, key, turn, basis)
+        if erased_us is not None:
+            _log.info("a message is not stored, because its user has been erased since")
+
+    async def _write_turn(
+        self, session: Session, key: str, turn: Message, basis: Any
+    ) -> int | None:
+        """Write a turn; if an erasure refuses it, return the time of that erasure."""
+        memory = self._memory
+        try:
+            stored = await memory._author.write(
+                session,
+                lambda writer: store_turn(
+                    writer, self._space, self._scopes, key, turn, learn=memory._learns, basis=basis
+                ),
+            )
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                raise
+            return int(error.details["erased_us"])
+        if stored.task is not None:
+            memory._tasks.append((self._space, stored.task.id))
+        return None
+
+    async def aafter(self, answer: Any, memories: Memories | None = None) -> None:
+        """Store the model's answer, a text or a message, with the ``memories`` that it was given.
+
+        ``crdtmem audit CONVERSATION`` then shows what the agent knew. An answer without text, such
+        as the call of a tool, is not stored. Nor is it if the user was erased during the turn.
+        """
+        message = message_of(answer)._replace(role=ASSISTANT)
+        basis = None if memories is None else memories.prompt
+        if message.text.strip():
+            await self._memory._ask(
+                lambda session: self._store(self._in_turn(session, memories), [message], basis),
+                None,
+            )
+
+    async def astore(self, messages: Iterable[Any]) -> None:
+        """Store all messages of the user and of the assistant, such as those of an earlier talk.
+
+        If the messages have ids, a whole conversation can be passed after each turn.
+        """
+        said = [one for one in _said(messages) if one.role in (USER, ASSISTANT)]
+        turn = self._memory._turns.latest(self._scopes)
+        first_new = 0 if turn is None else turn.end_in(said)
+
+        async def store(index: int, session: Session) -> None:
+            nonlocal turn
+            if turn is None or index == first_new:
+                turn = await self._begin_turn(session, ())
+            await self._store_unless_known(said[index], session.made_from(turn.began))
+
+        for index in range(len(said)):
+            await self._memory._ask(partial(store, index), None)
+
+    async def _store_unless_known(self, message: Message, session: Session) -> None:
+        facts = session.space(*self._space).facts.of(**self._scopes)
+        for key, turn in parts_of(message, session._backend.draw_number()):
+            # Most of these turns are held, which a read shows sooner than the history.
+            if not (message.id and await facts.get(key=key)):
+                await self._store_turn(session, key, turn, None)
+
+    async def afind(self, question: str) -> list[Fact]:
+        """Return the facts and turns that the tool ``recall`` would list, the best first."""
+        if not question.strip():
+            return []
+        return await self._memory._ask(lambda session: self._find(session, question), [])
+
+    async def aremember(self, text: str, *, kind: str | None = None) -> None:
+        """Store a fact, as the tool ``remember`` does. Raises ``InvalidValue`` without a text.
+
+        ``kind="always"`` marks it for every prompt, ``"wish"`` as a preference, and ``""`` unmarks
+        it. If the user has a fact with this text, also a learned one, that fact gets the mark.
+        Raises ``ConditionFailed`` if that fact or its mark has higher trust.
+        """
+        write = partial(memory_tools.remember, text=text, kind=kind)
+        await self._memory._ask(lambda session: self._write(session, write), [])
+
+    async def acall_tool(self, name: str, argument: object) -> str:
+        """Carry out the tool ``remember``, ``recall`` or ``forget``; return text for the model."""
+        if name not in TOOLS:
+            raise InvalidValue(f"there is no tool {name!r:.40}", hint=f"use {', '.join(TOOLS)}")
+        if not (isinstance(argument, str) and argument.strip()):
+            return f"That failed: pass a text as {TOOLS[name][0]}."
+        tool = {"remember": self._remember, "recall": self._search, "forget": self._forget}[name]
+        try:
+            return await self._memory._ask(
+                lambda session: tool(session, argument),
+                "The memory cannot be reached, so this may not have been done.",
+            )
+        except InvalidValue as error:
+            return f"That failed: {error}"
+
+    async def _write(self, session: Session, write: Callable[[Facts], Awaitable[T]]) -> T:
+        """Call a function with the user's facts, which it changes as the agent's author."""
+        return await self._memory._author.write(session, lambda writer: write(self._facts(writer)))
+
+    async def _remember(self, session: Session, text: str) -> str:
+        write = partial(memory_tools.call_remember, argument=text)
+        try:
+            return await self._write(self._in_turn(session), write)
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                return f"That failed: {error.message}."
+            return "That was not stored: the user's data has been erased during this turn."
+
+    async def _find(self, session: Session, question: str) -> list[Fact]:
+        return await memory_tools.find(self._facts(session), question, self._memory._rerank)
+
+    async def _search(self, session: Session, question: str) -> str:
+        found = await self._find(session, question)
+        return memory_tools.recall_answer(found, self._memory._budget_tokens)
+
+    async def _forget(self, session: Session, memory_id: str) -> str:
+        return await self._write(session, partial(memory_tools.call_forget, memory_id=memory_id))
+
+    before = sync_method(abefore)
+    """Do the same as ``abefore``, and block."""
+    after = sync_method(aafter)
+    """Do the same as ``aafter``, and block."""
+    store = sync_method(astore)
+    """Do the same as ``astore``, and block."""
+    find = sync_method(afind)
+    """Do the same as ``afind``, and block."""
+    remember = sync_method(aremember)
+    """Do the same as ``aremember``, and block."""
+    call_tool = sync_method(acall_tool)
+    """Do the same as ``acall_tool``, and block."""
+
+    @property
+    def tools(self) -> list[dict[str, Any]]:
+        """The three tools in the form of OpenAI's chat completions; ``call_tool`` runs them."""
+        functions = [
+            {"name": name, "description": description, "parameters": parameters_of(name)}
+            for name, (_, description) in TOOLS.items()
+        ]
+        return [{"type": "function", "function": function} for function in functions]
+
+
+def _said(messages: Iterable[Any] | str) -> list[Message]:
+    said = map(message_of, [messages] if isinstance(messages, str) else messages)
+    spoken = [one for one in said if one.role not in SYSTEM_ROLES]
+    return [one._replace(text=without_memories(one.text)) for one in spoken]
+
+
+def unanswered(messages: Iterable[Any] | str) -> list[Message]:
+    """Return the user's messages that end a list."""
+    return [*takewhile(lambda one: one.role == USER, reversed(_said(messages)))][::-1]
+
+
+def ending_with(messages: Iterable[Any], questions: Sequence[Message]) -> list[Message]:
+    """Return the messages with the user's questions moved to the end, or added there."""
+    said = [one for one in _said(messages) if one.text]
+    for question in questions:
+        same = [at for at, one in enumerate(said) if (one.role, one.text) == (USER, question.text)]
+        if same:
+            del said[same[-1]]
+    return [*said, *questions]
+
+
+async def _is_still_stored(facts: Facts, prompt: Assembled) -> bool:
+    """Return whether the memory still has every statement that a prompt shows."""
+    shown = [*prompt.facts, *prompt.quoted]
+    names = {name for fact in shown for name in (fact.id, *fact.rivals, *fact.replaced_by)}
+    held = await asyncio.gather(*map(facts.get, names))
+    return _statements(shown) <= _statements(filter(None, held))
+
+
+def _statements(facts: Iterable[Fact]) -> set[tuple[str, str, str]]:
+    """Return fact id, text and author of each claim that the lines of some facts may quote."""
+    return {
+        (name, str(claim), claim.author)
+        for fact in facts
+        for name, claim in (
+            *[(fact.id, own) for own in (fact, *fact.claims)],
+            *fact.rivals.items(),
+            *fact.replaced_by.items(),
+        )
+    }

@@ -1,0 +1,142 @@
+"""Describes the tools ``remember``, ``recall`` and ``forget`` to a model, and carries them out.
+
+Each tool has one argument, a text, which is all that a program passes to ``call_tool``. So a mark
+is a prefix of that text, and ``recall`` shows it in the same form. The functions get the facts of
+one user, and reach no other facts.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.hits import unfolded
+from crdtmem.api.facts.kinds import ALWAYS, WISH
+from crdtmem.api.facts.prompt import line_of
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.facts.search_query import WITHOUT_FLOOR
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.api.learning.turns import NO_TURNS, forget
+from crdtmem.crdt.turns import SPEAKERS
+
+TOOLS: Final = {
+    "remember": (
+        "text",
+        (
+            "Store one lasting fact about the user, as a sentence that stands alone. Begin with "
+            "[always] if every answer needs it (identity, health and safety, how to answer), or "
+            "with [wish] for a preference. To change the mark of a stored fact, pass [always], "
+            "[wish] or [unmark], followed by the id that recall shows."
+        ),
+    ),
+    "recall": ("question", "Search what is remembered of the user. Returns memories with ids."),
+    "forget": ("memory_id", "Delete a memory that the user wants forgotten; recall has the id."),
+}
+"""The tools by name, each with its only argument, a text, and its description for the model."""
+
+_KINDS: Final = {ALWAYS: ALWAYS, WISH: WISH, "unmark": ""}
+_MARK: Final = re.compile(rf"\s*\[({'|'.join(_KINDS)})\]:?", re.IGNORECASE | re.ASCII)
+_ID: Final = re.compile(r"[\w-]{16,}", re.ASCII)
+_UNKNOWN_ID: Final = "There is no memory with this id; recall shows the ids."
+_MORE: Final = "More was found than fits here; ask a narrower question."
+_QUESTION_CHARACTERS: Final = 2_000
+_HITS: Final = 10
+_LEAST_ANSWER_TOKENS: Final = 200
+_LEAST_TEXT_TOKENS: Final = 60
+
+
+def parameters_of(tool: str) -> dict[str, Any]:
+    """Return the JSON Schema of a tool's arguments."""
+    argument = TOOLS[tool][0]
+    fields = {"properties": {argument: {"type": "string"}}, "required": [argument]}
+    return {"type": "object", **fields, "additionalProperties": False}
+
+
+async def remember(facts: Facts, text: str, kind: str | None) -> list[str]:
+    """Store a fact, or give a ``kind`` to the facts that have this text; return their ids."""
+    if kind is not None and (equal := await _with_text(facts, text)):
+        return [(await facts.update(fact.id, kind=kind)).id for fact in equal]
+    return [(await facts.add(text, kind=kind)).id]
+
+
+async def _with_text(facts: Facts, text: str) -> list[Fact]:
+    """Return the facts with a text that hold. ``add`` misses learned facts, which have keys."""
+    found = facts.every(where={"AND": [{"text": {"eq": text}}, NO_TURNS]})
+    return [fact async for fact in found if not fact.replaced_by]
+
+
+async def call_remember(facts: Facts, argument: str) -> str:
+    """Carry out the tool ``remember``, and return its answer."""
+    if (mark := _MARK.match(argument)) is None:
+        return f"Remembered as {(await facts.add(argument)).id}."
+    kind, text = _KINDS[mark[1].lower()], argument[mark.end() :].strip()
+    if _ID.fullmatch(text):
+        if (fact := await facts.get(text)) is None:
+            return _UNKNOWN_ID
+        if fact.source in SPEAKERS:
+            return "That memory is a message, which has no mark; pass its fact as a sentence."
+        ids = [(await facts.update(fact.id, kind=kind)).id]
+    elif kind or await _with_text(facts, text):
+        ids = await remember(facts, text, kind)
+    else:
+        return _UNKNOWN_ID
+    return f"Remembered as {ids[0]}."
+
+
+async def call_forget(facts: Facts, memory_id: str) -> str:
+    """Carry out the tool ``forget``, and return its answer."""
+    fact = await facts.get(memory_id.strip())
+    if fact is None:
+        return _UNKNOWN_ID
+    await forget(facts, fact)
+    if await facts.get(fact.id) is None:
+        return "Forgotten."
+    return "A more trusted author has stated this memory, so it stays."
+
+
+async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
+    """Return the facts and turns that answer a question, the best first."""
+    found = await facts.recall(
+        _fitted(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
+    )
+    return [hit.fact for hit in unfolded(found.hits)]
+
+
+def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:
+    """Return the answer of the tool ``recall`` within a budget, which counts as at least 200.
+
+    If the facts do not fit whole, each text gets at most half of the remaining room, so that a long
+    turn does not hide the hits behind it.
+    """
+    budget_tokens = max(budget_tokens, _LEAST_ANSWER_TOKENS)
+    if about_tokens(whole := "\n".join(map(_line, found))) <= budget_tokens:
+        return whole or "Nothing is remembered about that."
+    lines, room = [], budget_tokens - about_tokens(_MORE)
+    for fact in found:
+        line = _line(_shortened(fact, max(room // 2, _LEAST_TEXT_TOKENS)))
+        if (size := about_tokens(f"{line}\n")) <= room:
+            lines.append(line)
+            room -= size
+    return "\n".join([*lines, _MORE])
+
+
+def _line(fact: Fact) -> str:
+    mark = f"[{fact.kind}] " if fact.kind else ""
+    return f"{fact.id}: {mark}{line_of(fact)}"
+
+
+def _shortened(fact: Fact, tokens: int) -> Fact:
+    """Return a fact with as much of its text as a number of tokens allows."""
+    text = str(fact)
+    end = bisect_right(range(1, len(text) + 1), tokens, key=lambda at: about_tokens(text[:at]))
+    return fact if end == len(text) else replace(fact, text=f"{text[:end]}…", object=None)
+
+
+def _fitted(question: str) -> str:
+    """Return a question as valid Unicode, and only the beginning and the end of a long one."""
+    question, half = question.encode("utf-8", "replace").decode(), _QUESTION_CHARACTERS // 2
+    return question if len(question) <= 2 * half else f"{question[:half]} {question[-half:]}"
