@@ -146,9 +146,10 @@ class ModelExtractor:
         found: list[str] = []
         before: list[Message] = []
         for message in map(message_of, messages):
+            at_us = now_us() if message.at_us is None else message.at_us
             for _, part in parts_of(message, 0) if message.role in (USER, ASSISTANT) else ():
                 if part.role == USER:
-                    found += [one.text for one in await self._ask(part.text, now_us(), before, ())]
+                    found += [one.text for one in await self._ask(part.text, at_us, before, ())]
                 before = [*before, part][-TURNS_BEFORE:]
         return found
 

@@ -8,6 +8,7 @@ import json
 import pytest
 
 from crdtmem import Fact, InvalidValue, ModelExtractor, NewFact, SyncMemory
+from crdtmem.api.facts.messages import Message
 from tests.support.scripted_model import ScriptedModel, homes_and_pets
 from tests.support.servers import LlamaServer
 
@@ -84,6 +85,13 @@ def test_model_sees_a_whole_offer_and_a_shorter_question_after_a_refusal():
         (10, offer.text[-500:]),
     ]
     assert found == [NewFact("In Oslo.", replaces=("0",))]
+
+
+def test_message_with_its_own_time_is_dated_by_it():
+    asked = []
+    extractor = ModelExtractor.using(lambda _, text: asked.append(text) or '{"facts": []}', "m")
+    asyncio.run(extractor([Message("user", TURN.text, at_us=TURN.created_at_us)]))
+    assert json.loads(asked[0])["today"] == "Friday 2021-03-12"
 
 
 def test_add_extracts_only_from_the_messages_of_the_user():
