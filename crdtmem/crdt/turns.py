@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.crdt.verdicts import digest_of
 
@@ -15,6 +15,9 @@ SPEAKERS: Final[Mapping[str | None, str]] = MappingProxyType(
     {USER_TURN: "user", ASSISTANT_TURN: "assistant"}
 )
 """The speaker of a turn. Its author is the program that has stored it, as API keys demand."""
+
+NO_TURNS: Final[Mapping[str, Any]] = {"NOT": {"source": {"in": [*SPEAKERS]}}}
+"""The filter for facts that are no turns. With a user's scope, an index serves it."""
 
 ANSWER: Final = "answer"
 """The kind of the event whose value names an assistant's turn, as ``{"turn": id}``."""

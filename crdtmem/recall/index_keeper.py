@@ -59,11 +59,15 @@ def model_name(embedder: Embedder) -> str:
     return f"{embedder.name}@{embedder.version}"
 
 
-def filter_of(scopes: Mapping[str, str] | None, only: Iterable[int] | None) -> Filter:
-    """Return the filter for some scopes; ``only`` are the dots to search, ``None`` for all."""
+def filter_of(
+    scopes: Mapping[str, str] | None, only: Iterable[int] | None, without: Sequence[int] = ()
+) -> Filter:
+    """Return the filter for some scopes; it admits ``only`` some dots, or all ``without`` some."""
 
     def allowed(catalogue: Catalogue) -> NDArray[np.bool_]:
         mask = catalogue.owners.mask(len(catalogue.live), scopes or {})
+        if without:
+            mask = mask & ~catalogue.only(without)
         return mask if only is None else mask & catalogue.only(only)
 
     return allowed
@@ -348,10 +352,11 @@ class IndexKeeper:
         least: int,
         weights: Weights,
         now_us: int,
+        without: Sequence[int] = (),
     ) -> list[Hit]:
         """Return the best documents of some scopes.
 
-        ``only`` are the dots of the documents to search, ``None`` for all.
+        ``only`` are the dots of the documents to search, ``None`` for all but ``without``.
         """
         names = self.index.catalogue.names
         vector, traits, has_failed = question_vector(self.embedder, question, names, self._health)
@@ -360,7 +365,7 @@ class IndexKeeper:
             question,
             vector,
             count=count,
-            where=filter_of(scopes, only),
+            where=filter_of(scopes, only, without),
             now_us=now_us,
             least=least,
             weights=weights,

@@ -322,7 +322,8 @@ class SearchService:
         index = await self._indexer.ready(searched, whole=query.at_least is not None)
         weights = self._weights(space, query, validity)
         only: list[int] | None = None
-        if query.where:
+        excluded = _excluded_ids(query)
+        if query.where and not excluded:
             only = index.dots_of(await self._matching(searched, query, validity))
         for requested in _requested_counts(query.count):
             async with self._indexer.locked_index(searched) as index:
@@ -332,6 +333,7 @@ class SearchService:
                     partial(
                         index.keeper.search, query.question, scopes=query.scopes, only=only,
                         count=requested, least=query.least, weights=weights, now_us=self._now_us(),
+                        without=index.dots_of(excluded),
                     ),
                 )  # fmt: skip
                 # Recency changes with time alone, and a model that is away may come back.
@@ -417,6 +419,16 @@ class SearchService:
                     hit.is_trusted_answer,
                 )
         return with_verdicts([*hits.values()], query, views.rulings)
+
+
+def _excluded_ids(query: RecallQuery) -> list[str]:
+    """Return the ids of a filter that only excludes ids, and so needs no look at any fact."""
+    match query.where:
+        case {"id": {"nin": [*ids], **operators}, **names} if not (operators or names):
+            # Other texts have several spellings, which only the compiled filter compares.
+            if all(type(one) is str and one.isascii() for one in ids):
+                return ids
+    return []
 
 
 def _in_order(value: object) -> object:

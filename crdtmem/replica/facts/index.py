@@ -523,8 +523,8 @@ class FactIndex:
         main_space, wanted = main_space_of(space), query.compiled()
         if self._is_about_all_users(main_space, query.scopes):
             yield from self.users.catch_up(main_space)
-        if space == main_space:
-            keys = yield from self._listed_ids(main_space, query)
+        if space == main_space or "user" in (query.scopes or ()):
+            keys = yield from self._listed_ids(space, query)
             parts = self._views_in_main(main_space, keys, query.scopes, reader_of)
         else:
             parts = views_in(self._state, self.users, space, query.scopes, reader_of)

@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.turns import NO_TURNS, SPEAKERS
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.replica import lazy_order
 from crdtmem.replica.filters import Choices, required_choices
@@ -34,6 +36,8 @@ AS_WRITTEN: Final = "="
 
 ALL: Final[Row] = ("", "")
 SEVERAL: Final[Row] = ("", "several claims")
+_NO_TURN_OF: Final = "no turn of"
+"""The name of the row with a user's facts that are no turns, which each prompt reads."""
 _NONE: Final[frozenset[str]] = frozenset()
 
 
@@ -72,6 +76,11 @@ class FactRows:
             for _, claim, _ in claims
             for name in INDEXED
             if type(value := claim.get(name)) is str
+        ]
+        named += [
+            (_NO_TURN_OF, user)
+            for _, claim, _ in claims
+            if type(user := claim.get("user")) is str and claim.get("source") not in SPEAKERS
         ]
         now = frozenset([(name, composed(value)) for name, value in named])
         if accented := [(AS_WRITTEN + name, value) for name, value in named if not value.isascii()]:
@@ -112,6 +121,8 @@ class FactRows:
     def fewest(self, asked: Iterable[Row], where: Mapping[str, Any]) -> list[Row]:
         """Return the shortest rows that hold each fact which is in all ``asked`` and matches."""
         options = [[(name, composed(value))] for name, value in asked]
+        if "NOT" in where and thaw(where["NOT"]) == NO_TURNS["NOT"]:
+            options += [[(_NO_TURN_OF, value)] for [(name, value)] in options if name == "user"]
         if where and (choices := required_choices(where, INDEXED, self._cost)) is not None:
             options.append(_rows_of(choices))
         rows = min(options, key=self.size, default=[ALL])

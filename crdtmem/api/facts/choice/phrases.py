@@ -1,0 +1,55 @@
+"""Finds the cues of ``phrases.toml`` in messages and facts, and counts the words of a topic."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+import unicodedata
+from functools import cache
+from importlib.resources import files
+from typing import Final, Literal
+
+from crdtmem.crdt.look_alikes import searchable
+
+Purpose = Literal[
+    "resumes", "continues", "filler", "requests", "recalls", "preference", "vital", "profile"
+]
+
+_UNSPACED: Final = re.compile("[\u0900-\u097f\u0e00-\u0eff\u3040-\u9fff\uac00-\ud7a3]")
+"""Letters of scripts in which ``\\b`` does not find the ends of words."""
+_IGNORED: Final = re.compile("['\u0300-\u036f]")
+_WORD: Final = re.compile(r"\w{3,}|\d+")
+_LETTERS_PER_WORD: Final = 3
+_READ_LETTERS: Final = 2_001
+
+
+def has_cue(text: str, purpose: Purpose) -> bool:
+    """Return whether a text has a cue for a purpose, in any language."""
+    return _pattern(purpose).search(_folded(text[:_READ_LETTERS])) is not None
+
+
+def topic_words(text: str) -> int:
+    """Return about how many words of a message name a topic: none in "Yes, please do"."""
+    rest = _folded(text[:_READ_LETTERS])
+    for pattern in (_pattern("resumes"), _pattern("continues"), _pattern("filler")):
+        rest = pattern.sub(" ", rest)
+    rest, letters = _UNSPACED.subn(" ", rest)
+    return len({*_WORD.findall(rest)}) + (letters + 1) // _LETTERS_PER_WORD
+
+
+def _folded(text: str) -> str:
+    bare = _IGNORED.sub("", unicodedata.normalize("NFD", searchable(text)))
+    return " ".join(unicodedata.normalize("NFC", bare).replace("-", " ").split())
+
+
+@cache
+def _table() -> dict[str, dict[str, str]]:
+    return tomllib.loads(files(__package__).joinpath("phrases.toml").read_text("utf-8"))
+
+
+@cache
+def _pattern(purpose: Purpose) -> re.Pattern[str]:
+    listed = ",".join(_table()[purpose].values()).split(",")
+    cues = [_folded(cue).replace("*", r"\w*").replace("(", "(?:") for cue in listed]
+    spaced = "|".join([cue for cue in cues if not _UNSPACED.search(cue)])
+    return re.compile("|".join([rf"\b(?:{spaced})\b", *filter(_UNSPACED.search, cues)]))

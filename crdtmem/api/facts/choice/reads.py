@@ -1,0 +1,183 @@
+"""Fetches the candidates of a prompt, with requests that older nodes answer too.
+
+There are two rounds of concurrent reads: first lists, then the searches that follow from them. So
+the context of the searches covers the listed facts, and the audit finds them there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Coroutine, Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.api.facts.choice.dialogue import (
+    EARLIER_MESSAGES,
+    MAJOR,
+    Dialogue,
+    Question,
+    is_learned_from,
+    latest_topic,
+)
+from crdtmem.api.facts.choice.selection import Candidates, Search, fit_into_half
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind
+from crdtmem.api.facts.messages import Message
+from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.crdt.turns import NO_TURNS, SPEAKERS, USER_TURN
+from crdtmem.replica.facts.index import FOUND_AT_MOST
+
+if TYPE_CHECKING:
+    from crdtmem.api.facts.reader import FactsRead
+
+_TOKENS_PER_HIT: Final = 20
+_SHORTEST_LINE_TOKENS: Final = 6
+_FEWEST_HITS: Final = 10
+_RECORDS_PER_MESSAGE: Final = 4
+"""A generous number of the turns and facts that one message leaves."""
+_MOST_STORED: Final = 400
+_RECENT_TURNS: Final = 40
+_STANDING_PAGES: Final = 8
+
+_BY_MEANING: Final = {**BY_LIKENESS, "semantic": 2_000}
+"""A request seldom has the words of the preference that applies to it."""
+
+_STANDING_WORDS: Final = (
+    "allergic allergy intolerant coeliac diabetes epilepsy asthma pregnant wheelchair blind deaf "
+    "dyslexia medication disease vegan vegetarian halal kosher name called addressed pronouns "
+    "answers replies responses always never must cannot lives works units"
+)
+"""The question for facts that always matter, but lack the mark."""
+
+
+class CandidateReader:
+    """Reads the candidates of one prompt from a user's facts."""
+
+    def __init__(self, facts: FactsRead, conversation: str, budget_tokens: int) -> None:
+        self._facts = facts
+        self._session = conversation or facts.scopes.get("session")
+        self._budget = budget_tokens
+        self._stored: list[Fact] = []
+        self._found = Candidates()
+        self._spare_hits = 0
+
+    async def read(
+        self, messages: Sequence[Message], rerank: Reranker | None
+    ) -> tuple[Dialogue, Candidates]:
+        """Return the dialogue of some messages, and all memories that its prompt may have."""
+        await _together([self._list_stored(len(messages)), self._list_marked(), self._list_few()])
+        dialogue, found = Dialogue(messages, self._stored), self._found
+        # Facts of present turns stay searchable, since they may replace a hit.
+        self._spare_hits = sum([is_learned_from(one, dialogue.present) for one in self._stored])
+        reads = [
+            self._search_all(question, dialogue, None if at else rerank)
+            for at, question in enumerate(dialogue.questions)
+        ]
+        if not (found.has_all_facts and reads):
+            reads.append(self._search_facts(Question(_STANDING_WORDS, 1), {}, found.unmarked))
+            for question in [one for one in dialogue.questions if one.weight >= MAJOR]:
+                reads.append(self._search_facts(question, {}, found.facts))
+                reads.append(self._search_facts(question, of_kind(WISH), found.wishes))
+        if dialogue.resumes:
+            reads.append(self._read_previous(dialogue))
+        await _together(reads)
+        for searches in (found.hits, found.facts, found.wishes):
+            searches.sort(key=lambda one: dialogue.questions.index(one.question))
+        return dialogue, found
+
+    def _count(self, weight: float) -> int:
+        hits = max(int(self._budget * weight) // _TOKENS_PER_HIT, _FEWEST_HITS)
+        return min(hits + self._spare_hits, HITS_AT_MOST)
+
+    async def _list_stored(self, messages: int) -> None:
+        limit = min((messages + EARLIER_MESSAGES) * _RECORDS_PER_MESSAGE, _MOST_STORED)
+        where = {"session": self._session} if self._session else None
+        page = await self._facts.get_all(where=where, limit=limit)
+        self._stored = [one for one in page if one.session == self._session]
+
+    async def _list_marked(self) -> None:
+        """List the facts of the kind ``always``; after a full page, only those of higher trust."""
+        marked = {**NO_TURNS, **of_kind(ALWAYS)}
+        where, listed = marked, dict[str, Fact]()
+        for _ in range(_STANDING_PAGES):
+            page = await self._facts.get_all(where=where, limit=FOUND_AT_MOST)
+            listed |= {one.id: one for one in page}
+            if page.after is None or not page.facts:
+                break
+            where = {**marked, "trust": {"gt": min([one.trust for one in page])}}
+        self._found.marked = [*listed.values()]
+        if where is not marked:
+            self._found.unread_marked = max(await self._facts.count(where=marked) - len(listed), 0)
+
+    async def _list_few(self) -> None:
+        """List all facts, unless those that hold exceed half of the budget."""
+        limit = min(self._budget // (4 * _SHORTEST_LINE_TOKENS) + _FEWEST_HITS, FOUND_AT_MOST)
+        listed, after = list[Fact](), None
+        while len(listed) < FOUND_AT_MOST:
+            page = await self._facts.get_all(where=NO_TURNS, after=after, limit=limit)
+            listed += page.facts
+            if not fit_into_half(listed, self._budget):
+                return
+            if (after := page.after) is None:
+                self._found.few, self._found.has_all_facts = listed, True
+                return
+
+    async def _search_facts(
+        self, question: Question, where: dict[str, Any], into: list[Search]
+    ) -> None:
+        found = await self._facts.recall(
+            question.text, count=self._count(question.weight), where={**NO_TURNS, **where},
+            weights=_BY_MEANING, fold_turns=False,
+        )  # fmt: skip
+        into.append(Search(question, found))
+
+    async def _search_all(
+        self, question: Question, dialogue: Dialogue, rerank: Reranker | None
+    ) -> None:
+        """Search facts and turns; once more if copies of a few turns take most of the hits."""
+        count = self._count(question.weight)
+        where = {"id": {"nin": sorted(dialogue.present)}} if dialogue.present else {}
+        found = await self._facts.recall(
+            question.text, count=count, where=where, fold_turns=False, rerank=rerank
+        )
+        texts = Counter([str(hit.fact) for hit in found if hit.fact.source in SPEAKERS])
+        is_crowded = len(found) == count < 2 * (texts.total() - len(texts))
+        if is_crowded and question.weight >= MAJOR:
+            copied = [text for text, copies in texts.items() if copies > 1]
+            others = {**where, "text": {"nin": copied}}
+            more = await self._facts.recall(
+                question.text, count=count, where=others, fold_turns=False
+            )
+            known = {hit.fact.id for hit in found}
+            hits = found.hits + [hit for hit in more if hit.fact.id not in known]
+            found = replace(more, hits=hits, trusted=found.trusted + more.trusted)
+        self._found.hits.append(Search(question, found))
+
+    async def _read_previous(self, dialogue: Dialogue) -> None:
+        """Read the end of the latest other conversation, or else the earlier part of this one."""
+        others = {"session": {"ne": self._session}} if self._session else {}
+        page = await self._facts.get_all(where={"source": USER_TURN, **others}, limit=_RECENT_TURNS)
+        turns = [one for one in page.facts or self._stored if one.id not in dialogue.present]
+        if (latest := latest_topic(turns)) is None:
+            return
+        since_us = min([one.recorded_at_us for one in turns if one.session == latest.session])
+        where = {"session": latest.session, "recorded_at_us": {"gte": since_us}}
+        question = dialogue.questions[0]
+        # Unlike a list, a search says which turns are outdated.
+        found = await self._facts.recall(
+            question.text, count=_RECENT_TURNS * _RECORDS_PER_MESSAGE, where=where, fold_turns=False
+        )
+        self._found.previous.append(Search(question, found))
+
+
+async def _together(reads: Iterable[Coroutine[Any, Any, None]]) -> None:
+    """Run reads concurrently. The first error ends the others, and is raised without a group."""
+    tasks = [*map(asyncio.create_task, reads)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()

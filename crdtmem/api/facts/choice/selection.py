@@ -1,0 +1,344 @@
+"""Divides the budget of a prompt among its candidates, and accounts for each of them.
+
+Standing facts come first, then all facts if they are few. The rest is shared by weighted fair
+queueing among the hits of the whole search, wishes, facts, and the previous conversation. Shares
+are counted in tokens, so long replies take no room from facts, and an unused share goes to the
+other queues.
+
+Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of ``facts``,
+``quoted`` and ``left_out``. No replaced fact is chosen without its replacement.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import reduce
+from itertools import chain, zip_longest
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts.choice.dialogue import Dialogue, Question, is_learned_from
+from crdtmem.api.facts.choice.phrases import has_cue, topic_words
+from crdtmem.api.facts.fact import Fact, began_us
+from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.kinds import WISH, stored_kind
+from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.prompt import (
+    BUDGET,
+    PRESENT,
+    REPEATED,
+    REPLACED,
+    Assembled,
+    LeftOut,
+    _holders,
+    assembled,
+    line_of,
+)
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.crdt.verdicts import SAME
+from crdtmem.crdt.version_vector import Context
+
+
+class _Shares(NamedTuple):
+    """The weights by which the queues divide their tokens."""
+
+    hits: float
+    wishes: float
+    facts: float
+
+
+_FOR_RECALL: Final = _Shares(7, 1, 2)
+_FOR_REQUEST: Final = _Shares(2, 6, 2)
+_FOR_OTHERS: Final = _Shares(5, 3, 2)
+_OF_PREVIOUS: Final = 20
+_OF_PREVIOUS_WITH_TOPIC: Final = 3
+"""The weight for "When was the last time I hiked in Norway?", which a search answers better."""
+_RANK_OFFSET: Final = 2
+_ORIGIN_TOKENS: Final = 3
+"""The tokens that a turn saves by standing in the line of its fact."""
+
+
+class Search(NamedTuple):
+    """A question and its hits."""
+
+    question: Question
+    found: Recalled
+
+
+@dataclass(slots=True)
+class Candidates:
+    """All memories that were read for a prompt."""
+
+    marked: list[Fact] = field(default_factory=list)
+    """The facts of the kind ``always``, without ``unread_marked`` further ones."""
+    unread_marked: int = 0
+    few: list[Fact] = field(default_factory=list)
+    """All facts, if ``has_all_facts``: they fit into half of the budget."""
+    has_all_facts: bool = False
+    hits: list[Search] = field(default_factory=list)
+    """The searches among both facts and turns."""
+    facts: list[Search] = field(default_factory=list)
+    wishes: list[Search] = field(default_factory=list)
+    unmarked: list[Search] = field(default_factory=list)
+    """The search for standing facts that lack the mark."""
+    previous: list[Search] = field(default_factory=list)
+    """The end of the previous conversation."""
+
+    @property
+    def searches(self) -> list[Search]:
+        """All searches, first those whose filter excludes no replacement."""
+        return [*self.hits, *self.facts, *self.wishes, *self.unmarked, *self.previous]
+
+
+def fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
+    """Return whether the lines of the facts that hold, equal ones once, take half of a budget."""
+    lines, seen = [], set[str]()
+    for fact in facts:
+        if not fact.replaced_by and seen.isdisjoint(_equals(fact)):
+            lines.append(f"- {line_of(fact)}")
+        seen.add(fact.id)
+    return 2 * about_tokens("\n".join(lines)) <= budget_tokens
+
+
+def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembled:
+    """Return the prompt for a dialogue."""
+    selection = _Selection(dialogue, found, budget_tokens)
+    standing = sorted(filter(selection.holds, found.marked), key=_urgency)
+    hits = _fused(
+        [(one.question, [hit for hit in one.found if not hit.weak]) for one in found.hits]
+    )
+    weak = _fused([(one.question, one.found.hits) for one in found.hits])
+    trusted = [name for one in (*found.hits, *found.facts) for name in one.found.trusted]
+
+    # So many marks that they exceed half of the budget are partly wrong, and get less room.
+    room = budget_tokens if fit_into_half(standing, budget_tokens) else budget_tokens * 2 // 5
+    selection.take(
+        [one for one in standing if one.trust > standing[-1].trust], 3 * budget_tokens // 4
+    )
+    selection.take(standing, room)
+    few = {one.id for one in found.few}
+    selection.take([one for one in weak if one.id in few])
+    selection.take(filter(selection.holds, found.few))
+    selection.take(sorted([selection.facts[name] for name in trusted], key=lambda one: -one.trust))
+    guessed = filter(selection.holds, _seemingly_standing(found))
+    selection.take(guessed, max(budget_tokens // 4, selection.tokens + budget_tokens // 12))
+    selection.share(_queues(dialogue, found, hits, selection))
+    selection.take([*standing, *weak])
+
+    prompt = selection.prompt([*standing, *weak][:1], [one.found for one in found.searches])
+    lacking = {one.id for one in prompt.left_out if one.reason == BUDGET}
+    missed = len([one for one in standing if one.id in lacking]) + found.unread_marked
+    return replace(prompt, skipped=len(lacking), standing_left_out=missed)
+
+
+def _urgency(fact: Fact) -> tuple[int, bool, bool, int, tuple[int, int]]:
+    """Return the key that sorts standing facts: by trust, then by cues, then the oldest first."""
+    is_vital, is_profile = has_cue(str(fact), "vital"), has_cue(str(fact), "profile")
+    return -fact.trust, not is_vital, not (is_vital or is_profile), began_us(fact), fact.order
+
+
+def _seemingly_standing(found: Candidates) -> list[Fact]:
+    """Return the facts whose words suggest a missing mark, unless they were unmarked on purpose."""
+    facts = [hit.fact for one in found.unmarked for hit in one.found]
+    cued = [
+        one
+        for one in facts
+        if has_cue(str(one), "vital") or (not found.marked and has_cue(str(one), "profile"))
+    ]
+    return sorted([one for one in cued if stored_kind(one.metadata) != ""], key=_urgency)
+
+
+def _queues(
+    dialogue: Dialogue, found: Candidates, hits: list[Fact], selection: _Selection
+) -> list[tuple[float, list[Fact]]]:
+    """Return the queues that share the budget, each with its weight."""
+    asked = dialogue.questions[0].text if dialogue.questions else ""
+    recalls, requests = has_cue(asked, "recalls"), has_cue(asked, "requests")
+    shares = _FOR_OTHERS if recalls == requests else _FOR_RECALL if recalls else _FOR_REQUEST
+    facts = _fused([(one.question, _by_likeness(one.found)) for one in found.facts])
+    wishes = _fused(
+        [
+            (marked.question, _by_likeness([*marked.found, *filter(_seems_wish, others.found)]))
+            for marked, others in zip(found.wishes, found.facts, strict=True)
+        ]
+    )
+    previous = _in_order_of_recap([hit.fact for one in found.previous for hit in one.found])
+    return [
+        (_OF_PREVIOUS_WITH_TOPIC if topic_words(asked) > 2 else _OF_PREVIOUS, previous),
+        (shares.hits, hits),
+        (shares.wishes, [*map(selection.holder_of, wishes + facts)]),
+        (shares.facts, [*map(selection.holder_of, facts)]),
+    ]
+
+
+def _seems_wish(hit: Recollection) -> bool:
+    is_open = stored_kind(hit.fact.metadata) not in (WISH, "")
+    return is_open and has_cue(str(hit.fact), "preference")
+
+
+def _by_likeness(hits: Iterable[Recollection]) -> list[Recollection]:
+    """Sort hits by their own words and meaning, without those of their neighbours."""
+    return sorted(hits, key=lambda hit: -hit.parts.get("lexical", 0) - hit.parts.get("semantic", 0))
+
+
+def _fused(rankings: Sequence[tuple[Question, Sequence[Recollection]]]) -> list[Fact]:
+    """Merge the hits of several questions by weighted reciprocal ranks."""
+    scores, facts = defaultdict[str, float](float), dict[str, Fact]()
+    for question, hits in rankings:
+        for rank, hit in enumerate(hits):
+            scores[hit.fact.id] += question.weight / (rank + _RANK_OFFSET)
+            facts.setdefault(hit.fact.id, hit.fact)
+    return sorted(facts.values(), key=lambda one: -scores[one.id])
+
+
+def _in_order_of_recap(conversation: Sequence[Fact]) -> list[Fact]:
+    """Return facts and the user's turns alternately, from the end; the opening turn comes early."""
+    newest = sorted(conversation, key=lambda one: (began_us(one), one.order), reverse=True)
+    facts = [one for one in newest if one.source not in SPEAKERS]
+    turns = [one for one in newest if one.source == USER_TURN]
+    replies = [one for one in newest if one.source == ASSISTANT_TURN]
+    turns = [*turns[:2], *turns[-1:], *turns[2:4], *replies[:1], *turns[4:]]
+    return [*filter(None, chain(*zip_longest(facts, turns))), *replies[1:]]
+
+
+def _equals(fact: Fact) -> list[str]:
+    return [one.fact_id for one in fact.verdicts if one.relation == SAME]
+
+
+class _Selection:
+    """The candidates that have got room so far, in the order of their lines."""
+
+    def __init__(self, dialogue: Dialogue, found: Candidates, budget_tokens: int) -> None:
+        self._dialogue = dialogue
+        self._budget = budget_tokens
+        self.facts: dict[str, Fact] = {}
+        searched = [hit.fact for one in found.searches for hit in one.found]
+        for fact in (*searched, *found.marked, *found.few):
+            self.facts.setdefault(fact.id, fact)
+        self._ranks = {name: at for at, name in enumerate(self.facts)}
+        self._holders = _holders(self.facts)
+        self._marked = {one.id for one in found.marked}
+        self._taken: list[str] = []
+        self._said: dict[str, Fact] = {}
+        """The facts that the text says, also by an equal one."""
+        self._texts: dict[tuple[str | None, str], Fact] = {}
+        self._cited: set[str] = set()
+        self._sizes: dict[str, int] = {}
+        self.tokens = 0
+
+    def holder_of(self, fact: Fact) -> Fact:
+        """Return the candidate that holds in place of a fact, or else that fact."""
+        return self.facts[self._holders[fact.id]]
+
+    def holds(self, fact: Fact) -> bool:
+        """Return whether nothing replaces a fact."""
+        return self._holders[fact.id] == fact.id and not fact.replaced_by
+
+    def take(self, facts: Iterable[Fact], up_to: int | None = None) -> None:
+        """Take each fact with which the selection stays within the budget, and within ``up_to``."""
+        limit = self._budget if up_to is None else min(up_to, self._budget)
+        for fact in facts:
+            group = self._group(self.facts[fact.id])
+            size = sum(map(self._size, group))
+            if group and self.tokens + size <= limit:
+                self.tokens += size
+                for one in group:
+                    self._add(one)
+
+    def share(self, queues: Sequence[tuple[float, Sequence[Fact]]]) -> None:
+        """Take facts from the queue that has used least of its share, until all are empty."""
+        waiting = {at: deque(facts) for at, (_, facts) in enumerate(queues) if facts}
+        used = dict.fromkeys(waiting, 0)
+
+        def turn_of(at: int) -> float:
+            return (used[at] + self._size(waiting[at][0]) / 2) / queues[at][0]
+
+        while waiting:
+            at, before = min(waiting, key=turn_of), self.tokens
+            self.take([waiting[at].popleft()])
+            used[at] += self.tokens - before
+            # A text that no longer fits must not hold up its queue.
+            for at, queue in [*waiting.items()]:
+                while queue and self.tokens + self._size(queue[0]) > self._budget:
+                    queue.popleft()
+                if not queue:
+                    del waiting[at]
+
+    def _size(self, fact: Fact) -> int:
+        if fact.id not in self._sizes:
+            self._sizes[fact.id] = about_tokens(f"- {line_of(self.facts[fact.id])}\n")
+        is_quoted = fact.source in SPEAKERS and not fact.verdicts and fact.id in self._cited
+        return self._sizes[fact.id] - _ORIGIN_TOKENS * is_quoted
+
+    def _group(self, fact: Fact) -> list[Fact]:
+        """Return a fact with its replacements and rivals, as far as the selection lacks them."""
+        if fact.id in self._said:
+            return []
+        if reason := self._needless(fact):
+            if reason.reason == SAME:
+                self._said[fact.id] = fact
+            return []
+        holder = self.holder_of(fact)
+        # A replaced fact that is the better hit answers a question about the past.
+        names = [holder.id, *([fact.id] if self._ranks[fact.id] < self._ranks[holder.id] else [])]
+        names += [name for name in holder.replaced_by if name not in changes_of(holder)]
+        rivals = [self.facts[name] for name in holder.rivals if name in self.facts]
+        names += [
+            one.id
+            for one in sorted(rivals, key=lambda one: -one.trust)[:1]
+            if one.trust >= holder.trust
+        ]
+        lacking = [name for name in dict.fromkeys(names) if name not in self._said]
+        return [self.facts[name] for name in lacking if name in self.facts]
+
+    def _add(self, fact: Fact) -> None:
+        holder = self._holders[fact.id]
+        # ``assembled`` quotes a replaced fact only if that precedes its replacement.
+        at = self._taken.index(holder) if holder in self._taken else len(self._taken)
+        self._taken.insert(at, fact.id)
+        self._said[fact.id] = fact
+        self._cited.update([one.removeprefix("fact:") for one in fact.evidence])
+        if fact.source in SPEAKERS:
+            self._texts[fact.source, str(fact).casefold()] = fact
+
+    def _needless(self, fact: Fact) -> LeftOut | None:
+        """Return the reason for which a fact needs no room, if there is one."""
+        dialogue, text = self._dialogue, str(fact)
+        present = dialogue.newest if fact.id in self._marked else dialogue.present
+        if dialogue.has_text_of(fact) or is_learned_from(fact, present):
+            return LeftOut(fact.id, text, PRESENT)
+        copy = self._texts.get((fact.source, text.casefold()))
+        if copy is not None and copy.trust >= fact.trust:
+            return LeftOut(fact.id, text, REPEATED, copy.id)
+        for name in _equals(fact):
+            if name in self._said and self._said[name].trust >= fact.trust:
+                return LeftOut(fact.id, text, SAME, name)
+        holder = self.holder_of(fact)
+        changes = changes_of(holder)
+        for name in holder.replaced_by:
+            if not (str(changes[name]) if name in changes else name in self.facts):
+                return LeftOut(fact.id, text, REPLACED, name)
+        return None
+
+    def _left_out(self, fact: Fact) -> LeftOut:
+        if (holder := self._holders[fact.id]) != fact.id:
+            return LeftOut(fact.id, str(fact), REPLACED, holder)
+        return self._needless(fact) or LeftOut(fact.id, str(fact), BUDGET)
+
+    def prompt(self, best: Sequence[Fact], searches: Sequence[Recalled]) -> Assembled:
+        """Return the text of the selection; if no line fits, the beginning of the ``best`` fact."""
+        facts = [self.facts[name] for name in self._taken]
+        facts = facts or [one for one in best if self.holds(one) and not self._needless(one)]
+        contexts = [one.context for one in searches if one.context is not None]
+        recalled = Recalled(
+            [Recollection(one, 0, {}, one.dot) for one in facts],
+            reduce(Context.merge, contexts) if len(contexts) == len(searches) > 0 else None,
+            behind=0,
+            model="",
+            degraded=next((one.degraded for one in searches if one.degraded), ""),
+        )
+        prompt, offered = assembled(recalled, self._budget), {one.id for one in facts}
+        others = [self._left_out(one) for one in self.facts.values() if one.id not in offered]
+        return replace(prompt, left_out=[*prompt.left_out, *others])
