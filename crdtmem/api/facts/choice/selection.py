@@ -22,7 +22,7 @@ from crdtmem.api.facts.choice.dialogue import Dialogue, Question, is_learned_fro
 from crdtmem.api.facts.choice.phrases import has_cue, topic_words
 from crdtmem.api.facts.fact import Fact, began_us
 from crdtmem.api.facts.hits import Recalled, Recollection
-from crdtmem.api.facts.kinds import WISH, stored_kind
+from crdtmem.api.facts.kinds import ALWAYS, WISH, stored_kind
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompt import (
     BUDGET,
@@ -129,7 +129,9 @@ def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembl
 
     prompt = selection.prompt([*standing, *weak][:1], [one.found for one in found.searches])
     lacking = {one.id for one in prompt.left_out if one.reason == BUDGET}
-    missed = len([one for one in standing if one.id in lacking]) + found.unread_marked
+    searched = {one.id for one in (*prompt.facts, *prompt.quoted) if one.kind == ALWAYS}
+    unread = max(found.unread_marked - len(searched - {one.id for one in found.marked}), 0)
+    missed = len([one for one in standing if one.id in lacking]) + unread
     return replace(prompt, skipped=len(lacking), standing_left_out=missed)
 
 
