@@ -10,17 +10,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.turns import parts_of, store_turn
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
@@ -29,13 +33,10 @@ from crdtmem.errors import (
     InvalidValue,
 )
 from crdtmem.integrations import memory_tools
-from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, without_memories
+from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, Place, without_memories
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.open_turns import OpenTurn
+from crdtmem.integrations.open_turns import OpenTurn, OpenTurns
 from crdtmem.integrations.reach import sync_method
-
-if TYPE_CHECKING:
-    from crdtmem.integrations.agent_memory import AgentMemory
 
 T = TypeVar("T")
 
@@ -43,6 +44,24 @@ _log = logging.getLogger("crdtmem.agent")
 
 TURN_GOES_ON: Final = Message("tool", "")
 """Ends the messages of an adapter that repeats the user's question for a later call of a turn."""
+
+
+class _Owner(Protocol):
+    """The options and the state that an ``AgentMemory`` shares with its conversations."""
+
+    _space: SpaceName
+    _groups: list[SpaceName]
+    _author: PreferredAuthor
+    _learns: bool
+    _budget_tokens: int
+    _rerank: Reranker | None
+    _place: Place | None
+    _turns: OpenTurns
+    _tasks: deque[tuple[SpaceName, str]]
+
+    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T: ...
+
+    def _warn_of_left_out(self, count: int) -> None: ...
 
 
 class Conversation:
@@ -55,7 +74,7 @@ class Conversation:
     ``created_at`` or ``timestamp`` keeps that time, and is not stored if its user was erased since.
     """
 
-    def __init__(self, memory: AgentMemory, scopes: dict[str, str]) -> None:
+    def __init__(self, memory: _Owner, scopes: dict[str, str]) -> None:
         self._memory = memory
         self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
         self._scopes = scopes
@@ -210,7 +229,7 @@ class Conversation:
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
         """
         write = partial(memory_tools.remember, text=text, kind=kind)
-        await self._memory._ask(lambda session: self._write(session, write), [])
+        await self._memory._ask(lambda session: self._write(session, write), list[str]())
 
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out the tool ``remember``, ``recall`` or ``forget``; return text for the model."""

@@ -61,7 +61,9 @@ class Memories:
         and content is extended; beside any other object the memories are a dict of their own.
         """
         given = [messages] if isinstance(messages, str) else messages
-        sent = [{"role": USER, "content": one} if isinstance(one, str) else one for one in given]
+        sent: list[Any] = [
+            {"role": USER, "content": one} if isinstance(one, str) else one for one in given
+        ]
         if not self.text:
             return sent
         if (at := message_index(self, sent)) is not None:

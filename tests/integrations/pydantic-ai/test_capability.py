@@ -234,6 +234,8 @@ def test_memories_stay_until_forgotten_and_enter_no_history(shared, place):
     forget = ToolCallPart("forget", {"memory_id": tea_drinker(memory.memory)})
     model = scripted(ToolCallPart("remember", {"text": "Likes juice."}), forget, seen=(seen := []))
     result = Agent(model, capabilities=[memory]).run_sync("A drink?", user_id="alice")
-    assert_same_until_forgotten(shared, [str(one[0].parts[0].content) for one in seen])
-    assert (seen[0][0].parts[0].part_kind == "system-prompt") == (place == "system")
+    parts = [part for request in seen for message in request for part in message.parts]
+    shown = [one for one in parts if "What you remember" in str(getattr(one, "content", ""))]
+    assert_same_until_forgotten(shared, [str(one.content) for one in shown])
+    assert (shown[0].part_kind == "system-prompt") == (place == "system")
     assert "drinks tea" not in str(result.all_messages())
