@@ -115,10 +115,10 @@ def _questions(last: str, before: Sequence[Message]) -> list[Question]:
     answers = is_asked and not last.endswith(_QUESTION_MARKS)
     if has_cue(last, "resumes"):
         own, earlier = 1.0, _MINOR
-    elif not words:
-        own, earlier = _MINOR, 1.0
+    elif not (words or last.endswith(_QUESTION_MARKS)):
+        own, earlier = 0.0 if continues else MAJOR, 1.0
     elif words <= _FEW_WORDS:
-        own, earlier = (MAJOR, 1.0) if continues or answers else (1.0, MAJOR)
+        own, earlier = (MAJOR, 1.0) if continues or answers or not words else (1.0, MAJOR)
     else:
         is_short = words <= 2 * _FEW_WORDS
         own, earlier = 1.0, MAJOR if (continues or answers) and is_short else _MINOR
@@ -127,7 +127,7 @@ def _questions(last: str, before: Sequence[Message]) -> list[Question]:
     offer = _SENTENCE_END.split(reply[-_PART_LETTERS:])[-1]
     if is_asked and own < earlier and topic_words(offer) > 1:
         found.append(Question(offer, 2 * _MINOR if request else 1.0))
-    return sorted(found, key=lambda one: -one.weight)
+    return sorted([one for one in found if one.weight], key=lambda one: -one.weight)
 
 
 def _request(earlier: Sequence[str]) -> str:

@@ -10,6 +10,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.facts.choice.dialogue import (
@@ -100,7 +101,7 @@ class CandidateReader:
 
     async def _list_marked(self) -> None:
         """List the facts of the kind ``always``; after a full page, only those of higher trust."""
-        marked = {**NO_TURNS, **of_kind(ALWAYS)}
+        marked = {**of_kind(ALWAYS), **NO_TURNS}
         where, listed = marked, dict[str, Fact]()
         for _ in range(_STANDING_PAGES):
             page = await self._facts.get_all(where=where, limit=FOUND_AT_MOST)
@@ -129,7 +130,7 @@ class CandidateReader:
         self, question: Question, where: dict[str, Any], into: list[Search]
     ) -> None:
         found = await self._facts.recall(
-            question.text, count=self._count(question.weight), where={**NO_TURNS, **where},
+            question.text, count=self._count(question.weight), where={**where, **NO_TURNS},
             weights=_BY_MEANING, fold_turns=False,
         )  # fmt: skip
         into.append(Search(question, found))
@@ -139,18 +140,23 @@ class CandidateReader:
     ) -> None:
         """Search facts and turns; once more if copies of a few turns take most of the hits."""
         count = self._count(question.weight)
-        where = {"id": {"nin": sorted(dialogue.present)}} if dialogue.present else {}
-        found = await self._facts.recall(
-            question.text, count=count, where=where, fold_turns=False, rerank=rerank
-        )
+        search = partial(self._facts.recall, question.text, count=count, fold_turns=False)
+        found = await search(where=_without(dialogue.present))
+        # The message may have been stored since the list, and as the best hit distorts all scores.
+        late = {
+            hit.fact.id
+            for hit in found
+            if (hit.fact.session, hit.fact.text) == (self._session, dialogue.last)
+            and hit.fact.source == USER_TURN
+        }
+        where = _without(dialogue.present | late)
+        if late or rerank is not None:
+            found = await search(where=where, rerank=rerank)
         texts = Counter([str(hit.fact) for hit in found if hit.fact.source in SPEAKERS])
         is_crowded = len(found) == count < 2 * (texts.total() - len(texts))
         if is_crowded and question.weight >= MAJOR:
             copied = [text for text, copies in texts.items() if copies > 1]
-            others = {**where, "text": {"nin": copied}}
-            more = await self._facts.recall(
-                question.text, count=count, where=others, fold_turns=False
-            )
+            more = await search(where={**where, "text": {"nin": copied}})
             known = {hit.fact.id for hit in found}
             hits = found.hits + [hit for hit in more if hit.fact.id not in known]
             found = replace(more, hits=hits, trusted=found.trusted + more.trusted)
@@ -171,6 +177,10 @@ class CandidateReader:
             question.text, count=_RECENT_TURNS * _RECORDS_PER_MESSAGE, where=where, fold_turns=False
         )
         self._found.previous.append(Search(question, found))
+
+
+def _without(ids: set[str]) -> dict[str, Any]:
+    return {"id": {"nin": sorted(ids)}} if ids else {}
 
 
 async def _together(reads: Iterable[Coroutine[Any, Any, None]]) -> None:

@@ -49,12 +49,14 @@ class _Shares(NamedTuple):
     facts: float
 
 
-_FOR_RECALL: Final = _Shares(7, 1, 2)
-_FOR_REQUEST: Final = _Shares(2, 6, 2)
-_FOR_OTHERS: Final = _Shares(5, 3, 2)
+_FOR_RECALL: Final = _Shares(8.5, 0.5, 1)
+_FOR_REQUEST: Final = _Shares(2, 6.5, 1.5)
+_FOR_OTHERS: Final = _Shares(6, 2.5, 1.5)
 _OF_PREVIOUS: Final = 20
 _OF_PREVIOUS_WITH_TOPIC: Final = 3
 """The weight for "When was the last time I hiked in Norway?", which a search answers better."""
+_OF_GUESS: Final = 0.5
+"""The weight of a fact that only reads like a wish, beside a marked wish."""
 _RANK_OFFSET: Final = 2
 _ORIGIN_TOKENS: Final = 3
 """The tokens that a turn saves by standing in the line of its fact."""
@@ -106,10 +108,7 @@ def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembl
     """Return the prompt for a dialogue."""
     selection = _Selection(dialogue, found, budget_tokens)
     standing = sorted(filter(selection.holds, found.marked), key=_urgency)
-    hits = _fused(
-        [(one.question, [hit for hit in one.found if not hit.weak]) for one in found.hits]
-    )
-    weak = _fused([(one.question, one.found.hits) for one in found.hits])
+    hits = _fused([(one.question, one.found.hits) for one in found.hits])
     trusted = [name for one in (*found.hits, *found.facts) for name in one.found.trusted]
 
     # So many marks that they exceed half of the budget are partly wrong, and get less room.
@@ -119,15 +118,15 @@ def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembl
     )
     selection.take(standing, room)
     few = {one.id for one in found.few}
-    selection.take([one for one in weak if one.id in few])
+    selection.take([one for one in hits if one.id in few])
     selection.take(filter(selection.holds, found.few))
     selection.take(sorted([selection.facts[name] for name in trusted], key=lambda one: -one.trust))
     guessed = filter(selection.holds, _seemingly_standing(found))
     selection.take(guessed, max(budget_tokens // 4, selection.tokens + budget_tokens // 12))
     selection.share(_queues(dialogue, found, hits, selection))
-    selection.take([*standing, *weak])
+    selection.take(standing)
 
-    prompt = selection.prompt([*standing, *weak][:1], [one.found for one in found.searches])
+    prompt = selection.prompt([*standing, *hits][:1], [one.found for one in found.searches])
     lacking = {one.id for one in prompt.left_out if one.reason == BUDGET}
     searched = {one.id for one in (*prompt.facts, *prompt.quoted) if one.kind == ALWAYS}
     unread = max(found.unread_marked - len(searched - {one.id for one in found.marked}), 0)
@@ -160,12 +159,12 @@ def _queues(
     recalls, requests = has_cue(asked, "recalls"), has_cue(asked, "requests")
     shares = _FOR_OTHERS if recalls == requests else _FOR_RECALL if recalls else _FOR_REQUEST
     facts = _fused([(one.question, _by_likeness(one.found)) for one in found.facts])
-    wishes = _fused(
-        [
-            (marked.question, _by_likeness([*marked.found, *filter(_seems_wish, others.found)]))
-            for marked, others in zip(found.wishes, found.facts, strict=True)
-        ]
-    )
+    marked = [(one.question, _by_likeness(one.found)) for one in found.wishes]
+    guessed = [
+        (Question(text, weight * _OF_GUESS), _by_likeness(filter(_seems_wish, facts_found)))
+        for (text, weight), facts_found in found.facts
+    ]
+    wishes = _fused(marked + guessed)
     previous = _in_order_of_recap([hit.fact for one in found.previous for hit in one.found])
     return [
         (_OF_PREVIOUS_WITH_TOPIC if topic_words(asked) > 2 else _OF_PREVIOUS, previous),
@@ -243,9 +242,8 @@ class _Selection:
         limit = self._budget if up_to is None else min(up_to, self._budget)
         for fact in facts:
             group = self._group(self.facts[fact.id])
-            size = sum(map(self._size, group))
-            if group and self.tokens + size <= limit:
-                self.tokens += size
+            if self._fits(group, limit):
+                self.tokens += sum(map(self._size, group))
                 for one in group:
                     self._add(one)
 
@@ -263,10 +261,15 @@ class _Selection:
             used[at] += self.tokens - before
             # A text that no longer fits must not hold up its queue.
             for at, queue in [*waiting.items()]:
-                while queue and self.tokens + self._size(queue[0]) > self._budget:
+                while queue and not self._fits([queue[0]], self._budget):
                     queue.popleft()
                 if not queue:
                     del waiting[at]
+
+    def _fits(self, facts: Sequence[Fact], limit: int) -> bool:
+        # Most candidates fail by their bare texts, which spares wording their lines.
+        room = limit - self.tokens
+        return about_tokens("".join(map(str, facts))) < room and sum(map(self._size, facts)) <= room
 
     def _size(self, fact: Fact) -> int:
         if fact.id not in self._sizes:

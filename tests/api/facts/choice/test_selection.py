@@ -147,3 +147,14 @@ def test_prompt_does_not_read_all_turns(memory, monkeypatch):
 def test_prompt_refuses_a_bad_argument(memory, bad):
     with pytest.raises(InvalidValue):
         alice(memory).prompt(**{"messages": "Hello", **bad})
+
+
+def test_message_that_is_stored_during_the_reads_is_no_hit(memory, monkeypatch):
+    list_stored = reads.CandidateReader._list_stored
+
+    async def list_and_store(reader, messages):
+        await list_stored(reader, messages)
+        await reader._facts.of(session="today").add(REQUEST, source=USER_TURN)
+
+    monkeypatch.setattr(reads.CandidateReader, "_list_stored", list_and_store)
+    assert prompt_of(memory, REQUEST).left_out == []
