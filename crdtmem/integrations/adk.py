@@ -24,7 +24,7 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
-from crdtmem.integrations.memories import Memories, tagged
+from crdtmem.integrations.memories import Memories, Place, placed, tagged
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
@@ -44,12 +44,15 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
 
     Each app has its own memories of a user. ``extractor`` is a ``BaseLlm``, the name of one, or an
     ``Extractor``. ``options`` are those of ``AgentMemory``, which may also be passed as ``memory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
     """
 
     def __init__(
         self,
         memory: AnyMemory | AgentMemory,
         extractor: BaseLlm | str | Extractor | None = None,
+        *,
+        place: Place | None = None,
         **options: Any,
     ) -> None:
         BasePlugin.__init__(self, "crdtmem")
@@ -57,7 +60,8 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
             extractor = _extractor_of(LLMRegistry.new_llm(extractor))
         elif isinstance(extractor, BaseLlm):
             extractor = _extractor_of(extractor)
-        self.memory = AgentMemory.given(memory, extractor, **options)
+        self._place = place
+        self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
         self.tools = [_Tool(name, self) for name in TOOLS]
         """The tools remember, recall and forget, which work for the user of the session."""
@@ -105,7 +109,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         self._running.put(run.invocation_id, None)
         memories = await self._conversation(run.session).abefore(said, store=False)
         if memories.text:
-            _add_memories(llm_request, memories, _text(run.user_content))
+            _add_memories(llm_request, placed(memories, self._place), _text(run.user_content))
         if _is_users(run):
             self._recalled.put((run.invocation_id, run.agent_name), memories)
 

@@ -42,7 +42,7 @@ from crdtmem.integrations.conversation import TURN_GOES_ON as TURN_GOES_ON
 from crdtmem.integrations.conversation import Conversation as Conversation
 from crdtmem.integrations.conversation import unanswered as unanswered
 from crdtmem.integrations.memories import Memories as Memories
-from crdtmem.integrations.memories import Place
+from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
 from crdtmem.integrations.open_turns import OpenTurns
@@ -116,11 +116,7 @@ class AgentMemory:
                 f'if_unreachable must be "raise" or "continue", not {if_unreachable!r:.40}',
                 hint="leave it out to raise",
             )
-        if place not in (None, "message", "system"):
-            raise InvalidValue(
-                f'place must be "message" or "system", not {place!r:.40}',
-                hint='pass "message", with which a provider can cache the history',
-            )
+        check_place(place)
         CallBudget(calls_per_hour)
         if rerank is not None:
             check_reranker(rerank)
@@ -148,9 +144,13 @@ class AgentMemory:
     def given(
         cls, memory: AnyMemory | AgentMemory, extractor: Extractor | None, **options: Any
     ) -> AgentMemory:
-        """Return the ``AgentMemory`` that an adapter was given, or make one of its arguments."""
+        """Return the ``AgentMemory`` that an adapter was given, or make one of its arguments.
+
+        An adapter may have its own ``place``, which it applies by ``placed``.
+        """
         if not isinstance(memory, AgentMemory):
             return cls(memory, extractor, **options)
+        check_place(options.pop("place", None))
         if extractor is not None or options:
             raise InvalidValue(
                 "an AgentMemory has its extractor and options already", hint="pass them to it"

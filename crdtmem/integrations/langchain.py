@@ -16,7 +16,15 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import Conversation
-from crdtmem.integrations.memories import Memories, appended, message_index, prepended, tagged
+from crdtmem.integrations.memories import (
+    Memories,
+    Place,
+    appended,
+    message_index,
+    placed,
+    prepended,
+    tagged,
+)
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
@@ -35,6 +43,7 @@ class CrdtMemory(AgentMiddleware):
     conversation is its ``thread_id``. ``extractor`` is a chat model or an ``Extractor``.
     ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
     """
 
     def __init__(
@@ -44,11 +53,13 @@ class CrdtMemory(AgentMiddleware):
         *,
         user: str = "",
         tools: bool = True,
+        place: Place | None = None,
         **options: Any,
     ) -> None:
         if isinstance(extractor, BaseChatModel):
             extractor = _extractor_of(extractor)
-        self.memory = AgentMemory.given(memory, extractor, **options)
+        self._place = place
+        self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
         self.tools = [self._tool(name) for name in TOOLS] if tools else []
         self._user = user
@@ -85,7 +96,7 @@ class CrdtMemory(AgentMiddleware):
         """Call the model with the memories, and store the turns."""
         chat = self._conversation()
         memories = chat.before(_spoken(request))
-        response = handler(_with_memories(request, memories))
+        response = handler(_with_memories(request, placed(memories, self._place)))
         chat.after(_answer(response), memories)
         return response
 
@@ -95,7 +106,7 @@ class CrdtMemory(AgentMiddleware):
         """Do the same as ``wrap_model_call`` on an event loop."""
         chat = self._conversation()
         memories = await chat.abefore(_spoken(request))
-        response = await handler(_with_memories(request, memories))
+        response = await handler(_with_memories(request, placed(memories, self._place)))
         await chat.aafter(_answer(response), memories)
         return response
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
 from crdtmem.older_pickles import reads_older_pickles
 
 Place = Literal["message", "system"]
@@ -79,6 +80,20 @@ class Memories:
         else:
             sent.insert(at, {"role": role, "content": text})
         return sent
+
+
+def check_place(place: object) -> None:
+    """Raise ``InvalidValue`` for an unknown place."""
+    if place not in (None, "message", "system"):
+        raise InvalidValue(
+            f'place must be "message" or "system", not {place!r:.40}',
+            hint='pass "message", with which a provider can cache the history',
+        )
+
+
+def placed(memories: Memories, place: Place | None) -> Memories:
+    """Return the memories with an adapter's own place, if it has one."""
+    return replace(memories, place=place or memories.place)
 
 
 def message_index(memories: Memories, messages: Sequence[Any]) -> int | None:

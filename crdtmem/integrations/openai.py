@@ -41,7 +41,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
-from crdtmem.integrations.memories import Memories, message_index, tagged
+from crdtmem.integrations.memories import Memories, Place, message_index, placed, tagged
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
@@ -64,19 +64,23 @@ class CrdtMemory:
 
     ``extractor`` is a ``Model``, the name of one, or an ``Extractor``. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
     """
 
     def __init__(
         self,
         memory: AnyMemory | AgentMemory,
         extractor: Model | str | Extractor | None = None,
+        *,
+        place: Place | None = None,
         **options: Any,
     ) -> None:
         if isinstance(extractor, str):
             extractor = _extractor_of(MultiProvider().get_model(extractor))
         elif isinstance(extractor, Model):
             extractor = _extractor_of(extractor)
-        self.memory = AgentMemory.given(memory, extractor, **options)
+        self._place = place
+        self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
         self.tools = [
             FunctionTool(name, description, parameters_of(name), partial(_call_tool, name))
@@ -95,7 +99,7 @@ class CrdtMemory:
         """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given."""
         config = run_config or RunConfig()
         chat = self.memory.of(user, conversation or config.group_id or "")
-        run = _Run(chat, config.call_model_input_filter, hooks or RunHooks())
+        run = _Run(chat, config.call_model_input_filter, hooks or RunHooks(), self._place)
         return {"run_config": replace(config, call_model_input_filter=run), "hooks": run}
 
 
@@ -106,7 +110,10 @@ class _Run(RunHooks):
     a model has written, is not stored.
     """
 
-    def __init__(self, chat: Conversation, given_filter: Any, hooks: RunHooks[Any]) -> None:
+    def __init__(
+        self, chat: Conversation, given_filter: Any, hooks: RunHooks[Any], place: Place | None
+    ) -> None:
+        self._place = place
         self.chat = chat
         self._filter = given_filter
         self._hooks = hooks
@@ -124,7 +131,7 @@ class _Run(RunHooks):
         # If the server keeps the conversation, a call after a tool lacks the user's message.
         said = ending_with(data.input, unanswered(self._input))
         said += [] if self._memories.began is None else [TURN_GOES_ON]
-        self._memories = await self.chat.abefore(said, store=False)
+        self._memories = placed(await self.chat.abefore(said, store=False), self._place)
         if self._memories.text and (at := message_index(self._memories, data.input)) is not None:
             # An item of its own, since the SDK tracks the user's item by its identity.
             item = {"role": USER, "content": tagged(self._memories)}

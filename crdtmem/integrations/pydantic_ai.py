@@ -26,7 +26,7 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation
-from crdtmem.integrations.memories import Memories
+from crdtmem.integrations.memories import Memories, Place, placed
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
@@ -56,6 +56,7 @@ class CrdtMemory(AbstractCapability[Any]):
     ``conversation_id``. ``extractor`` is a ``Model``, the name of one, or an ``Extractor``.
     ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
     """
 
     def __init__(
@@ -65,12 +66,14 @@ class CrdtMemory(AbstractCapability[Any]):
         *,
         user: str = "",
         tools: bool = True,
+        place: Place | None = None,
         **options: Any,
     ) -> None:
         super().__init__()
         if isinstance(extractor, Model | str):
             extractor = _extractor_of(infer_model(extractor))
-        self.memory = AgentMemory.given(memory, extractor, **options)
+        self._place = place
+        self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
         self._toolset = FunctionToolset([self._tool(name) for name in TOOLS]) if tools else None
         self._user = user
@@ -120,7 +123,8 @@ class CrdtMemory(AbstractCapability[Any]):
             said = self._said = [*_said(ctx)]
         else:
             said = [*self._said, TURN_GOES_ON]
-        self._memories = await self._conversation(ctx).abefore(said, store=self._stores)
+        memories = await self._conversation(ctx).abefore(said, store=self._stores)
+        self._memories = placed(memories, self._place)
         messages = [*request_context.messages]
         places = [
             (at, index)

@@ -17,7 +17,7 @@ from google.adk.sessions import InMemorySessionService
 from google.adk.tools import AgentTool, load_memory, preload_memory
 from google.genai import types
 
-from crdtmem import Shared
+from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.adk import CrdtMemory
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
@@ -276,7 +276,7 @@ def test_run_stores_nothing_after_its_tool_erases_the_user(shared):
 
 @pytest.mark.parametrize("way", WAYS)
 def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
-    memory = CrdtMemory(shared, place="message")
+    memory = CrdtMemory(AgentMemory(shared), place="message")
     tea = tea_drinker(memory.memory, agent="shop")
     model = Scripted(
         replies=[calling("remember", text="Likes juice."), calling("forget", memory_id=tea)]

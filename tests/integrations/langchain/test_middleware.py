@@ -14,7 +14,7 @@ from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResu
 from langchain_openai import ChatOpenAI
 from langgraph.checkpoint.memory import InMemorySaver
 
-from crdtmem import Forbidden, InvalidValue, Shared, connect_sync
+from crdtmem import AgentMemory, Forbidden, InvalidValue, Shared, connect_sync
 from crdtmem.integrations.langchain import CrdtMemory
 from tests.integrations import remembered
 from tests.support.processes import NodeProcess
@@ -213,7 +213,7 @@ def test_run_stores_nothing_after_its_tool_erases_the_user():
 
 @pytest.mark.parametrize("way", WAYS)
 def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
-    memory = CrdtMemory(shared, place="message")
+    memory = CrdtMemory(AgentMemory(shared), place="message")
     tea = remembered.tea_drinker(memory.memory)
     model = Scripted(
         replies=[calling("remember", text="Likes juice."), calling("forget", memory_id=tea)]

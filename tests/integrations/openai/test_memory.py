@@ -21,7 +21,7 @@ from agents import (
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from openai import AsyncOpenAI
 
-from crdtmem import Shared
+from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.openai import CrdtMemory, CrdtSession
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
@@ -228,7 +228,7 @@ def test_name_of_a_model_serves_as_the_extractor(shared, monkeypatch):
 
 @pytest.mark.parametrize("way", WAYS)
 def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
-    memory = CrdtMemory(shared, place="message")
+    memory = CrdtMemory(AgentMemory(shared), place="message")
     tea, session = tea_drinker(memory.memory), CrdtSession("may", shared)
     model = scripted(calling("remember", text="Likes juice."), calling("forget", memory_id=tea))
     agent = Agent(name="Clerk", instructions="Be kind.", model=model, tools=memory.tools)

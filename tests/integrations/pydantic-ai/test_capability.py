@@ -22,7 +22,7 @@ from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
-from crdtmem import InvalidValue, Shared
+from crdtmem import AgentMemory, InvalidValue, Shared
 from crdtmem.integrations.pydantic_ai import CrdtMemory
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
@@ -230,7 +230,7 @@ def test_page_runs(tmp_path):
 
 @pytest.mark.parametrize("place", [None, "message", "system"])
 def test_memories_stay_until_forgotten_and_enter_no_history(shared, place):
-    memory = CrdtMemory(shared, place=place)
+    memory = CrdtMemory(AgentMemory(shared), place=place)
     forget = ToolCallPart("forget", {"memory_id": tea_drinker(memory.memory)})
     model = scripted(ToolCallPart("remember", {"text": "Likes juice."}), forget, seen=(seen := []))
     result = Agent(model, capabilities=[memory]).run_sync("A drink?", user_id="alice")
