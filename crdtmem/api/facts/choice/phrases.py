@@ -12,7 +12,15 @@ from typing import Final, Literal
 from crdtmem.crdt.look_alikes import searchable
 
 Purpose = Literal[
-    "resumes", "continues", "filler", "requests", "recalls", "preference", "vital", "profile"
+    "resumes",
+    "continues",
+    "filler",
+    "requests",
+    "recalls",
+    "past",
+    "preference",
+    "vital",
+    "profile",
 ]
 
 _UNSPACED: Final = re.compile("[\u0900-\u097f\u0e00-\u0eff\u3040-\u9fff\uac00-\ud7a3]")

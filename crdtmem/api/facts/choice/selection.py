@@ -156,8 +156,7 @@ def _queues(
 ) -> list[tuple[float, list[Fact]]]:
     """Return the queues that share the budget, each with its weight."""
     asked = dialogue.questions[0].text if dialogue.questions else ""
-    recalls, requests = has_cue(asked, "recalls"), has_cue(asked, "requests")
-    shares = _FOR_OTHERS if recalls == requests else _FOR_RECALL if recalls else _FOR_REQUEST
+    shares = _shares_for(asked)
     facts = _fused([(one.question, _by_likeness(one.found)) for one in found.facts])
     marked = [(one.question, _by_likeness(one.found)) for one in found.wishes]
     guessed = [
@@ -172,6 +171,14 @@ def _queues(
         (shares.wishes, [*map(selection.holder_of, wishes + facts)]),
         (shares.facts, [*map(selection.holder_of, facts)]),
     ]
+
+
+def _shares_for(message: str) -> _Shares:
+    if has_cue(message, "past"):
+        return _FOR_RECALL
+    if has_cue(message, "requests"):
+        return _FOR_OTHERS if has_cue(message, "recalls") else _FOR_REQUEST
+    return _FOR_RECALL if has_cue(message, "recalls") else _FOR_OTHERS
 
 
 def _seems_wish(hit: Recollection) -> bool:
