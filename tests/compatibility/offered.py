@@ -76,6 +76,7 @@ DocumentConflict: displaced path value
 Memories: added_to place standing_left_out
 Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
 Fact NewFact Said: kind
+Facts SyncFacts: prompt
 Memories: began
 """)
 """The Python names that the next release offers too. Its list takes their place."""
