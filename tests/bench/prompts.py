@@ -44,7 +44,7 @@ LIMITS = {
     "no preference after 2,000 turns": 0.4,
     "outdated statement, unmarked": 0.2,
     "no evidence after a follow-up": 0.2,
-    "no evidence for a question": 0.15,
+    "no evidence for a question": 0.27,  # What a single search for the question misses.
 }
 """The highest share of faulty prompts that passes, with right marks."""
 

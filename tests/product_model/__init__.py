@@ -16,6 +16,10 @@ copied it:
 - After a prompt with room for all: each fact that no verdict replaces or repeats has a line and is
   not called outdated, whether later texts change it or add to it.
 - After any wording and verdicts of a guest: the facts of a trusted author stay in the prompt.
+- After a conversation's prompt: all regions give the same text, and with room for all it has every
+  fact that holds.
+- After a guest has marked more facts than fit: a trusted fact keeps its mark and its line, and the
+  prompt counts and lists the marked facts that it lacks.
 
 Packed tables and facts per user
 --------------------------------

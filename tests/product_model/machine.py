@@ -19,6 +19,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     keeping,
     learning,
     links,
+    prompts,
     scheduling,
     sessions,
     shards,

@@ -56,6 +56,7 @@ _OF_SPREAD_SPACES = """
     change_log write_blob list_keys set_policy tell_a_change tell_an_addition add_fact_with_details
     confirm_fact update_or_delete_fact disagree list_facts ask relate_facts write_file publish
     view_stream look_back undo erase find_person export_and_import read_console make_key revoke_key
+    add_marked_fact crowd_marked_fact
 """.split()  # noqa: SIM905 - a list would take a line for each
 """The rules that know no node and no region of a space."""
 

@@ -93,7 +93,7 @@ class Command(Door):
 
     def facts(self, parts: Parts, verb: str, *words: Any, **options: Any) -> Any:
         """Run ``crdtmem facts VERB`` in the scopes and the session of a call."""
-        command = ["facts", verb] if verb not in ("recall", "drift") else [verb]
+        command = ["facts", verb] if verb not in ("recall", "prompt", "drift") else [verb]
         writes = verb in ("add", "update", "delete", "delete-all", "resolve", "relate")
         by = parts.by if writes else {}
         return self.run(*command, parts.space_text, *words, **by, **parts.scopes, **options)
@@ -196,6 +196,8 @@ def _set_policy(door, parts, policy):
 def _about_a_fact(door, parts, *words, **options):
     if callable(options.get("rerank")):
         raise NotOffered
+    if options.get("kind") == "":
+        options |= {"kind": None, "without": "kind"}
     return in_json(door.facts(parts, parts.method, *words, **options))
 
 
@@ -204,6 +206,14 @@ def _assemble(door, parts, question, budget_tokens, **options):
     if "events" in options:
         raise NotOffered
     return in_json(door.facts(parts, "recall", question, budget=budget_tokens, **options)["prompt"])
+
+
+@COMMANDS.of("facts.prompt")
+def _prompt(door, parts, messages, budget_tokens):
+    if any(one["role"] != "user" for one in messages):
+        raise NotOffered
+    texts = [one["content"] for one in messages]
+    return in_json(door.facts(parts, "prompt", *texts, budget=budget_tokens))
 
 
 @COMMANDS.of("facts.set")

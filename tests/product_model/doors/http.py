@@ -182,6 +182,12 @@ def _recall(door, parts, question, **asked):
     return in_json(door.send(parts, "POST", f"facts/{parts.method}", body))
 
 
+@ROUTES.of("facts.prompt")
+def _prompt(door, parts, messages, **asked):
+    body = {"messages": messages, **asked, **parts.scopes}
+    return in_json(door.send(parts, "POST", "facts/prompt", body))
+
+
 @ROUTES.of("move_facts")
 def _move_facts(door, parts, space, dry_run=False):
     return in_json(

@@ -69,12 +69,20 @@ def _memory(fact: Any, *, weak: bool = False) -> dict[str, Any]:
     contested = {"contested": claims} if fact.contested or ids else {}
     contested |= {"replaced_by": [*fact.replaced_by]} if fact.replaced_by else {}
     contested |= {"true_until": as_text(fact.invalid_at_us)} if fact.invalid_at_us else {}
+    contested |= {"kind": fact.kind} if fact.kind else {}
     return {"id": fact.id, **_claim(fact), **contested, **({"weak": True} if weak else {})}
 
 
 @TOOLS.of("facts.add")
-def _remember(door, parts, text):
-    return in_json(door.call(parts, "remember", text=text))
+def _remember(door, parts, text, kind=None):
+    return in_json(door.call(parts, "remember", text=text, **({"kind": kind} if kind else {})))
+
+
+@TOOLS.of("facts.prompt")
+def _prompt(door, parts, messages, **asked):
+    made = door.call(parts, "prompt", messages=messages, **asked)
+    shown = [made["text"], made.get("standing_left_out", 0)]
+    return in_json(shown, lambda prompt: [prompt.text, prompt.standing_left_out])
 
 
 @TOOLS.of("facts.delete")

@@ -295,12 +295,13 @@ def _check_account(step: Step, question: str, budget: int) -> None:
     assert prompt.cut or all(str(fact) in prompt.text for fact in (*prompt.facts, *prompt.quoted))
 
 
-def check_prompt(step: Step, assemble: Any, budget: int) -> None:
+def check_prompt(step: Step, assemble: Any, budget: int) -> Any:
     prompt = step.read(assemble)
     assert prompt.tokens <= budget, prompt
     for word, tag in step.model.tags_in(prompt.text).items():
         if tag.is_undone:
             step.product.report(f"undone {tag.origin} is in a prompt", f"{word} in {prompt.text}")
+    return prompt
 
 
 def _ranking(hits: Any) -> Any:
