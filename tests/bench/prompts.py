@@ -147,6 +147,9 @@ class Trial:
                 prompt = await self._prompt(agent, request)
                 self._note("outdated statement, unmarked", misleads(prompt, old, new), old.text)
                 self._note("no new statement", not has(prompt, new.text, new.fact), new.text)
+                self._note(
+                    "extractor lacks the old fact", old.fact not in history.replaced, old.fact
+                )
 
     async def _make_requests(self, agent: AgentMemory, passed: int) -> None:
         for name in ("rule", "preference"):

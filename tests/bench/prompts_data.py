@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from crdtmem import Fact, Memory, NewFact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.learning.learner import MARK
 from crdtmem.api.learning.turns import store_turn
 from tests.recall.conversations import Conversation, conversations
 from tests.support.capabilities import SHARED_DATA
@@ -115,6 +116,7 @@ class History:
 
     def __post_init__(self) -> None:
         self._changes: dict[str, Turn] = {}
+        self.replaced: set[str] = set()
 
     def _mark(self, turn: Turn) -> dict[str, Any]:
         # Without marks no call has a `kind`, so that releases without kinds can be measured.
@@ -134,7 +136,10 @@ class History:
             for number, (added, turn) in enumerate(stored):
                 if turn.fact:
                     said = {"evidence": [f"fact:{added.id}"], "valid_at": at_us + number}
-                    await facts.add(turn.fact, key=f"{added.id} 0", **said, **self._mark(turn))
+                    said |= self._mark(turn)
+                    fact = await facts.add(turn.fact, key=f"{added.id} 0", **said)
+                    # A prompt finds a turn's replaced facts by this note of the learner.
+                    await facts.update(added.id, metadata={MARK: {"facts": [fact.id]}})
 
     async def change(self, at_us: int, turn: Turn) -> None:
         """Store a turn as a conversation of its own, with a task for the learner."""
@@ -149,4 +154,5 @@ class History:
         """Return the fact of a change, which replaces the old fact if that is ``known``."""
         change = self._changes[str(turn)]
         replaced = [fact.id for fact in known if str(fact) == change.replaces]
+        self.replaced.update([change.replaces] if replaced else [])
         return [NewFact(change.fact, replaced, **self._mark(change))]
