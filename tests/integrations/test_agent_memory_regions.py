@@ -34,6 +34,7 @@ def talk_about_hotels(day):
         yield "assistant", f"Hotel {number} has a roof terrace, where you can order Thai noodles."
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "turns", [pytest.param(40, marks=pytest.mark.slow), pytest.param(2_000, marks=pytest.mark.deep)]
 )
@@ -49,11 +50,13 @@ def test_prompt_in_another_region_has_standing_facts_after_many_turns(turns):
                 await here.of("alice", f"day {day}").astore(talk_about_hotels(day))
             assert await here.await_learning(timeout_ms=240_000)
             await regions.exchange()
-            memories = await there.of("alice", "today").abefore(REQUEST)
+            # Nothing is stored, so that both regions answer from the same state.
+            memories = await there.of("alice", "today").abefore(REQUEST, store=False)
             assert [fact for fact in STANDING.values() if fact not in memories.text] == []
             assert memories.prompt.standing_left_out == 0
             assert memories.prompt.tokens <= 1_000
-            assert (await here.of("alice", "today").abefore(REQUEST)).text == memories.text
+            at_home = await here.of("alice", "today").abefore(REQUEST, store=False)
+            assert at_home.text == memories.text
             assert (await there.of("bob", "today").abefore(REQUEST)).text == ""
 
     in_regions(body, "eu", "us")
