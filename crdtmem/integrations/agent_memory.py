@@ -45,7 +45,7 @@ from crdtmem.integrations.memories import Memories as Memories
 from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
-from crdtmem.integrations.open_turns import OpenTurns
+from crdtmem.integrations.open_turns import OpenTurns, enclosing_turn, part_of_turn
 from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
 
 T = TypeVar("T")
@@ -203,10 +203,12 @@ class AgentMemory:
 
     async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         """Call a function with a session; if the user chose so, return ``instead`` on failure."""
+        turn = enclosing_turn()
 
         async def started(memory: Any) -> T:
             self._start_learner(memory)
-            return await call(self._memory.writer(memory))
+            with part_of_turn(*turn):
+                return await call(self._memory.writer(memory))
 
         if model := self._unloaded:
             # Before the time-out begins: PyTorch alone takes seconds to import.

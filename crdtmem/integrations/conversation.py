@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 from itertools import takewhile
@@ -35,7 +36,7 @@ from crdtmem.errors import (
 from crdtmem.integrations import memory_tools
 from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, Place, without_memories
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.open_turns import OpenTurn, OpenTurns
+from crdtmem.integrations.open_turns import OpenTurn, OpenTurns, earliest, part_of_turn
 from crdtmem.integrations.reach import sync_method
 
 T = TypeVar("T")
@@ -101,7 +102,7 @@ class Conversation:
             turn = turn or await self._begin_turn(session, said)
             recalling = asyncio.create_task(self._memories(session, said, turn))
             try:
-                await self._store(session.made_from(turn.began), new)
+                await self._store(self._made_from(session, turn.began), new)
             except BaseException:
                 recalling.cancel()
                 await asyncio.gather(recalling, return_exceptions=True)
@@ -114,10 +115,24 @@ class Conversation:
         context = await joined_at(session._backend, self._space)
         return self._memory._turns.begin(self._scopes, said, context)
 
+    def _made_from(self, session: Session, began: Context) -> Session:
+        return session.made_from(earliest(self._scopes["user"], began))
+
+    def _during(self, turn: Memories | Iterable[Any] | None) -> AbstractContextManager[None]:
+        """Return a block that is part of the turn of some memories or messages, for adapters."""
+        found: Memories | OpenTurn | None
+        if isinstance(turn, Memories | None):
+            found = turn
+        else:
+            found = self._memory._turns.continued(self._scopes, [*_said(turn), TURN_GOES_ON])
+        return part_of_turn(self._scopes["user"], None if found is None else found.began)
+
     def _in_turn(self, session: Session, memories: Memories | None = None) -> Session:
         """Return the session for the turn of some memories, or else for the latest turn."""
         turn = memories or self._memory._turns.latest(self._scopes)
-        return session if turn is None or turn.began is None else session.made_from(turn.began)
+        return (
+            session if turn is None or turn.began is None else self._made_from(session, turn.began)
+        )
 
     async def _memories(
         self, session: Session, said: Sequence[Message], turn: OpenTurn
@@ -203,7 +218,7 @@ class Conversation:
             nonlocal turn
             if turn is None or index == first_new:
                 turn = await self._begin_turn(session, ())
-            await self._store_unless_known(said[index], session.made_from(turn.began))
+            await self._store_unless_known(said[index], self._made_from(session, turn.began))
 
         for index in range(len(said)):
             await self._memory._ask(partial(store, index), None)

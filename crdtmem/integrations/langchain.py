@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractContextManager
 from typing import Any
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
@@ -89,6 +90,19 @@ class CrdtMemory(AgentMiddleware):
         return StructuredTool.from_function(
             call, acall, name, description, args_schema=parameters_of(name)
         )
+
+    def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
+        """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""
+        with self._turn_of(request):
+            return handler(request)
+
+    async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
+        """Do the same as ``wrap_tool_call`` on an event loop."""
+        with self._turn_of(request):
+            return await handler(request)
+
+    def _turn_of(self, request: Any) -> AbstractContextManager[None]:
+        return self._conversation()._during(request.state["messages"])
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]

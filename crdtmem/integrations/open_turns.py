@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Assembled
@@ -72,6 +74,32 @@ class OpenTurns:
     def prompt_of(self, turn: OpenTurn) -> Assembled | None:
         """Return the prompt of a turn's previous call, if it is still kept."""
         return self._prompts.get(turn.number)
+
+
+_enclosing: ContextVar[tuple[str, Context] | None] = ContextVar("crdtmem_turn", default=None)
+
+
+@contextmanager
+def part_of_turn(user: str, began: Context | None) -> Iterator[None]:
+    """Let a block, such as a tool that asks a sub-agent, count as part of a user's turn."""
+    token = _enclosing.set(_enclosing.get() if began is None else (user, earliest(user, began)))
+    try:
+        yield
+    finally:
+        _enclosing.reset(token)
+
+
+def enclosing_turn() -> tuple[str, Context | None]:
+    """Return the arguments of ``part_of_turn`` that carry the caller's turn to another thread."""
+    return _enclosing.get() or ("", None)
+
+
+def earliest(user: str, context: Context) -> Context:
+    """Return a context, lowered to the beginning of the user's turn that encloses the caller."""
+    outer_user, began = _enclosing.get() or (user, context)
+    # The contexts of two different memories have no write in common.
+    common = began.vector.meet(context.vector)
+    return Context(common) if common and outer_user == user else context
 
 
 def _of_user(said: Sequence[Message]) -> list[Message]:

@@ -149,6 +149,14 @@ class _Run(RunHooks):
         self._note_input(context, is_new=True)
         await self._hooks.on_agent_start(context, agent)
 
+    async def on_tool_start(self, context: Any, agent: Any, tool: Any) -> None:
+        if self._memories.began is None:
+            # After an approval the tool runs first, and it may erase the user.
+            self._note_input(context)
+            said = [*unanswered(self._input), TURN_GOES_ON]
+            self._memories = await self.chat.abefore(said, store=False)
+        await self._hooks.on_tool_start(context, agent, tool)
+
     async def on_llm_end(self, context: Any, agent: Any, response: Any) -> None:
         self._note_input(context)  # A run that goes on after an approval starts no agent.
         self._answer = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
@@ -156,7 +164,8 @@ class _Run(RunHooks):
 
     async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
         self._note_input(context)
-        await self.chat.astore(unanswered(self._input))
+        with self.chat._during(self._memories):
+            await self.chat.astore(unanswered(self._input))
         # ``output`` may be that of a tool.
         await self.chat.aafter(self._answer, self._memories)
         await self._hooks.on_agent_end(context, agent, output)
@@ -172,7 +181,8 @@ async def _call_tool(name: str, context: Any, arguments: str) -> str:
         argument = json.loads(arguments)[TOOLS[name][0]]
     except (ValueError, LookupError, TypeError):
         argument = None
-    return await run.chat.acall_tool(name, argument)
+    with run.chat._during(run._memories):
+        return await run.chat.acall_tool(name, argument)
 
 
 def _extractor_of(model: Model) -> ModelExtractor:
@@ -253,6 +263,9 @@ class CrdtSession:
         questions = [*filter(_is_question, items)]
         if questions or self._began is None:
             self._began = read or await transcript.joined()
+            if not questions and any(map(_is_result, items)) and not await transcript.last(1):
+                # A run goes on after an approval, and its call is gone: any erasure may be later.
+                self._began = Context()
         if await transcript.extend_unless_erased(items, self._began) is not None:
             await transcript.extend(one for one in questions if _question_hash(one) not in earlier)
 
@@ -267,6 +280,10 @@ class CrdtSession:
 
 def _is_question(item: Any) -> bool:
     return isinstance(item, dict) and item.get("role") == USER
+
+
+def _is_result(item: Any) -> bool:
+    return isinstance(item, dict) and str(item.get("type")).endswith("_call_output")
 
 
 def _question_hash(item: Any) -> int:

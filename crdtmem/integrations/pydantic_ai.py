@@ -111,7 +111,8 @@ class CrdtMemory(AbstractCapability[Any]):
         """Run a tool, and mark the runs that it starts."""
         token = _IN_TOOL.set(True)
         try:
-            return await handler(args)
+            with self._conversation(ctx)._during(self._memories):
+                return await handler(args)
         finally:
             _IN_TOOL.reset(token)
 

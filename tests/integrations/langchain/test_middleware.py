@@ -225,3 +225,20 @@ def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(s
     remembered.assert_same_until_forgotten(shared, [one[1].text for one in model.seen])
     assert {one[0].text for one in model.seen} == {"Be kind."}
     assert "<memories>" not in str(agent.get_state(config("may")).values)
+
+
+def test_sub_agent_stores_nothing_of_a_turn_whose_user_was_erased():
+    with Shared("memory:") as shared:
+        noting = Scripted(replies=[calling("remember", text="She has epilepsy.")])
+        inner = create_agent(noting, middleware=[CrdtMemory(shared)])
+
+        def delegate() -> str:
+            """Erase the user, and ask a colleague."""
+            remembered.erase(shared)
+            return inner.invoke({"messages": "She has epilepsy."})["messages"][-1].text
+
+        model = Scripted(replies=[calling("delegate")])
+        outer = create_agent(model, [delegate], middleware=[CrdtMemory(shared)])
+        outer.invoke({"messages": "I have epilepsy."}, config("may"))
+        assert noting.seen
+        assert remembered.stored(shared) == []

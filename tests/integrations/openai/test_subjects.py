@@ -15,7 +15,7 @@ from crdtmem import Memory, Shared
 from crdtmem.integrations.openai import CrdtEvents, CrdtMemory, CrdtSession
 from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.openai.marks import repeats_run_sync
-from tests.integrations.remembered import erase
+from tests.integrations.remembered import erase, erasing_tool
 
 
 @function_tool
@@ -88,3 +88,22 @@ def test_run_stores_nothing_after_its_tool_erases_the_user() -> None:
             noting = [function_call("remember", {"text": text}, call_id=text)]
             assert len(say(text, *first, noting)) == spaces
         set_trace_processors([])
+
+
+@repeats_run_sync
+def test_run_that_resumes_with_an_approved_erasure_stores_nothing() -> None:
+    set_trace_processors([])
+    with Shared("memory:") as shared:
+        tool = function_tool(erasing_tool(shared), needs_approval=True)
+        steps = [[function_call(tool.name, {}, call_id="1")], [assistant_message(SECRET)]]
+        agent = Agent(name="a", model=ScriptedModel(steps), tools=[tool])
+
+        def run(given: Any) -> Any:
+            session, memory = CrdtSession("may", shared, about="alice"), CrdtMemory(shared)
+            return Runner.run_sync(agent, given, session=session, **memory.for_run("alice", "may"))
+
+        paused = run(SECRET)
+        state = paused.to_state()
+        state.approve(paused.interruptions[0])
+        assert run(state).final_output == SECRET
+        assert shared.run(lambda held: held.mentions(SECRET)) == []
