@@ -99,7 +99,8 @@ def earliest(user: str, context: Context) -> Context:
     outer_user, began = _enclosing.get() or (user, context)
     # The contexts of two different memories have no write in common.
     common = began.vector.meet(context.vector)
-    return Context(common) if common and outer_user == user else context
+    is_same_memory = bool(common) or not began.vector
+    return Context(common) if is_same_memory and outer_user == user else context
 
 
 def _of_user(said: Sequence[Message]) -> list[Message]:
