@@ -188,8 +188,9 @@ gossip.pool gossip.pool deadlines=shared_state flap_damping=member_table local_h
 gossip.pool gossip.pool round_trips=member_table suspicion=member_table
 gossip.regions gossip.regions redirects=gateway_lookup
 gossip.transport gossip.transport connecting=tcp
-simulations simulations beside=node_services chatter=broadcast_load clocks=environment
-simulations simulations dialects=protocol_v2 disk=environment exchanges=mesh_streams
+simulations crdtmem.simulated clocks=devices disk=devices network trace
+simulations simulations beside=node_services chatter=broadcast_load
+simulations simulations dialects=protocol_v2 exchanges=mesh_streams
 simulations simulations founding=cluster_setup history=ground_truth key_delivery=mesh
 simulations simulations picture=svg_timeline real=real_stage regions=region_latency
 simulations simulations remembering=fact_agents sometimes=rare_paths steps=client_steps

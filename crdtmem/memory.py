@@ -12,7 +12,6 @@ The methods of ``MemoryProtocol`` have their docstrings there: see ``api.backend
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -106,7 +105,6 @@ from crdtmem.runtime.turns import Turns
 from crdtmem.store import Store, open_store
 from crdtmem.store.streams.archive import Archive, open_archive
 from crdtmem.telemetry import tracer
-from crdtmem.wall_clock import now_us
 
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:
@@ -145,14 +143,14 @@ class Memory(MemoryBase, FormerNames):
         self.traces = False
         # A node's limits on its clients' requests and on its memory; ``None`` when embedded.
         self.admission: AdmissionControl | None = None
-        self.turns = Turns()
+        self.turns = Turns(runtime.elapsed_us)
         self.services = Services(runtime)
         self.histories = HistoryReader(runtime)
         self._events = EventReader(runtime, read_ahead=True)
         self.task_reads = LocalTaskReads(runtime, self.turns)
         self.recall_indexer = RecallIndexer(runtime)
         self.shared_vectors = SharedVectors(runtime, self.recall_indexer)
-        self.search_service = SearchService(runtime, self.recall_indexer)
+        self.search_service = SearchService(runtime, self.recall_indexer, clock=runtime.wall_us)
         self.services.after_restart += [self._engine_replaced, self.recall_indexer.engine_replaced]
         self.local_writes, self.local_reads = LocalWrites(self), LocalReads(self)
         self._feeds_engine = runtime.engine
@@ -258,10 +256,7 @@ class Memory(MemoryBase, FormerNames):
         if tracer() is not None:
             trace_calls(memory)
         memory.runtime.archive = archive
-        memory.runtime.checkpointer = Checkpointer(memory.runtime)
-        memory.runtime.apply(engine.start(memory.runtime.now_us(), found=found))
-        memory.runtime.checkpointer.note_written()
-        memory._finish_earlier_erasures()
+        memory._start(found=found)
         warn_of_other_shards(one_shard_fields(engine.replica.shard))
         if model is not None:
             try:
@@ -270,6 +265,14 @@ class Memory(MemoryBase, FormerNames):
                 await memory.close()
                 raise
         return memory
+
+    def _start(self, *, found: bool = False) -> Checkpointer:
+        """Start the recovered engine and its checkpoints."""
+        checkpointer = self.runtime.checkpointer = Checkpointer(self.runtime)
+        self.runtime.apply(self.engine.start(self.runtime.now_us(), found=found))
+        checkpointer.note_written()
+        self._finish_earlier_erasures()
+        return checkpointer
 
     async def close(self) -> None:
         """Finish the commit in progress, and close the store. Idempotent.
@@ -293,10 +296,10 @@ class Memory(MemoryBase, FormerNames):
         return self.engine.identity.region
 
     def now_us(self) -> int:
-        return now_us()
+        return self.runtime.wall_us()
 
     def draw_number(self) -> int:
-        return secrets.randbits(64)
+        return self.runtime.random.getrandbits(64)
 
     def _commit(
         self, transaction: Transaction, options: WriteOptions
@@ -346,7 +349,7 @@ class Memory(MemoryBase, FormerNames):
         if at_least is not None:
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
-        replica, now = self.engine.replica, now_us()
+        replica, now = self.engine.replica, self.runtime.wall_us()
         work = replica.read_in_slices(space, datatype, key, now)
         return (
             replica.read(space, datatype, key, now) if work is None else await self.turns.run(work)
@@ -374,7 +377,9 @@ class Memory(MemoryBase, FormerNames):
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
         replica = self.engine.replica
-        return await self.turns.run(replica.read_member(space, datatype, key, member, now_us()))
+        return await self.turns.run(
+            replica.read_member(space, datatype, key, member, self.runtime.wall_us())
+        )
 
     async def read_updates(
         self,
@@ -442,7 +447,7 @@ class Memory(MemoryBase, FormerNames):
         if at_least is not None:
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
-        work = self.engine.replica.read_log(space, key, now_us(), last, position)
+        work = self.engine.replica.read_log(space, key, self.runtime.wall_us(), last, position)
         return await self.turns.run(work)
 
     async def _joined(self, context: Context, timeout_ms: int) -> None:
@@ -495,7 +500,7 @@ class Memory(MemoryBase, FormerNames):
                 value = slot[1]
                 kind = type(value)
                 return thaw(value) if kind is tuple or kind is dict else value
-            return careful(space, key, now_us(), default)
+            return careful(space, key, self.runtime.wall_us(), default)
 
         return read
 
@@ -538,9 +543,11 @@ class Memory(MemoryBase, FormerNames):
         name = replica.names.space(space)
         if not reverse:
             return await self.local_reads.run_listing(
-                replica.keys(name, datatype, now_us(), after, limit)
+                replica.keys(name, datatype, self.runtime.wall_us(), after, limit)
             )
-        work = replica.last_keys(name, datatype, now_us(), prefix=prefix, before=after, limit=limit)
+        work = replica.last_keys(
+            name, datatype, self.runtime.wall_us(), prefix=prefix, before=after, limit=limit
+        )
         return await self.local_reads.run_listing(work)
 
     async def _select(self, query: Query) -> Selected:
@@ -562,7 +569,9 @@ class Memory(MemoryBase, FormerNames):
                 for one in part:
                     yield one
             return
-        records = export_records(self.engine.replica, self.local_reads.stored_name(space), now_us())
+        records = export_records(
+            self.engine.replica, self.local_reads.stored_name(space), self.runtime.wall_us()
+        )
         for number, record in enumerate(records, 1):
             if record is not None:
                 yield record
@@ -637,14 +646,18 @@ class Memory(MemoryBase, FormerNames):
         require_query(query, FactQuery, "find_facts", "get_all()")
         self.runtime.check_alive()
         replica, space = self.engine.replica, space_name(space)
-        return await self.turns.run(replica.find_facts(replica.names.space(space), query, now_us))
+        return await self.turns.run(
+            replica.find_facts(replica.names.space(space), query, self.now_us)
+        )
 
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""
         require_query(query, FactQuery, "count_facts", "count()")
         self.runtime.check_alive()
         replica, space = self.engine.replica, space_name(space)
-        return await self.turns.run(replica.count_facts(replica.names.space(space), query, now_us))
+        return await self.turns.run(
+            replica.count_facts(replica.names.space(space), query, self.now_us)
+        )
 
     async def recall(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
@@ -672,7 +685,9 @@ class Memory(MemoryBase, FormerNames):
     ) -> list[Conflict]:
         space = space_name(space)
         self.runtime.check_alive()
-        rows = self.engine.replica.conflicts(self.local_reads.stored_name(space), now_us())
+        rows = self.engine.replica.conflicts(
+            self.local_reads.stored_name(space), self.runtime.wall_us()
+        )
         found: list[Conflict] = []
         for row in rows:
             found.append(Conflict(*row))

@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica.effects import Send
+from crdtmem.simulated.network import Stream
 from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
 from simulations.environment import Computer
-from simulations.network import Stream
 from simulations.protocol_v2 import ProtocolTranslator
 
 

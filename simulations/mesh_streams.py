@@ -16,9 +16,9 @@ from collections.abc import Callable
 from typing import Final, Protocol, cast
 from zlib import crc32
 
+from crdtmem.simulated.network import Link, Network
 from gossip.errors import Rejected
 from gossip.wire.sealed_streams import StreamSeal
-from simulations.network import Link, Network
 
 _RETRANSMIT_US: Final = 200_000
 _HANDSHAKE_BYTES: Final = 60

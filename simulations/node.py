@@ -29,6 +29,7 @@ from crdtmem.runtime.executor import write_flight
 from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
+from crdtmem.simulated.network import Stream
 from crdtmem.store.memory import MemoryStore
 from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.intake import Room
@@ -39,7 +40,6 @@ from simulations.environment import MESHES, Computer, Crashed, Environment
 from simulations.executor import Ticket, VirtualExecutor
 from simulations.mesh import VirtualMesh
 from simulations.mesh_streams import Exchange
-from simulations.network import Stream
 from simulations.packing import MachinePacking
 from simulations.protocol_v2 import ProtocolTranslator
 

@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Final
 
+from crdtmem.simulated.trace import Record
 from simulations.kernel import EPOCH_US
 from simulations.node import Machine
 from simulations.runner import Outcome
-from simulations.trace import Record
 from simulations.world import SECOND, Watcher, World
 
 _Known = tuple[tuple[int, int], ...]

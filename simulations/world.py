@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
+from crdtmem.simulated.network import Stream
 from gossip.effects import Deliver, MemberChanged
 from simulations.environment import Environment, WorldConfig
 from simulations.errors import LivenessViolation
-from simulations.network import Stream
 from simulations.node import Machine
 from simulations.region_latency import one_way_us
 

@@ -15,11 +15,12 @@ import signal
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import FrameType
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 from crdtmem.backoff import Backoff
+from crdtmem.daemon_threads import DaemonThreads
 from crdtmem.errors import (
     CrdtmemError,
     Defect,
@@ -173,28 +174,17 @@ def _call_in_thread(
 ) -> asyncio.Future[tuple[Any, BaseException | None]]:
     """Start a handler in a new thread; return a future of its result and its exception.
 
-    The thread is a daemon, unlike those of an executor, so that it does not keep a stopped worker's
-    process alive.
+    The thread is a daemon, so that it does not keep a stopped worker's process alive.
     """
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
 
-    def finish(result: Any, error: BaseException | None) -> None:
-        if not ended.done():
-            ended.set_result((result, error))
-
-    def call() -> None:
-        outcome: tuple[Any, BaseException | None]
+    def call() -> tuple[Any, BaseException | None]:
         try:
-            outcome = handler(item), None
+            return handler(item), None
         except BaseException as error:  # noqa: BLE001 - it is raised again on the event loop
-            outcome = None, error
-        with suppress(RuntimeError):  # The worker has ended, and its loop is closed.
-            loop.call_soon_threadsafe(finish, *outcome)
+            return None, error
 
     context = contextvars.copy_context()
-    threading.Thread(target=context.run, args=(call,), name=name, daemon=True).start()
-    return ended
+    return asyncio.get_running_loop().run_in_executor(DaemonThreads(name), context.run, call)
 
 
 class Worker(ABC):

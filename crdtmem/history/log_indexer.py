@@ -26,7 +26,7 @@ from collections.abc import (
     Sequence,
     Set,
 )
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
@@ -92,7 +92,7 @@ class LogIndexer:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._thread: ThreadPoolExecutor | None = None
+        self._thread: Executor | None = None
         self._index: LogIndex | None = None
         self._owner = 0
         self._reading = asyncio.Lock()
@@ -342,7 +342,7 @@ class LogIndexer:
         if self._closed:
             raise Closed("this memory is closed", hint="open it again")
         if self._thread is None:
-            self._thread = ThreadPoolExecutor(1, thread_name_prefix="crdtmem-index")
+            self._thread = self._runtime.new_thread("crdtmem-index")
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def with_index(

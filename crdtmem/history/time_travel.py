@@ -86,7 +86,7 @@ class HistoryReader:
     def __init__(self, runtime: Runtime, log: LogIndexer | None = None) -> None:
         """``log`` follows the log; the default one has a thread of its own."""
         self._runtime = runtime
-        self._turns = Turns()
+        self._turns = Turns(runtime.elapsed_us)
         self._log = log or LogIndexer(runtime)
         self.installed = self._log.installed
         self._moments = Moments(runtime, self._log)

@@ -29,7 +29,6 @@ from crdtmem.replica.select.selection import (
 from crdtmem.replica.transaction import (
     check_space,
 )
-from crdtmem.wall_clock import now_us
 
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:
@@ -69,7 +68,7 @@ class LocalReads:
     ) -> Page:
         """Return a page of items, only of spaces for which ``among`` is true."""
         self._runtime.check_alive()
-        scan = Scan(self._runtime.engine.replica, query, now_us(), among)
+        scan = Scan(self._runtime.engine.replica, query, self._runtime.wall_us(), among)
         if query.near is not None:
             return await self._turns.run(self._orders().nearest.select(scan))
         if query.newest:
@@ -81,7 +80,7 @@ class LocalReads:
     ) -> int:
         """Return the number of selected items, only of spaces for which ``among`` is true."""
         self._runtime.check_alive()
-        scan = Scan(self._runtime.engine.replica, query, now_us(), among)
+        scan = Scan(self._runtime.engine.replica, query, self._runtime.wall_us(), among)
         return await self._turns.run(count_items(scan))
 
     def _orders(self) -> SelectOrders:

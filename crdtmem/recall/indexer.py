@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from functools import partial
 from importlib import import_module
@@ -113,7 +113,7 @@ class RecallIndexer:
         self.health = ModelHealth()
         self.chosen_model = DEFAULT_EMBEDDER
         """The name by which the model was chosen, known without loading it; empty for none."""
-        self._thread: ThreadPoolExecutor | None = None
+        self._thread: Executor | None = None
         # The work that the thread has not finished, also that of cancelled callers.
         self._unfinished: set[asyncio.Future[Any]] = set()
         self._spaces = IndexedSpaces()
@@ -246,7 +246,7 @@ class RecallIndexer:
     async def on_thread(self, work: Callable[..., T], *arguments: Any) -> T:
         """Run a function on the indexes' thread and return its result."""
         if self._thread is None:
-            self._thread = ThreadPoolExecutor(1, thread_name_prefix="crdtmem-recall")
+            self._thread = self.runtime.new_thread("crdtmem-recall")
         done = asyncio.get_running_loop().run_in_executor(self._thread, partial(work, *arguments))
         self._unfinished.add(done)
         done.add_done_callback(self._unfinished.discard)

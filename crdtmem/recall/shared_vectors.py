@@ -19,22 +19,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, checked_claim
+from crdtmem.daemon_threads import DaemonThreads
 from crdtmem.errors import InvalidValue, LimitExceeded, Unreachable
 from crdtmem.recall.fact_documents import text_of
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.wall_clock import elapsed_us
 
 # Imported with the first text to embed.
 if TYPE_CHECKING:
-    from crdtmem.recall.embedders.base import Attempt, Embedder
+    from crdtmem.recall.embedders.base import Attempt
 
 T = TypeVar("T")
 
@@ -60,7 +59,7 @@ class SharedVectors:
         # By text, in order of arrival: texts that wait for the model or are being embedded.
         self._asked: dict[str, asyncio.Future[_Vector]] = {}
         self._is_working = False
-        self._threads: list[Thread] = []
+        self._threads = DaemonThreads("crdtmem-embed")
         self._writes: set[asyncio.Task[Any]] = set()
         self._asked_at_us = 0
         self._suspended_until_us = 0
@@ -72,7 +71,7 @@ class SharedVectors:
         return (
             self._indexer.replicates_vectors
             and not self._runtime.closed
-            and elapsed_us() >= self._suspended_until_us
+            and self._runtime.elapsed_us() >= self._suspended_until_us
             and next(_claimed_texts(transaction), None) is not None
         )
 
@@ -107,9 +106,9 @@ class SharedVectors:
     ) -> T:
         # Copies the values, because the caller may change its own while the model works.
         transaction.finalize(self._runtime.engine.replica.limits)
-        began_us, plain = elapsed_us(), [*transaction.steps]
+        began_us, plain = self._runtime.elapsed_us(), [*transaction.steps]
         has_vectors = await self._add_vectors(transaction, options.timeout_ms)
-        left_ms = max(options.timeout_ms - (elapsed_us() - began_us) // 1_000, 1)
+        left_ms = max(options.timeout_ms - (self._runtime.elapsed_us() - began_us) // 1_000, 1)
         in_time = replace(options, timeout_ms=left_ms)
         if has_vectors:
             with suppress(LimitExceeded):
@@ -127,7 +126,7 @@ class SharedVectors:
         asked = {future for future in futures.values() if future is not None}
         if asked:
             _, late = await asyncio.wait(asked, timeout=timeout_ms / 2_000)
-            if late and elapsed_us() - self._asked_at_us > _SLOW_MODEL_US:
+            if late and self._runtime.elapsed_us() - self._asked_at_us > _SLOW_MODEL_US:
                 self._suspend_model("it does not answer")
         has_vectors = False
         for at, text in found:
@@ -140,7 +139,7 @@ class SharedVectors:
         return has_vectors
 
     def _suspend_model(self, why: str) -> None:
-        now_us = elapsed_us()
+        now_us = self._runtime.elapsed_us()
         if now_us >= self._suspended_until_us:
             words = f"facts are written without vectors for a while, because the model fails: {why}"
             self._runtime.alarm(Alarm("recall", words, {}))
@@ -163,7 +162,7 @@ class SharedVectors:
         try:
             while self._asked:
                 texts = [*self._asked][:_BATCH]
-                self._asked_at_us = elapsed_us()
+                self._asked_at_us = self._runtime.elapsed_us()
                 name, attempt = await self._attempt(texts)
                 self._indexer.watch_model()
                 if attempt.is_away:
@@ -176,24 +175,19 @@ class SharedVectors:
 
     async def _attempt(self, texts: list[str]) -> tuple[str, Attempt]:
         """Return the model's name and its attempt at some texts, which holds any failure."""
-        from crdtmem.recall.embedders.base import Attempt
+        from crdtmem.recall.embedders.base import Attempt, attempted
         from crdtmem.recall.index_keeper import model_name
 
         loop = asyncio.get_running_loop()
-        made: asyncio.Future[Attempt] = loop.create_future()
-        self._threads = [thread for thread in self._threads if thread.is_alive()]
         try:
             async with asyncio.timeout(_LOST_AFTER_S):
                 model = await self._indexer.model()
             name = model_name(model)
-            if len(self._threads) >= _MAX_UNANSWERED:
+            if self._threads.running >= _MAX_UNANSWERED:
                 raise Unreachable("the model has not answered several questions", hint="restart it")
             # Not the indexes' thread, which questions keep busy. A daemon does not delay the exit.
-            thread = Thread(target=_ask, args=(model, texts, loop, made), daemon=True)
-            thread.start()
-            self._threads.append(thread)
             async with asyncio.timeout(_LOST_AFTER_S):
-                attempt = await made
+                attempt = await loop.run_in_executor(self._threads, attempted, model, texts)
             self._indexer.health.note(model, attempt)
             return name, attempt
         except Exception as error:  # noqa: BLE001
@@ -206,25 +200,6 @@ class SharedVectors:
         for future in self._asked.values():
             future.cancel()
         self._asked.clear()
-
-
-def _ask(
-    model: Embedder,
-    texts: list[str],
-    loop: asyncio.AbstractEventLoop,
-    made: asyncio.Future[Attempt],
-) -> None:
-    from crdtmem.recall.embedders.base import attempted
-
-    attempt = attempted(model, texts)
-
-    def deliver() -> None:
-        if not made.done():
-            made.set_result(attempt)
-
-    # The loop may be closed by now.
-    with suppress(RuntimeError):
-        loop.call_soon_threadsafe(deliver)
 
 
 def _claimed_texts(transaction: Transaction) -> Iterator[tuple[int, str]]:

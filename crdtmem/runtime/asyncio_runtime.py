@@ -17,12 +17,13 @@ import gc
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent import futures
 from contextlib import asynccontextmanager
 from functools import partial
 from queue import SimpleQueue
+from random import Random, SystemRandom
 from threading import RLock, Thread
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet, finalize, ref
 
 from crdtmem.crdt.batch import Batch
@@ -103,8 +104,22 @@ class BatchQueue:
         return batches
 
 
+class StoreWorker(Protocol):
+    """Runs blocking work with the store, one piece after another, and calls back on the loop."""
+
+    @property
+    def is_free(self) -> bool:
+        """Whether the event loop may use the store itself."""
+
+    def run(self, work: Callable[[], Any], done: Done) -> None:
+        """Run work after all earlier work."""
+
+    def end(self) -> None:
+        """Release the worker, after the store was closed."""
+
+
 class _StoreThread:
-    """Runs blocking work with the store, one piece after another, and calls back on the loop.
+    """The ``StoreWorker`` of a real store.
 
     Each durable write waits for it, and a ``ThreadPoolExecutor`` takes twice as long.
     """
@@ -180,10 +195,23 @@ def _serve(queue: SimpleQueue[_Work | None], loop: asyncio.AbstractEventLoop, lo
 
 
 class Runtime(Executor):
-    """Runs one engine on the current event loop."""
+    """Runs one engine on the current event loop.
 
-    def __init__(self, engine: Engine, store: Store, *, tune_gc: bool = True) -> None:
+    A memory takes its clocks, random numbers and threads from its runtime, so that
+    ``crdtmem.testing`` can give it simulated ones.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        store: Store,
+        *,
+        tune_gc: bool = True,
+        random: Random | None = None,
+        store_worker: StoreWorker | None = None,
+    ) -> None:
         super().__init__(engine, store)
+        self.random = random or SystemRandom()
         # Weak references, so that the ticket of an immediately refused command is freed.
         self._tickets: list[ref[asyncio.Future[Any]]] = []
         self._tickets_kept = _TICKETS_KEPT
@@ -200,8 +228,8 @@ class Runtime(Executor):
         shelf = engine.state.packing.shelf
         self.shelf = shelf if isinstance(shelf, DiskShelf) else None
         self._store_lock = RLock() if self.shelf is None else self.shelf.store_lock
-        self._thread = _StoreThread(self._loop, self._store_lock)
-        self._computing: ThreadPoolExecutor | None = None
+        self._thread: StoreWorker = store_worker or _StoreThread(self._loop, self._store_lock)
+        self._computing: futures.Executor | None = None
         # Cleared while the store commits a flight.
         self._landed = asyncio.Event()
         self._landed.set()
@@ -232,12 +260,12 @@ class Runtime(Executor):
 
     def draw_id(self) -> int:
         """Return a new random replica id."""
-        return draw_replica_id()
+        return draw_replica_id(self.random.getrandbits)
 
     def sign(self, statement: bytes) -> tuple[bytes, bytes]:
         """Sign a statement with the replica's key, which is derived at the first call."""
         if self._signer is None:
-            self._signer = signer_of(self.store)
+            self._signer = signer_of(self.store, self.random.randbytes)
         return self._signer(statement)
 
     def after(self, delay_us: int, work: Callable[[], None]) -> Timer:
@@ -274,6 +302,13 @@ class Runtime(Executor):
             done(ended.result() if fault is None else None, fault)
 
         self._loop.run_in_executor(None, work).add_done_callback(end)
+
+    def new_thread(self, name: str) -> futures.Executor:
+        """Return an executor with one thread, for work that never waits for the event loop."""
+        return futures.ThreadPoolExecutor(1, thread_name_prefix=name)
+
+    def _trim_heap(self, trim: Callable[[], object]) -> None:
+        self._loop.run_in_executor(None, trim)
 
     def log(self, alarm: Alarm, fault: BaseException | None = None) -> None:
         """Write an alarm to the log."""
@@ -323,7 +358,7 @@ class Runtime(Executor):
 
     def _note_packed_idle(self, tables: list[Table]) -> None:
         """Return the memory of packed tables to the system, and keep them packed at a start."""
-        self._loop.run_in_executor(None, give_back_much)
+        self._trim_heap(give_back_much)
         if self.checkpointer is not None:
             self.checkpointer.note_idle(tables)
 
@@ -378,7 +413,7 @@ class Runtime(Executor):
         """Return the memory of replaced and removed values to the system, on a thread."""
         self._replaced_bytes = 0
         self.engine.replica.state.shrink()
-        self._loop.run_in_executor(None, give_back)
+        self._trim_heap(give_back)
 
     def _release_free_memory_if_idle(self) -> None:
         """Return free memory to the system if there is much, and the runtime is still idle."""
@@ -389,7 +424,7 @@ class Runtime(Executor):
             self._tidy_soon()
             return
         self._measured_at_s = now_s
-        self._loop.run_in_executor(None, give_back_much)
+        self._trim_heap(give_back_much)
 
     def _tidied(self, _: Any, error: BaseException | None) -> None:
         if error is not None and not self.closed:
@@ -414,7 +449,7 @@ class Runtime(Executor):
         """
         self.check_alive()
         if self._computing is None:
-            self._computing = ThreadPoolExecutor(1, thread_name_prefix="crdtmem-compute")
+            self._computing = self.new_thread("crdtmem-compute")
         computing = self._loop.run_in_executor(self._computing, work)
         try:
             return await computing
@@ -536,10 +571,16 @@ class Runtime(Executor):
         if self._owner.is_foreign:
             await self._close_from_elsewhere()
             return
+        error = Closed("this memory was closed", hint="open it again")
+        self._begin_close(error)
+        await self._finish_close(error)
+
+    def _begin_close(self, error: Closed) -> None:
         self.closed = True
         self._tuning.end()
-        error = Closed("this memory was closed", hint="open it again")
         self.attempt(lambda: self.engine.refuse_everyone(error))
+
+    async def _finish_close(self, error: Closed) -> None:
         await self._landed.wait()
         for timer in (self._timer, self._idle_timer, self._give_back_timer, self._collect_timer):
             if timer is not None:

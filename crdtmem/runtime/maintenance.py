@@ -191,7 +191,7 @@ class Services:
             words = "the store leads to another version vector than the one in memory"
             self._executor.alarm(Alarm("rederive", words, {}))
             return False
-        if _digests(again) == _digests(live):
+        if space_digests(again) == space_digests(live):
             return True
         _take_over(live, again)
         return False
@@ -350,7 +350,7 @@ def _packing_like(engine: Engine) -> Callable[[State], None]:
     return lambda state: state.packing.follow(engine.state.packing)
 
 
-def _digests(state: State) -> dict[SpaceName, tuple[int, int]]:
+def space_digests(state: State) -> dict[SpaceName, tuple[int, int]]:
     """Return the digest of every space that is not empty."""
     values = {space: digest.value() for space, digest in state.digests.items()}
     return {space: value for space, value in values.items() if value != (0, 0)}

@@ -22,7 +22,7 @@ because a state does not show where the two diverge.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
 
@@ -55,9 +55,9 @@ _LOST_MOST: Final = 1_000
 Tips = Mapping[int, tuple[int, bytes]]
 
 
-def draw_replica_id() -> int:
+def draw_replica_id(random_bits: Callable[[int], int] = secrets.randbits) -> int:
     """Return a new replica id of 63 random bits, never 0."""
-    return secrets.randbits(63) | 1
+    return random_bits(63) | 1
 
 
 @hashable_dataclass(slots=True)

@@ -22,13 +22,13 @@ Sign = Callable[[bytes], tuple[bytes, bytes]]
 """Signs a statement; returns the public key and the signature."""
 
 
-def signer_of(store: Store) -> Sign:
+def signer_of(store: Store, random_bytes: Callable[[int], bytes] = secrets.token_bytes) -> Sign:
     """Return the function that signs for the owner of a store. Raises ``ConfigError``."""
     # Imported with the first erasure: the library takes long to load.
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-    secret = store.secret() or secrets.token_bytes(SECRET_BYTES)
+    secret = store.secret() or random_bytes(SECRET_BYTES)
     seed = blake2b(secret, digest_size=32, person=_PURPOSE).digest()
     private = Ed25519PrivateKey.from_private_bytes(seed)
     public = private.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)

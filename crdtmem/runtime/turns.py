@@ -10,9 +10,10 @@ one no more than a single large read does.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterator
-from time import monotonic
+from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeVar
+
+from crdtmem.wall_clock import elapsed_us
 
 T = TypeVar("T")
 
@@ -22,7 +23,8 @@ _TURN_S: Final = 0.002
 class Turns:
     """The long works of one event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock_us: Callable[[], int] = elapsed_us) -> None:
+        self._clock_us = clock_us
         self._turn = asyncio.Lock()
         self._waited_for = 0
         self._free = asyncio.Event()
@@ -30,19 +32,19 @@ class Turns:
 
     async def run(self, work: Generator[None, None, T]) -> T:
         """Run a generator to its end and return its result; cancelling the task stops it."""
-        end_s = monotonic() + _TURN_S
+        end_us = self._clock_us() + _TURN_S * 1e6
         self._waited_for += 1
         self._free.clear()
         try:
             next(work)
-            while monotonic() < end_s:
+            while self._clock_us() < end_us:
                 next(work)
             while True:
                 async with self._turn:
                     await asyncio.sleep(0)
-                    end_s = monotonic() + _TURN_S
+                    end_us = self._clock_us() + _TURN_S * 1e6
                     next(work)
-                    while monotonic() < end_s:
+                    while self._clock_us() < end_us:
                         next(work)
         except StopIteration as done:
             result: T = done.value

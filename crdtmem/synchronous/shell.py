@@ -19,7 +19,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, cast
 
 from crdtmem.api.places import warn_of_slash
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
@@ -50,6 +50,16 @@ def _get_interruptibly(queue: SimpleQueue[T]) -> T:
             return queue.get(timeout=_SIGNAL_POLL_S)
         except Empty:
             continue
+
+
+class LoopCaller(Protocol):
+    """Makes the calls of blocking code on an event loop."""
+
+    def run(self, call: Callable[[], Any]) -> Any:
+        """Make a call on the loop, await its result, and return the outcome."""
+
+    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Release the loop, after a ``last`` call on it."""
 
 
 class LoopThread:
@@ -86,7 +96,7 @@ class LoopThread:
         tasks = list[asyncio.Task[Any]]()
 
         def start() -> None:
-            tasks.append(self._loop.create_task(_carry_out(call)))
+            tasks.append(self._loop.create_task(carry_out(call)))
             tasks[0].add_done_callback(end)
 
         def end(task: asyncio.Task[Any]) -> None:
@@ -113,7 +123,7 @@ class LoopThread:
     async def ask(self, call: Callable[[], Any]) -> Any:
         """Like ``run``, for a coroutine on any event loop."""
         begin = partial(asyncio.run_coroutine_threadsafe, loop=self._loop)
-        begun = self._schedule_unless_closed(lambda: begin(_carry_out(call)))
+        begun = self._schedule_unless_closed(lambda: begin(carry_out(call)))
         try:
             return await asyncio.wrap_future(begun)
         except asyncio.CancelledError:
@@ -187,7 +197,8 @@ class LoopThread:
             await self._loop.shutdown_asyncgens()
 
 
-async def _carry_out(call: Callable[[], Any]) -> Any:
+async def carry_out(call: Callable[[], Any]) -> Any:
+    """Make a call, and await its result if that is awaitable."""
     result = call()
     return await result if inspect.isawaitable(result) else result
 
@@ -211,7 +222,7 @@ def refuse_on_event_loop(instead: str = "await Memory.open(), attach() or connec
 class Shell:
     """The base of the synchronous classes: it wraps one object of the asynchronous API."""
 
-    def __init__(self, loop: LoopThread, inner: Any) -> None:
+    def __init__(self, loop: LoopCaller, inner: Any) -> None:
         self._loop = loop
         self._inner = inner
 
@@ -362,7 +373,7 @@ class SyncBlock(Shell, Generic[T]):
 class SyncFeed(Shell, Generic[T]):
     """An asynchronous iterator, for use in a plain ``for`` loop, by one thread at a time."""
 
-    def __init__(self, loop: LoopThread, inner: Any) -> None:
+    def __init__(self, loop: LoopCaller, inner: Any) -> None:
         super().__init__(loop, inner)
         self._next_item: asyncio.Future[Any] | None = None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from crdtmem.simulated.network import Link
 from gossip.effects import Deliver, MemberChanged
 from gossip.messages import Record, State
 from gossip.pool.swim import Swim
@@ -14,7 +15,6 @@ from simulations.cluster_setup import mesh_converged
 from simulations.environment import MESHES
 from simulations.faults.mesh import LIED
 from simulations.ground_truth import History
-from simulations.network import Link
 from simulations.node import Machine
 from simulations.region_latency import one_way_us
 from simulations.world import SECOND, World

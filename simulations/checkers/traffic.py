@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from crdtmem.errors import CrdtmemError
+from crdtmem.simulated.network import Stream
 from simulations.checkers.base import Checker
-from simulations.network import Stream
 from simulations.node import Machine
 
 _RECENT_US: Final = 5_000_000

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Any, Final
 
+from crdtmem.simulated.network import Link
 from simulations.errors import BadPlan
 from simulations.faults.base import Arguments, Fault, Lasting, Shape, later
-from simulations.network import Link
 from simulations.region_latency import one_way_us
 from simulations.world import SECOND, World
 

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from crdtmem import memory
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.errors import CrdtmemError, ForkDetected, InvalidValue, ReplicaHalted
 from crdtmem.membership.rescue import LostWrite
@@ -431,8 +430,7 @@ def test_write_after_restart_with_earlier_clock_wins(
     time_us = 1_800_000_000_000_000
 
     def set_clock(now_us: int) -> None:
-        for module in (memory, asyncio_runtime):
-            monkeypatch.setattr(module, "now_us", lambda: now_us)
+        monkeypatch.setattr(asyncio_runtime.Runtime, "wall_us", lambda _: now_us)
 
     async def write(value: str) -> tuple[int, int]:
         store = await opened(tmp_path / "store.db")

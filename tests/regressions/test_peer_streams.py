@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.replica.transaction import Transaction
-from simulations.network import Stream
+from crdtmem.simulated.network import Stream
 from simulations.node import Machine
 from simulations.world import World
 from tests.regressions.places import homes, member

@@ -51,8 +51,7 @@ async def _pages(memory: Memory, **asked: Any) -> list[tuple[str, Any]]:
 def _stopped_clock(monkeypatch: pytest.MonkeyPatch) -> int:
     """Let reads take place at this moment, so that nothing expires between two of them."""
     moment = now_us()
-    monkeypatch.setattr("crdtmem.memory.now_us", lambda: moment)
-    monkeypatch.setattr("crdtmem.local.reads.now_us", lambda: moment)
+    monkeypatch.setattr("crdtmem.runtime.asyncio_runtime.Runtime.wall_us", lambda _: moment)
     return moment
 
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from crdtmem.simulated.network import Link
 from simulations.faults import FAULTS, Shape, heal_all
 from simulations.faults.base import is_held_elsewhere
-from simulations.network import Link
 from simulations.plan import Injection, Place, Plan
 from simulations.protocol_v2 import PACKED_CODE, ProtocolTranslator
 from simulations.runner import Run

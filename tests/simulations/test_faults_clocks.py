@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from simulations.environment import Clock
+from crdtmem.simulated.devices import Clock
 from simulations.kernel import EPOCH_US, Kernel
 from tests.simulations.small_worlds import SmallWorld
 

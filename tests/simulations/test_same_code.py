@@ -25,7 +25,7 @@ import crdtmem.runtime.recovery
 import crdtmem.store.memory
 import crdtmem.sync.synchronizer
 from crdtmem.runtime.asyncio_runtime import Runtime
-from simulations.environment import DeviceFaults
+from crdtmem.simulated.devices import DeviceFaults
 from simulations.executor import VirtualExecutor
 from tests.simulations.ground import put_and_wait, world_of
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from crdtmem.simulated.trace import Record
 from simulations import report
 from simulations.__main__ import main
 from simulations.elle import Operation, histories, operations, to_edn, to_json
@@ -19,7 +20,6 @@ from simulations.report import AXES, COLUMNS, write_report
 from simulations.simulated_stage import SimulatedStage, run_scenario
 from simulations.stage import Scenario, Stage
 from simulations.svg_timeline import draw, picture_of
-from simulations.trace import Record
 
 
 def play(stage: Stage) -> None:

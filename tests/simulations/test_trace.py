@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from simulations import trace as module
-from simulations.trace import Record, Trace
+from crdtmem.simulated import trace as module
+from crdtmem.simulated.trace import Record, Trace
 
 pytestmark = pytest.mark.smoke
 

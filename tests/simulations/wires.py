@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from crdtmem.simulated.network import Network, Stream
+from crdtmem.simulated.trace import Trace
 from simulations.kernel import Kernel
-from simulations.network import Network, Stream
-from simulations.trace import Trace
 
 MS = 1_000
 SECOND = 1_000_000

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Generator, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -274,7 +273,7 @@ async def erase_subject(
     views = TableViews(runtime.engine.state)
     named = await turns.run(places_of(views, runtime.engine.replica.facts.users, places))
     named += [place_of_copy(views, copy) for copy in copies]
-    secret = _hashing_secret(runtime.engine)
+    secret = _hashing_secret(runtime)
     # Documents are named as places too: another member may just be merging their updates, and
     # the merged update names no subject.
     named += [
@@ -367,7 +366,7 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
     for copies in sliced(await unmarked_copies(runtime, None), _PLACES_PER_RECORD):
         views = TableViews(runtime.engine.state)
         named = [place_of_copy(views, copy) for copy in copies]
-        secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
+        secret, unused_subject = _hashing_secret(runtime), _unused_subject(runtime)
         reason, hashes = MISSED_COPIES_REASON, _hashes_of(secret, named)
         value = record_value(secret, unused_subject, hashes, reason, "crdtmem", runtime.now_us())
         further.append(await _submit(runtime, value, named))
@@ -376,7 +375,7 @@ async def _erase_missed_copies(runtime: Runtime) -> list[str]:
 
 async def drop_other_tenants(runtime: Runtime, shard: Shard, identity: str = "") -> None:
     """Erase all that a shard does not own after a split, with its history, on every member."""
-    secret, unused_subject = _hashing_secret(runtime.engine), secrets.token_hex(SECRET_BYTES)
+    secret, unused_subject = _hashing_secret(runtime), _unused_subject(runtime)
     since = "before it gets a further region" if identity else "since a split"
     reason = f"tenants that are not those of shard {shard.number} {since}"
     value = record_value(secret, unused_subject, (), reason, "crdtmem", runtime.now_us())
@@ -392,10 +391,14 @@ async def submit_copy(
     await _submit(runtime, value | {"places": places}, [*found, *named], identity=identity)
 
 
-def _hashing_secret(engine: Engine) -> bytes:
+def _unused_subject(runtime: Runtime) -> str:
+    return runtime.random.randbytes(SECRET_BYTES).hex()
+
+
+def _hashing_secret(runtime: Runtime) -> bytes:
     """Return the key for hashing names. All erasures share it, so each place is hashed once."""
-    known = engine.replica.erased.erasures.values()
-    return next((one.secret for one in known), None) or secrets.token_bytes(SECRET_BYTES)
+    known = runtime.engine.replica.erased.erasures.values()
+    return next((one.secret for one in known), None) or runtime.random.randbytes(SECRET_BYTES)
 
 
 async def _submit(
@@ -407,7 +410,7 @@ async def _submit(
 ) -> str:
     """Commit the record of an erasure, with writes and the removal of places; return its id."""
     now_us = value["at_us"]
-    identity = identity or new_erasure_id(now_us, secrets.randbits(32))
+    identity = identity or new_erasure_id(now_us, runtime.random.getrandbits(32))
     record = Transaction()
     record.add(Operation(ERASURES_SPACE, REGISTER, ERASURE + identity, "set", (value,)))
     record.finalize(runtime.engine.limits)

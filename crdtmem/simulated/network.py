@@ -22,8 +22,8 @@ from operator import itemgetter
 from typing import Final, Protocol
 from zlib import crc32
 
-from simulations.kernel import Kernel
-from simulations.trace import Trace
+from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.simulated.trace import Trace
 
 _RETRANSMIT_US: Final = 200_000
 _RETRANSMISSIONS: Final = 15
@@ -77,7 +77,7 @@ class Link:
         "random", "reorder", "replay", "streams", "inward", "shared", "datagram_us",
     )  # fmt: skip
 
-    def __init__(self, kernel: Kernel, name: str, latency_us: int) -> None:
+    def __init__(self, kernel: EventHeap, name: str, latency_us: int) -> None:
         self.random = kernel.random(f"link/{name}")
         self.latency_us = latency_us
         self.jitter_us = latency_us // 20
@@ -217,7 +217,7 @@ class Stream:
 class Network:
     """All links, streams and datagrams of a world."""
 
-    def __init__(self, kernel: Kernel, trace: Trace) -> None:
+    def __init__(self, kernel: EventHeap, trace: Trace) -> None:
         self.kernel = kernel
         self.trace = trace
         self.endpoints: dict[str, Endpoint] = {}

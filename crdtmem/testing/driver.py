@@ -1,0 +1,174 @@
+"""Runs the virtual loop for blocking callers, and ends the calls that are stuck.
+
+The loop has no thread of its own, and no time passes between two calls. The caller's thread runs
+the loop until its call has ended. Further threads that call meanwhile wait, and one of them takes
+the loop over if its call is still open then.
+
+Regions always have timers, so a deadlock does not show as an idle loop. Each call therefore has a
+limit in virtual time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final
+
+from crdtmem.errors import Closed
+from crdtmem.synchronous.shell import carry_out, refuse_on_event_loop
+from crdtmem.testing.failures import Stuck
+from crdtmem.testing.loop import VirtualLoop
+
+TIMEOUT_MS: Final = 600_000
+_SILENT_S: Final = 60
+"""The real time that loose jobs may take without a call of the loop."""
+
+_CHECK_MS: Final = 1_000
+_CLEAN_UP_S: Final = 60
+_LISTED_WAITS: Final = 10
+_LIBRARIES: Final = (
+    f"{Path(__file__).parents[1]}/", f"{Path(asyncio.__file__).parent}/",
+    f"{Path(threading.__file__).parent}/concurrent/", threading.__file__,
+)  # fmt: skip
+
+
+class _Call:
+    """One call on the loop, with its time limit. ``ended`` is called on the loop, once."""
+
+    def __init__(
+        self, driver: Driver, call: Callable[[], Any], timeout_ms: int, ended: Callable[[], None]
+    ) -> None:
+        self._driver, self._loop, self._ended = driver, driver.loop, ended
+        self._timeout_ms, self._waited_ms = timeout_ms, 0
+        self._stuck: Stuck | None = None
+        self._timer = self._loop.call_later(min(timeout_ms, _CHECK_MS) / 1_000, self._check)
+        self.task = self._loop.create_task(carry_out(call))
+        self.task.add_done_callback(self._end)
+
+    def _check(self) -> None:
+        self._waited_ms += 0 if self._loop.advances else _CHECK_MS
+        if self._loop.silent_s >= _SILENT_S:
+            self._loop.silent_s = 0
+            self._give_up(f"a thread has been blocked for {_SILENT_S} s of real time.")
+        elif self._waited_ms >= self._timeout_ms:
+            self._give_up(
+                f"the call has not ended within {self._timeout_ms / 1_000:g} s of virtual time. If "
+                "it is no deadlock, let time pass by advance(), or raise timeout_ms of run()."
+            )
+        else:
+            self._timer = self._loop.call_later(_CHECK_MS / 1_000, self._check)
+
+    def _give_up(self, reason: str) -> None:
+        self._stuck = Stuck("\n".join([reason, self._driver.situation(), *_waits(self._loop)]))
+        self.task.cancel()
+        # The task may ignore its cancellation.
+        self._timer = self._loop.call_later(1, self._end)
+
+    def _end(self, _task: object = None) -> None:
+        self._timer.cancel()
+        self.task.remove_done_callback(self._end)
+        self._ended()
+
+    def result(self) -> Any:
+        if self._stuck is not None:
+            raise self._stuck
+        return self.task.result()
+
+
+class Driver:
+    """The ``LoopCaller`` of a virtual loop. ``situation`` describes the faults, for messages."""
+
+    def __init__(self, loop: VirtualLoop, situation: Callable[[], str]) -> None:
+        self.loop, self.situation = loop, situation
+        self._changed = threading.Condition()
+        self._driving_thread: int | None = None
+
+    def run(self, call: Callable[[], Any], timeout_ms: int = TIMEOUT_MS) -> Any:
+        """Make a call on the loop, await its result, and return the outcome. Raises ``Stuck``."""
+        refuse_on_event_loop("await regions[name] within regions.run(…) of a plain test function")
+        loop, thread = self.loop, threading.get_ident()
+        if loop.is_closed():
+            raise Closed("these regions are closed", hint="use them within their with block")
+        is_job, has_ended, begun = thread in loop.job_threads, threading.Event(), list[_Call]()
+
+        def begin() -> None:
+            loop.parked_jobs += is_job
+            begun.append(_Call(self, call, timeout_ms, end))
+
+        def wake() -> None:
+            with self._changed:
+                has_ended.set()
+                self._changed.notify_all()
+
+        def end() -> None:
+            if is_job:
+                loop.parked_jobs -= 1
+                loop.give_turn(wake)
+            else:
+                wake()
+                if self._driving_thread == thread:
+                    loop.stop()
+
+        loop.call_soon_threadsafe(begin)
+        if is_job:
+            # A job never runs the loop, or time would pass between the calls of the test.
+            has_ended.wait()
+        else:
+            self._drive_until(has_ended)
+        return begun[0].result()
+
+    def _drive_until(self, has_ended: threading.Event) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: has_ended.is_set() or self._driving_thread is None)
+            if has_ended.is_set():
+                return
+            self._driving_thread = threading.get_ident()
+        try:
+            while not has_ended.is_set():
+                self.loop.run_forever()
+        finally:
+            with self._changed:
+                self._driving_thread = None
+                self._changed.notify_all()
+
+    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Do nothing: a region outlives its blocking handles."""
+
+    async def cancel_tasks(self) -> None:
+        """Cancel all other tasks, and give them some time to end, without a wait for loose jobs."""
+        others = sorted(asyncio.all_tasks() - {asyncio.current_task()}, key=hash)
+        for task in others:
+            task.cancel()
+        if others:
+            self.loop.advances += 1
+            await asyncio.wait(others, timeout=_CLEAN_UP_S)
+            self.loop.advances -= 1
+
+
+def _waits(loop: VirtualLoop) -> list[str]:
+    """Describe the innermost line of the application in each task and job."""
+    tasks = sorted(asyncio.all_tasks(loop), key=hash)
+    stacks = [("task", [*_frames(task.get_coro())][::-1]) for task in tasks]
+    for thread, innermost in sys._current_frames().items():
+        if thread in loop.job_threads:
+            stacks.append(("thread", [frame for frame, _ in walk_stack(innermost)]))
+    lines: Counter[str] = Counter()
+    for kind, frames in stacks:
+        for frame in frames:
+            if not (path := frame.f_code.co_filename).startswith(_LIBRARIES):
+                lines[f"  a {kind} waits in {frame.f_code.co_name}, {path}:{frame.f_lineno}"] += 1
+                break
+    listed = [line if times == 1 else f"{line} ({times} times)" for line, times in lines.items()]
+    return listed[:_LISTED_WAITS]
+
+
+def _frames(coroutine: Any) -> Iterator[FrameType]:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = coroutine.cr_await

@@ -1,0 +1,14 @@
+"""The failures of a test with regions.
+
+They are no ``CrdtmemError``s, so that an application which handles those does not hide them.
+"""
+
+from __future__ import annotations
+
+
+class Stuck(AssertionError):
+    """A call has not ended in time. The message lists the lines at which tasks and threads wait."""
+
+
+class NotConverged(AssertionError):
+    """The regions have not reached equal states. The message names the differences and faults."""

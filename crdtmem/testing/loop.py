@@ -1,0 +1,168 @@
+"""An asyncio event loop in virtual time, on the simulator's event heap.
+
+Where a real loop would sleep, this one moves the clock to its next timer or to the heap's next
+event. Computing takes no virtual time.
+
+A *job* is a call of ``run_in_executor``. It gets a real thread, since it may call a memory and
+block. Loop and job take turns: the loop stands still until the job ends, or waits for a call that
+it has made through ``Driver``. So a seed still gives one run. A job that waits for anything else,
+such as a lock or a further thread, becomes *loose*: the loop goes on beside it, no faster than real
+time, and the order of their steps is up to the operating system.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ProcessPoolExecutor, wait
+from functools import partial
+from itertools import count
+from typing import Any, Final, TypeVar
+
+from crdtmem.daemon_threads import DaemonThreads, fulfil
+from crdtmem.simulated.event_heap import EventHeap
+
+T = TypeVar("T")
+
+_FREE_TURNS: Final = 5_000
+"""After so many turns without a pause, turns take time, so that polling by ``sleep(0)`` ends."""
+
+_BLOCKED_S: Final = 1.0
+_IDLE_PROCESSOR_S: Final = 0.005
+"""A job is blocked if the process has computed for less than this within ``_BLOCKED_S``."""
+
+_LONGEST_TURN_S: Final = 30.0
+"""The real time after which a job becomes loose although the process computes."""
+
+
+class InlineExecutor(Executor):
+    """An executor without a thread."""
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Make a call at once."""
+        outcome: Future[T] = Future()
+        fulfil(outcome, partial(fn, *args, **kwargs))
+        return outcome
+
+
+class _NumberedTask(asyncio.Task[Any]):
+    """A task that is not hashed by its address, so that a set of tasks has a repeatable order."""
+
+    def __init__(self, loop: Any, coroutine: Any, **options: Any) -> None:
+        self._number: int = next(loop.task_numbers)
+        super().__init__(coroutine, loop=loop, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+class VirtualLoop(asyncio.BaseEventLoop):
+    """An event loop without sockets, whose clock is that of ``heap``."""
+
+    def __init__(self, heap: EventHeap) -> None:
+        super().__init__()
+        self.heap = heap
+        self.task_numbers = count()
+        self.set_task_factory(_NumberedTask)
+        self.job_threads: set[int] = set()
+        # The number of jobs that wait for a call through ``Driver``.
+        self.parked_jobs = 0
+        # The number of running calls of ``Regions.advance``, which do not wait for loose jobs.
+        self.advances = 0
+        # The seconds that the loop has waited for loose jobs since a thread last woke it.
+        self.silent_s = 0.0
+        self._jobs = 0
+        self._busy_turns = 0
+        self._woken = threading.Event()
+        self._threads = DaemonThreads("crdtmem-job")
+        # ``BaseEventLoop`` sleeps in ``_selector.select``, and rounds timers by this resolution.
+        self._selector = self
+        self._clock_resolution = 0.6e-6
+
+    def time(self) -> float:
+        """Return the virtual seconds since the start."""
+        return self.heap.elapsed_us / 1e6
+
+    def call_later(self, delay: float, *call: Any, **options: Any) -> asyncio.TimerHandle:  # type: ignore[override]
+        """Schedule a call at least a microsecond ahead, so a wait for a rounding error ends."""
+        return super().call_later(max(delay, 1e-6), *call, **options)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop."""
+        return asyncio._get_running_loop() is self
+
+    def select(self, timeout_s: float | None) -> None:
+        """Move the clock on by at most ``timeout_s``, and run the heap's events of that moment."""
+        heap = self.heap
+        if timeout_s == 0:
+            self._busy_turns += 1
+            pause_us = max(0, self._busy_turns - _FREE_TURNS)
+        else:
+            self._busy_turns = 0
+            pause_us = max(1, round((timeout_s or 1) * 1e6))
+        if (next_us := heap.next_us()) is not None:
+            pause_us = min(pause_us, next_us - heap.now_us)
+        if timeout_s != 0 and self._jobs > self.parked_jobs and not self.advances:
+            if self._woken.wait(pause_us / 1e6):
+                self._woken.clear()
+                return
+            self.silent_s += pause_us / 1e6
+        heap.now_us += pause_us
+        while heap.next_us() == heap.now_us:
+            heap.step()
+
+    def _process_events(self, _events: None) -> None:
+        """Do nothing: ``select`` has run the events."""
+
+    def _write_to_self(self) -> None:
+        """Wake the loop, after ``call_soon_threadsafe``."""
+        if not self.is_current:
+            self.silent_s = 0.0
+            self._woken.set()
+
+    def run_in_executor(
+        self, executor: Any, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:  # type: ignore[override]
+        """Start a job, and stand still during its first turn."""
+        if isinstance(executor, InlineExecutor | ProcessPoolExecutor):
+            wait([ended := executor.submit(func, *args)])
+            return asyncio.wrap_future(ended, loop=self)
+        outcome: Future[T] = Future()
+        outcome.set_running_or_notify_cancel()
+
+        def job() -> None:
+            result: Future[T] = Future()
+            self.job_threads.add(threading.get_ident())
+            fulfil(result, partial(func, *args))
+            self.job_threads.discard(threading.get_ident())
+            if not self.is_closed():
+                self.call_soon_threadsafe(end, result)
+
+        def end(result: Future[T]) -> None:
+            self._jobs -= 1
+            fulfil(outcome, result.result)
+
+        self.give_turn(partial((executor or self._threads).submit, job))
+        self._jobs += 1
+        return asyncio.wrap_future(outcome, loop=self)
+
+    def give_turn(self, resume: Callable[[], object]) -> None:
+        """Let a job run by ``resume``; stand still until it calls the loop, ends or is blocked."""
+        self._woken.clear()
+        resume()
+        for _ in range(round(_LONGEST_TURN_S / _BLOCKED_S)):
+            began_s = time.process_time()
+            if self._woken.wait(_BLOCKED_S) or time.process_time() - began_s < _IDLE_PROCESSOR_S:
+                return
+
+    async def _refuse_network(self, *_: Any, **__: Any) -> Any:
+        raise NotImplementedError(
+            "code in Regions.run has no real network: replace the service by a function, or call "
+            "it with a blocking client through asyncio.to_thread"
+        )
+
+    create_connection = create_unix_connection = create_server = _refuse_network
+    getaddrinfo = sock_connect = _refuse_network

@@ -1,0 +1,157 @@
+"""The machine of one region: a disk, a clock, a memory, and its streams to the other regions.
+
+The streams carry the production sync protocol. Each region dials those that were named before it,
+so there is no gossip mesh, and no region is evicted unless the test does so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from crdtmem.crdt.batch import Batch
+from crdtmem.membership.node_info import NodeInfo
+from crdtmem.memory import Memory
+from crdtmem.recall.embedders.choice import ModelChoice
+from crdtmem.recall.store_model import use_model
+from crdtmem.replica.effects import Disconnect, Send
+from crdtmem.runtime.history_fetch import HistoryFetch
+from crdtmem.runtime.recovery import open_engine
+from crdtmem.runtime.replica_id_change import draw_replica_id
+from crdtmem.simulated.devices import Clock, Device
+from crdtmem.simulated.network import Network, Stream
+from crdtmem.store.memory import open_memory_store
+from crdtmem.testing.journal import CommitEntry
+from crdtmem.testing.runtime import VirtualRuntime
+
+_LATENCY_US: Final = 40_000
+_SYNC_US: Final = 1_000
+_REDIAL_US: Final = 500_000
+
+
+class Machine:
+    """An ``Endpoint`` of the network, which runs a memory. Its methods are called on the loop."""
+
+    def __init__(
+        self,
+        name: str,
+        network: Network,
+        model: ModelChoice | None,
+        record: Callable[[CommitEntry], None],
+    ) -> None:
+        self.name, self._network, self._model, self._record = name, network, model, record
+        self._heap = heap = network.kernel
+        self._peers = list(network.endpoints)
+        self._random = heap.random(f"machine/{name}")
+        self._device = Device(heap.random(f"disk/{name}"), len(self._peers) + 1, _SYNC_US)
+        self.clock = Clock(heap)
+        self._streams: dict[int, Stream] = {}
+        self._dialling: set[str] = set()
+        self._clean_ups: set[asyncio.Task[None]] = set()
+        network.add(name, self, lambda _here, _there: _LATENCY_US)
+        self.start()
+
+    @property
+    def accepts(self) -> bool:
+        """Whether the memory is open."""
+        return not self._runtime.closed
+
+    def start(self) -> None:
+        """Recover a new memory from the disk, and dial."""
+        self._store = open_memory_store(self._device.disk)
+        engine = open_engine(
+            self._store,
+            region=self.name,
+            node=NodeInfo(name=self.name, joins=bool(self._peers)),
+            draw_id=partial(draw_replica_id, self._random.getrandbits),
+        )
+        self._runtime: VirtualRuntime = VirtualRuntime(
+            engine, self._store, heap=self._heap, clock=self.clock, device=self._device,
+            random=self._random, committed=self._committed,
+        )  # fmt: skip
+        self._runtime.handlers.update({Send: self._send, Disconnect: self._disconnect})
+        self.memory = Memory(self._runtime)
+        self.memory.services.before_restart.append(self._close_streams)
+        use_model(self.memory.recall_indexer, self._model)
+        self._note("start")
+        HistoryFetch(self._runtime, self.memory._start()).start()
+        for peer in self._peers:
+            self._dial(peer)
+
+    def crash(self) -> None:
+        """End the process at once; the disk keeps only what was synced. Idempotent."""
+        self._streams.clear()
+        self._network.reset(self.name)
+        self._store.crash()
+        if self.accepts:
+            self._note("crash")
+            self._clean_ups.add(task := self._runtime.crash())
+            task.add_done_callback(self._clean_ups.discard)
+
+    async def close(self) -> None:
+        """Close the memory, and wait for the end of those that crashed."""
+        await self.memory.close()
+        await asyncio.gather(*self._clean_ups, return_exceptions=True)
+
+    def _note(self, kind: str) -> None:
+        self._network.trace.note(self._heap.now_us, kind, self.name)
+
+    def _committed(self, batch: Batch) -> None:
+        self._note("publish")
+        vector = self._runtime.engine.state.vector.copy()
+        self._record(CommitEntry(self._heap.elapsed_us, self.name, batch, vector))
+
+    # ------------------------------------------------------------------ streams
+
+    def _dial(self, peer: str) -> None:
+        is_connected = any(stream.peer_name == peer for stream in self._streams.values())
+        if self.accepts and not is_connected and peer not in self._dialling:
+            self._dialling.add(peer)
+            self._network.connect(self.name, peer, partial(self._dial_later, peer))
+
+    def _dial_later(self, peer: str) -> None:
+        self._dialling.discard(peer)
+        self._heap.after(_REDIAL_US, self._dial, peer)
+
+    def opened(self, stream: Stream, *, initiator: bool) -> None:
+        """Report a new stream to the engine."""
+        self._dialling.discard(stream.peer_name)
+        self._streams[stream.number] = stream
+        runtime = self._runtime
+        runtime.attempt(
+            lambda: runtime.engine.connected(stream.number, runtime.now_us(), initiator=initiator)
+        )
+
+    def received(self, stream: Stream, data: bytes) -> None:
+        """Pass received bytes to the engine."""
+        runtime = self._runtime
+        runtime.attempt(lambda: runtime.engine.receive(stream.number, data, runtime.now_us()))
+
+    def lost(self, stream: Stream) -> None:
+        """Report the end of a stream to the engine, and dial again."""
+        if self._streams.pop(stream.number, None) is not None and self.accepts:
+            runtime = self._runtime
+            runtime.attempt(lambda: runtime.engine.disconnected(stream.number, runtime.now_us()))
+            if stream.peer_name in self._peers:
+                self._dial_later(stream.peer_name)
+
+    def datagram(self, source: str, data: bytes) -> None:
+        """Do nothing: only a gossip mesh sends datagrams."""
+
+    def _send(self, effect: Send) -> None:
+        if (stream := self._streams.get(effect.peer)) is not None:
+            stream.send(effect.frame)
+
+    def _disconnect(self, effect: Disconnect) -> None:
+        if (stream := self._streams.get(effect.peer)) is not None:
+            self._close(stream)
+
+    def _close(self, stream: Stream) -> None:
+        stream.close()
+        self._heap.after(0, self.lost, stream)
+
+    def _close_streams(self) -> None:
+        for stream in self._streams.values():
+            self._close(stream)

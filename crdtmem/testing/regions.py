@@ -1,0 +1,331 @@
+"""``Regions``: real memories that replicate over a simulated network, and the faults of a test."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from functools import partial
+from itertools import permutations
+from os import PathLike
+from typing import Any, Final, Self, TypeVar, cast
+
+from crdtmem.errors import InvalidValue, UnknownName
+from crdtmem.memory import Memory
+from crdtmem.recall.embedders.choice import ModelChoice
+from crdtmem.runtime.maintenance import space_digests
+from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.simulated.network import Network
+from crdtmem.simulated.trace import Trace
+from crdtmem.synchronous.memory import SyncMemory
+from crdtmem.synchronous.shared import Shared
+from crdtmem.testing.driver import TIMEOUT_MS, Driver
+from crdtmem.testing.failures import NotConverged
+from crdtmem.testing.journal import JOURNAL_ENTRIES, CommitEntry, FaultEntry
+from crdtmem.testing.loop import VirtualLoop
+from crdtmem.testing.machine import Machine
+from crdtmem.testing.shared import SharedRegion
+
+T = TypeVar("T")
+
+_DAY_MS: Final = 86_400_000
+_EXACT_MS: Final = 300_000
+_AWAKE_MS: Final = 15_000
+"""The time before and after a jump: enough to connect, acknowledge and collect garbage."""
+
+_JUMPS: Final = 3
+_POLL_S: Final = 0.05
+_LISTED_DIFFERENCES: Final = 6
+
+
+class _Finished:
+    """The result of a wait that has blocked its caller; awaiting it does nothing."""
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from ()
+
+
+class Regions:
+    """A cluster for a test, with one real ``Memory`` in each named region, in virtual time.
+
+    ```python
+    with Regions("eu", "us", seed=7) as regions:
+        regions.cut("eu")
+        regions.sync("eu").space("trip").put("city", "Rome")
+        regions.heal()
+        regions.converge()
+        assert regions.sync("us").space("trip").get("city") == "Rome"
+    ```
+
+    Without names, the regions are ``eu``, ``us`` and ``ap``. A message takes about 40 ms, and a
+    commit 1 ms. One ``seed`` gives one run. ``model`` is that of ``Memory.open``.
+
+    Faults are plain calls, in blocking and in asynchronous code. ``advance`` and ``converge`` take
+    time: await them in a coroutine; elsewhere they block. A method raises ``UnknownName`` for a
+    region that does not exist.
+    """
+
+    def __init__(
+        self, *names: str, seed: int = 0, model: str | PathLike[str] | None = None
+    ) -> None:
+        if not all(isinstance(name, str) for name in names) or len(set(names)) < len(names):
+            raise InvalidValue(
+                f"regions need different names, not {names!r:.80}", hint='write Regions("eu", "us")'
+            )
+        self.names = names or ("eu", "us", "ap")
+        """The names of the regions."""
+        self.seed = seed
+        """The seed of all delays, ids and random numbers."""
+        self.journal: deque[FaultEntry | CommitEntry] = deque(maxlen=JOURNAL_ENTRIES)
+        """The last 10,000 faults and commits, oldest first."""
+        self.trace = Trace(keep=True)
+        """The events of network and machines. Two equal runs have the same ``trace.digest()``."""
+        self._heap = EventHeap(seed)
+        self._network = Network(self._heap, self.trace)
+        self._machines: dict[str, Machine] = {}
+        self._delays_us: dict[tuple[str, str], int] = {}
+        self._loop = VirtualLoop(self._heap)
+        self._driver = Driver(self._loop, self._situation)
+        try:
+            self._driver.run(partial(self._found, None if model is None else ModelChoice.of(model)))
+        except BaseException:
+            self.close()
+            raise
+
+    async def _found(self, model: ModelChoice | None) -> None:
+        for name in self.names:
+            self._machines[name] = Machine(name, self._network, model, self.journal.append)
+            while not self[name].engine.replica.writable:  # noqa: ASYNC110 - virtual time
+                await asyncio.sleep(_POLL_S)
+        await self.converge()
+        self.journal.clear()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Cancel the tasks that still run, and close all memories. Idempotent."""
+        if self._machines and not self._loop.is_closed():
+            self._driver.run(self._close)
+        self._loop.close()
+
+    async def _close(self) -> None:
+        await self._driver.cancel_tasks()
+        for machine in self._machines.values():
+            await machine.close()
+        await self._driver.cancel_tasks()
+        await self._loop.shutdown_asyncgens()
+
+    # ------------------------------------------------------------------ memories
+
+    def __getitem__(self, name: str) -> Memory:
+        """Return a region's memory, for code within ``run``. A restart replaces it."""
+        return self._machine(name).memory
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.names)
+
+    def sync(self, name: str) -> SyncMemory:
+        """Return a region's memory for blocking code. A restart replaces it."""
+        return SyncMemory(self._driver, self[name])
+
+    def shared(self, name: str) -> Shared:
+        """Return a region for ``AgentMemory`` or an adapter, such as a LangGraph checkpointer.
+
+        It serves blocking and asynchronous code, and stays valid after a restart.
+        """
+        machine = self._machine(name)
+        return SharedRegion(self._driver, lambda: machine.memory)
+
+    def is_up(self, name: str) -> bool:
+        """Return whether a region runs: ``False`` between ``crash`` and ``restart``."""
+        return self._machine(name).accepts
+
+    def run(self, coroutine: Awaitable[T], *, timeout_ms: int = TIMEOUT_MS) -> T:
+        """Run a coroutine in virtual time, and return its result.
+
+        Tasks that it leaves behind go on during later calls. Raises ``Stuck`` after ``timeout_ms``
+        of virtual time, ten minutes by default; the time within ``advance`` does not count.
+        """
+        if not isinstance(coroutine, Awaitable):
+            raise InvalidValue(
+                f"run takes a coroutine, not {coroutine!r:.60}", hint="write regions.run(main())"
+            )
+        return cast("T", self._driver.run(lambda: coroutine, timeout_ms))
+
+    # ------------------------------------------------------------------ faults
+
+    def cut(self, a: str, b: str | None = None, one_way: bool = False) -> None:
+        """Cut the link between ``a`` and ``b``, or without ``b`` all links of ``a``.
+
+        A third region still forwards writes between ``a`` and ``b``. With ``one_way``, only the
+        messages from ``a`` are blocked; after 20 s without an answer, the connection ends in both
+        directions.
+        """
+        named, others = ((a,), self.names) if b is None else ((a, b), (b,))
+        cut = partial(self._network.cut, [a], others, one_way=one_way)
+        self._inject(cut, "cut", *named, one_way=one_way)
+
+    def delay(self, a: str, b: str, ms: float) -> None:
+        """Let messages between ``a`` and ``b`` take ``ms`` longer than usual, until ``heal``."""
+        _check_time("ms", ms)
+        self._inject(partial(self._set_delay, a, b, round(ms * 1_000)), "delay", a, b, ms=ms)
+
+    def _set_delay(self, a: str, b: str, delay_us: int) -> None:
+        for pair in (a, b), (b, a):
+            self._network.link(*pair).latency_us += delay_us - self._delays_us.get(pair, 0)
+            self._delays_us[pair] = delay_us
+
+    def heal(self) -> None:
+        """End all cuts and delays. Crashed regions stay down, and skewed clocks stay wrong."""
+
+        def heal() -> None:
+            for a, b in self._delays_us:
+                self._set_delay(a, b, 0)
+            self._network.heal(self.names, self.names)
+
+        self._inject(heal, "heal")
+
+    def crash(self, name: str) -> None:
+        """Stop a region at once, if it runs. It loses the writes that its disk has not synced.
+
+        Open and later calls of its memory raise ``Closed``; an open write may be durable all the
+        same. The application's tasks are not cancelled.
+        """
+        self._inject(self._machine(name).crash, "crash", name)
+
+    def restart(self, name: str) -> None:
+        """Start a region from its disk, with a new ``Memory``. A running region crashes first."""
+        machine = self._machine(name)
+
+        def restart() -> None:
+            machine.crash()
+            machine.start()
+
+        self._inject(restart, "restart", name)
+
+    def skew(self, name: str, ms: float) -> None:
+        """Set a region's clock ``ms`` ahead of the true time, or behind it if negative."""
+        _check_time("ms", ms, least=-math.inf)
+        clock = self._machine(name).clock
+        self._inject(lambda: clock.jump(round(ms * 1_000) - clock.offset_us), "skew", name, ms=ms)
+
+    def _inject(self, fault: Callable[[], None], kind: str, *names: str, **details: Any) -> None:
+        if len({self._machine(name) for name in names}) < len(names):
+            raise InvalidValue(f"{names[0]} has no link to itself", hint="name two regions")
+
+        def inject() -> None:
+            self.journal.append(FaultEntry(self._heap.elapsed_us, kind, names, **details))
+            fault()
+
+        if self._loop.is_current:
+            inject()
+        else:
+            self._driver.run(inject)
+
+    def _machine(self, name: str) -> Machine:
+        if name not in self._machines:
+            raise UnknownName(
+                f"there is no region {name!r:.40}", hint=f"use one of {', '.join(self.names)}"
+            )
+        return self._machines[name]
+
+    def _situation(self) -> str:
+        """Describe the seed, and the faults that last."""
+        faults = [f"{name} is down" for name in self._machines if not self.is_up(name)]
+        faults += [f"{a} -> {b} is cut" for (a, b), one in self._network.links.items() if one.cut]
+        faults += [f"{a} -> {b} is delayed" for (a, b), us in self._delays_us.items() if us]
+        return f"Seed {self.seed}; {', '.join(faults) or 'all regions and links work'}."
+
+    # ------------------------------------------------------------------ time
+
+    @property
+    def elapsed_ms(self) -> float:
+        """The virtual time since the regions started."""
+        return self._heap.elapsed_us / 1_000
+
+    def advance(self, ms: float = 0, *, days: float = 0, exact: bool = False) -> Awaitable[None]:
+        """Let time pass. Await the call in a coroutine; elsewhere it blocks.
+
+        More than five minutes pass in three jumps, as if all machines were suspended: a timer
+        within a jump fires at its end, so even a live worker loses its lease. With ``exact``, every
+        timer fires on time, which takes seconds for each hour.
+        """
+        _check_time("ms", ms)
+        _check_time("days", days)
+        return self._wait(partial(self._advance, ms + days * _DAY_MS, exact))
+
+    async def _advance(self, ms: float, exact: bool) -> None:
+        heap = self._heap
+        self.journal.append(FaultEntry(heap.elapsed_us, "advance", ms=ms))
+        end_us = heap.now_us + round(ms * 1_000)
+        self._loop.advances += 1
+        try:
+            for left in range(0 if exact or ms <= _EXACT_MS else _JUMPS, 0, -1):
+                await asyncio.sleep(_AWAKE_MS / 1_000)
+                heap.skip(max(0, (end_us - heap.now_us) // left - _AWAKE_MS * 1_000))
+            await asyncio.sleep((end_us - heap.now_us) / 1e6)
+        finally:
+            self._loop.advances -= 1
+
+    def converge(self, *, timeout_ms: int = 120_000) -> Awaitable[None]:
+        """Wait until all running regions hold the same writes, and check that their states agree.
+
+        Await the call in a coroutine; elsewhere it blocks. It heals nothing. Raises
+        ``NotConverged`` after ``timeout_ms`` of virtual time.
+        """
+        _check_time("timeout_ms", timeout_ms)
+        return self._wait(partial(self._converge, timeout_ms), timeout_ms)
+
+    async def _converge(self, timeout_ms: int) -> None:
+        # Polls are counted, since another task may let the clock jump.
+        for _ in range(math.ceil(timeout_ms / 1_000 / _POLL_S)):
+            await asyncio.sleep(_POLL_S)
+            if not any(self._differences()):
+                return
+        if found := [*self._differences()][:_LISTED_DIFFERENCES]:
+            raise NotConverged(
+                f"the regions have not converged within {timeout_ms / 1_000:g} s of virtual time: "
+                f"{', '.join(found)}. {self._situation()} "
+                "Call heal() first, and stop the tasks that write without a pause."
+            )
+
+    def _differences(self) -> Iterator[str]:
+        engines = {name: self[name].engine for name in self.names if self.is_up(name)}
+        if not engines:
+            yield "no region runs"
+        for name, engine in engines.items():
+            self[name].runtime.check_alive()
+            if (
+                engine.replica.flight is not None
+                or engine.replica.has_work
+                or engine.eraser.has_work
+            ):
+                yield f"{name} is writing"
+        for a, b in permutations(engines, 2):
+            ours, theirs = engines[a].state, engines[b].state
+            if not ours.vector.dominates(theirs.vector):
+                yield f"{a} lacks writes that {b} has"
+            elif (
+                a < b
+                and ours.vector == theirs.vector
+                and space_digests(ours) != space_digests(theirs)
+            ):
+                yield f"{a} and {b} have the same writes but different states"
+
+    def _wait(self, wait: Callable[[], Awaitable[None]], takes_ms: int = 0) -> Awaitable[None]:
+        if self._loop.is_current:
+            return wait()
+        self._driver.run(wait, TIMEOUT_MS + takes_ms)
+        return _Finished()
+
+
+def _check_time(name: str, value: float, least: float = 0) -> None:
+    if not (isinstance(value, int | float) and math.isfinite(value) and value >= least):
+        raise InvalidValue(
+            f"{name} cannot be {value!r:.40}", hint="pass a number; only a skew may be negative"
+        )
