@@ -60,6 +60,8 @@ class AuthorWrites:
         for record in records:
             if record.kind != KIND_BATCH or record.last_sequence > published.get(record.replica, 0):
                 continue
+            if record.last_sequence <= self.after.vector.get(record.replica, 0):
+                continue
             for segment in filter_visible_segments(
                 chosen_segments(record.data, self._is_by_author), self.space
             ):

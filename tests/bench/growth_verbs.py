@@ -393,6 +393,7 @@ def _of_facts() -> list[Case]:
         Case("Facts.recall", lambda w: w.facts.recall(words)),
         Case("MemoryProtocol.recall", lambda w: w.memory.recall(_SPACE, RecallQuery(words, None))),
         Case("Facts.assemble", lambda w: w.facts.assemble(words, budget_tokens=500)),
+        Case("Facts.prompt", lambda w: w.facts.prompt(words, budget_tokens=500)),
         Case("Facts.nearest", lambda w: w.facts.nearest(one(w))),
         Case("Facts.relate", _related),
         Case("Facts.verdict", lambda w: w.facts.verdict(one(w), w.ids[-1])),

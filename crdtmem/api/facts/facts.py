@@ -813,7 +813,7 @@ class Facts(FactsRead):
             losers.pop(winner[0], None)
             steps += await self._verdicts().settlement(winner, losers)
             if said.get("kind") is None:
-                replaced = await asyncio.gather(*map(self.get, losers))
+                replaced = [await self.get(name) for name in losers]
                 steps += await self._passing_mark_on(winner, filter(None, replaced))
         settled = fact.id if winner is None else winner[0]
         done = self._outcome(settled, "update", "settled", fact, await self._apply_all(steps))
