@@ -8,20 +8,19 @@ one user, and reach no other facts.
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.choice.dialogue import as_question
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.kinds import ALWAYS, WISH
-from crdtmem.api.facts.prompt import line_of
+from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.learning.turns import NO_TURNS, forget
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.api.learning.turns import forget
+from crdtmem.crdt.turns import NO_TURNS, SPEAKERS
 
 TOOLS: Final = {
     "remember": (
@@ -43,7 +42,6 @@ _MARK: Final = re.compile(rf"\s*\[({'|'.join(_KINDS)})\]:?", re.IGNORECASE | re.
 _ID: Final = re.compile(r"[\w-]{16,}", re.ASCII)
 _UNKNOWN_ID: Final = "There is no memory with this id; recall shows the ids."
 _MORE: Final = "More was found than fits here; ask a narrower question."
-_QUESTION_CHARACTERS: Final = 2_000
 _HITS: Final = 10
 _LEAST_ANSWER_TOKENS: Final = 200
 _LEAST_TEXT_TOKENS: Final = 60
@@ -101,7 +99,7 @@ async def call_forget(facts: Facts, memory_id: str) -> str:
 async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
     """Return the facts and turns that answer a question, the best first."""
     found = await facts.recall(
-        _fitted(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
+        as_question(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
     )
     return [hit.fact for hit in unfolded(found.hits)]
 
@@ -117,7 +115,7 @@ def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:
         return whole or "Nothing is remembered about that."
     lines, room = [], budget_tokens - about_tokens(_MORE)
     for fact in found:
-        line = _line(_shortened(fact, max(room // 2, _LEAST_TEXT_TOKENS)))
+        line = _line(shortened(fact, max(room // 2, _LEAST_TEXT_TOKENS)))
         if (size := about_tokens(f"{line}\n")) <= room:
             lines.append(line)
             room -= size
@@ -127,16 +125,3 @@ def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:
 def _line(fact: Fact) -> str:
     mark = f"[{fact.kind}] " if fact.kind else ""
     return f"{fact.id}: {mark}{line_of(fact)}"
-
-
-def _shortened(fact: Fact, tokens: int) -> Fact:
-    """Return a fact with as much of its text as a number of tokens allows."""
-    text = str(fact)
-    end = bisect_right(range(1, len(text) + 1), tokens, key=lambda at: about_tokens(text[:at]))
-    return fact if end == len(text) else replace(fact, text=f"{text[:end]}…", object=None)
-
-
-def _fitted(question: str) -> str:
-    """Return a question as valid Unicode, and only the beginning and the end of a long one."""
-    question, half = question.encode("utf-8", "replace").decode(), _QUESTION_CHARACTERS // 2
-    return question if len(question) <= 2 * half else f"{question[:half]} {question[-half:]}"

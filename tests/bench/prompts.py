@@ -147,6 +147,7 @@ class Trial:
                 prompt = await self._prompt(agent, request)
                 self._note("outdated statement, unmarked", misleads(prompt, old, new), old.text)
                 self._note("no new statement", not has(prompt, new.text, new.fact), new.text)
+                self._note("extractor is asked twice", history.calls[new.text] > 1, new.text)
                 self._note(
                     "extractor lacks the old fact", old.fact not in history.replaced, old.fact
                 )

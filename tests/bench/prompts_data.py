@@ -10,7 +10,7 @@ import gzip
 import json
 import re
 import tomllib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby, zip_longest
@@ -117,6 +117,7 @@ class History:
     def __post_init__(self) -> None:
         self._changes: dict[str, Turn] = {}
         self.replaced: set[str] = set()
+        self.calls: Counter[str] = Counter()
 
     def _mark(self, turn: Turn) -> dict[str, Any]:
         # Without marks no call has a `kind`, so that releases without kinds can be measured.
@@ -130,6 +131,8 @@ class History:
             facts = together.space(*SPACE, about=[NAME]).facts.of(**scopes)
             for number, turn in enumerate(turns):
                 said: dict[str, Any] = {"source": f"turn:{turn.role}", "valid_at": at_us + number}
+                if turn.role == USER and not turn.fact:
+                    said["metadata"] = {MARK: {"facts": []}}
                 stored.append((await facts.add(turn.text, key=f"turn {number}", **said), turn))
         async with self.memory.session(author="extractor").transaction() as together:
             facts = together.space(*SPACE, about=[NAME]).facts.of(**scopes)
@@ -153,6 +156,7 @@ class History:
     ) -> list[NewFact]:
         """Return the fact of a change, which replaces the old fact if that is ``known``."""
         change = self._changes[str(turn)]
+        self.calls[change.text] += 1
         replaced = [fact.id for fact in known if str(fact) == change.replaces]
         self.replaced.update([change.replaces] if replaced else [])
         return [NewFact(change.fact, replaced, **self._mark(change))]

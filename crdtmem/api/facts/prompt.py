@@ -23,6 +23,7 @@ the older ones are left out, as are those that an undo event among them takes ba
 from __future__ import annotations
 
 import json
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from numbers import Real
@@ -59,7 +60,7 @@ REASONS: Final = {
     SAME: "a verdict says that another fact is the same",
     FILTER: "it replaces or contradicts a hit, but the filter excludes it",
     PRESENT: "the conversation has it already",
-    REPEATED: "an equal turn has a line",
+    REPEATED: "an equal text has a line",
 }
 """The reasons for which a prompt lacks a fact, with their descriptions for users."""
 
@@ -81,7 +82,7 @@ class LeftOut:
     reason: str
     """``"budget"``; by a verdict ``"replaced"`` or ``"same"``; or ``"filter"``.
 
-    ``Facts.prompt`` adds ``"present"`` for what the conversation has, and ``"repeated"`` for a turn
+    ``Facts.prompt`` adds ``"present"`` for what the conversation has, and ``"repeated"`` for a text
     that equals another.
     """
     other_id: str = ""
@@ -166,7 +167,7 @@ def assembled(
     events = without_undone(events)
     recent = _recent_event_lines(events, budget_tokens // 2, count)
     hits = {hit.fact.id: hit.fact for hit in recalled.hits}
-    holders = _holders(hits)
+    holders = holders_among(hits)
     order = _in_order_of_lines(hits, holders)
     draft = _Draft(order, recent, budget_tokens, count)
     for name in _in_order_of_offers(order, holders, recalled.hits, recalled.trusted):
@@ -198,7 +199,7 @@ def reworded(facts: Sequence[Fact], events: Sequence[Event]) -> str:
     hits = {fact.id: fact for fact in facts}
     recent = _recent_event_lines(events, 0, lambda _: 0)
     draft = _Draft([*hits], recent, 0, lambda _: 0)
-    for name, holder in _holders(hits).items():
+    for name, holder in holders_among(hits).items():
         if holder == name:
             draft.offer(hits[name])
         else:
@@ -229,7 +230,7 @@ def _related(fact: Fact, hits: Mapping[str, Fact], *relations: str) -> list[Fact
     return sorted([hits[name] for name in found if name in hits], key=lambda one: -one.trust)
 
 
-def _holders(hits: Mapping[str, Fact]) -> dict[str, str]:
+def holders_among(hits: Mapping[str, Fact]) -> dict[str, str]:
     """Return for each hit the last hit of its chain of replacements: itself if none replaces it.
 
     A fact is also replaced together with an equal one of at least its trust. Facts that replace
@@ -317,6 +318,13 @@ def _line(
 def line_of(fact: Fact) -> str:
     """Return a fact with its origin and its state, as a prompt words it."""
     return _line(fact, _other_claims(fact)).text.removeprefix("- ")
+
+
+def shortened(fact: Fact, tokens: int) -> Fact:
+    """Return a fact with as much of its text as a number of tokens allows."""
+    text = str(fact)
+    end = bisect_right(range(1, len(text) + 1), tokens, key=lambda at: about_tokens(text[:at]))
+    return fact if end == len(text) else replace(fact, text=f"{text[:end]}…", object=None)
 
 
 def _other_claims(fact: Fact) -> tuple[Claim, ...]:
@@ -435,17 +443,17 @@ def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
         notes[0] += ", contested"
     if fact.replaced_by:
         notes[0] += ", outdated"
-    notes += [f"now: {_cited(one)}" for one in changes_of(fact).values() if str(one)]
-    notes += [f"contradicted by: {_cited(rival)}" for rival in rivals]
+    notes += ["now: {} ({})".format(*_cited(one)) for one in changes_of(fact).values() if str(one)]
+    notes += ["contradicted by: {}, {}".format(*_cited(rival)) for rival in rivals]
     notes += [f"before: {quoted_note(str(one))}, {_provenance_text(one)}" for one in before]
     return one_line("; ".join(notes))
 
 
-def _cited(claim: Claim) -> str:
-    """Return the beginning of a claim with its origin, for the line of another fact."""
+def _cited(claim: Claim) -> tuple[str, str]:
+    """Return the beginning of a claim and its origin, for the line of another fact."""
     said = str(claim)
     said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
-    return f"{quoted_note(said)}, {_origin_text(claim, (quoted_name(claim.author),))}"
+    return quoted_note(said), _origin_text(claim, (quoted_name(claim.author),))
 
 
 def _origin_text(claim: Claim, authors: Sequence[str]) -> str:

@@ -47,6 +47,7 @@ class Extractor(Protocol):
         """Return the facts that the user states in ``turn``.
 
         ``before`` are the turns that precede it, the oldest first. ``known`` are the nearest facts
-        and those of the kind ``always``, the most important first.
+        and those of the kind ``always``, the most important first. A second call for a turn has
+        further facts, which are close to those of the first answer.
         Raise ``InvalidValue`` if this turn cannot be read; after any other error it is asked again.
         """

@@ -18,7 +18,7 @@ from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, NO_TURNS, SPEAKERS, USER_TURN
 from crdtmem.errors import UnknownName
 
 LEARNING: Final = "learning"
@@ -29,9 +29,6 @@ ANSWERS: Final = "answers"
 
 PART_CHARACTERS: Final = 4_000
 """A longer message becomes several turns, so that a model reads each of them whole."""
-
-NO_TURNS: Final = {"NOT": {"source": {"in": [*SPEAKERS]}}}
-"""The filter for facts that are no turns."""
 
 _MOST_CLAIMS: Final = 1_000
 
@@ -134,5 +131,5 @@ async def forget(facts: Facts, fact: Fact) -> int:
         linked = learned_from(fact.id)
     else:
         turns = [one.removeprefix("fact:") for one in fact.evidence if one.startswith("fact:")]
-        linked = {"id": {"in": turns}, "source": {"in": [*SPEAKERS]}}
+        linked = {"id": {"in": turns}, "NOT": NO_TURNS}
     return (await facts.delete_all(where={"OR": [{"id": fact.id}, linked]})).deleted

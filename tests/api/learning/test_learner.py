@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -11,7 +12,8 @@ from crdtmem import Memory, ModelExtractor, NewFact, Policy, Unreachable
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.learning import learner
 from crdtmem.api.learning.learner import Learner
-from crdtmem.api.learning.turns import NO_TURNS, PART_CHARACTERS, parts_of, store_turn
+from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of, store_turn
+from crdtmem.crdt.turns import NO_TURNS
 from tests.support.inside import run
 from tests.support.regions import in_regions
 from tests.support.scripted_model import homes_and_pets
@@ -313,3 +315,29 @@ def test_parts_of_a_message_have_all_its_letters(text):
     assert all(0 < len(part.text) <= PART_CHARACTERS for part in parts)
     letters = "".join(text.replace("\ud800", "?").split())
     assert "".join("".join(part.text for part in parts).split()) == letters
+
+
+@pytest.mark.parametrize(
+    ("case", "calls", "verdicts"),
+    [("far", 2, 1), ("shown", 1, 1), ("no budget", 1, 0), ("invalid", 2, 0), ("empty", 2, 0)],
+)
+def test_extractor_is_asked_again_if_a_close_fact_was_not_shown(monkeypatch, case, calls, verdicts):
+    monkeypatch.setattr(learner, "_KNOWN_FACTS", 60 if case == "shown" else 3)
+
+    def model(_, question):
+        old = [number for number, text in json.loads(question)["known"].items() if "Leeds" in text]
+        fact = {"quote": "Cardiff", "text": "The user lives in Cardiff.", "replaces": old}
+        faulty = {"invalid": "Sorry", "empty": '{"facts": []}'}
+        return faulty[case] if old and case in faulty else json.dumps({"facts": [fact]})
+
+    async def body(memory):
+        await facts_of(memory).add("The user lives in Leeds.")
+        for n in range(6):
+            await facts_of(memory).add(f"Has unpacked {n} boxes.")
+        turn = await say(memory, "All boxes are unpacked in Cardiff.")
+        extractor, budget = ModelExtractor.using(model, "model"), 1 if case == "no budget" else 9
+        async with learning(memory, extractor, calls_per_hour=budget) as counts:
+            await result_of(memory, turn)
+        assert (counts.calls, counts.facts, counts.verdicts) == (calls, 1, verdicts)
+
+    with_memory(body)

@@ -59,7 +59,7 @@ class Dialogue:
         """The ids of the stored turns that are among the messages."""
         if not any(one.role == USER for one in said):
             said = [Message(SPEAKERS[one.source], str(one)) for one in turns[end:]][::-1] + said
-        self.questions = _questions(_fitted(self.last), said) if self.last else []
+        self.questions = _questions(as_question(self.last), said) if self.last else []
         """The texts to search for, the weightiest first."""
         self.resumes = any(
             has_cue(text, "resumes") for text, weight in self.questions if weight >= 1
@@ -133,14 +133,14 @@ def _questions(last: str, before: Sequence[Message]) -> list[Question]:
 def _request(earlier: Sequence[str]) -> str:
     """Return the latest message with a topic of its own, and the details that were added since."""
     parts: list[str] = []
-    for text in map(_fitted, reversed(earlier[-EARLIER_MESSAGES:])):
+    for text in map(as_question, reversed(earlier[-EARLIER_MESSAGES:])):
         words = topic_words(text)
         if words or has_cue(text, "resumes"):
             parts.insert(0, text)
             is_whole = words >= _FEW_WORDS or text.endswith(_QUESTION_MARKS)
             if words > _FEW_WORDS or (is_whole and not has_cue(text, "continues")):
                 break
-    return _fitted(" ".join(parts))
+    return as_question(" ".join(parts))
 
 
 def _is_among(text: str, texts: Collection[str]) -> bool:
@@ -151,7 +151,7 @@ def _stored_form(text: str) -> str:
     return text.encode("utf-8", "replace").decode().strip()
 
 
-def _fitted(text: str) -> str:
-    """Return only the beginning and the end of a long text."""
-    half = _QUESTION_LETTERS // 2
+def as_question(text: str) -> str:
+    """Return a text as valid Unicode, and only the beginning and the end of a long one."""
+    text, half = _stored_form(text), _QUESTION_LETTERS // 2
     return text if len(text) <= 2 * half else f"{text[:half]} {text[-half:]}"

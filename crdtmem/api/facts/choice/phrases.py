@@ -18,10 +18,13 @@ Purpose = Literal[
     "requests",
     "recalls",
     "past",
+    "idioms",
     "preference",
     "vital",
     "profile",
 ]
+
+_OF_FACTS: Final = ("preference", "vital", "profile")
 
 _UNSPACED: Final = re.compile("[\u0900-\u097f\u0e00-\u0eff\u3040-\u9fff\uac00-\ud7a3]")
 """Letters of scripts in which ``\\b`` does not find the ends of words."""
@@ -33,7 +36,10 @@ _READ_LETTERS: Final = 2_001
 
 def has_cue(text: str, purpose: Purpose) -> bool:
     """Return whether a text has a cue for a purpose, in any language."""
-    return _pattern(purpose).search(_folded(text[:_READ_LETTERS])) is not None
+    literal = _folded(text[:_READ_LETTERS])
+    if purpose in _OF_FACTS:
+        literal = _pattern("idioms").sub("", literal)
+    return _pattern(purpose).search(literal) is not None
 
 
 def topic_words(text: str) -> int:

@@ -1,7 +1,8 @@
 """Fetches the candidates of a prompt, with requests that older nodes answer too.
 
 There are two rounds of concurrent reads: first lists, then the searches that follow from them. So
-the context of the searches covers the listed facts, and the audit finds them there.
+the context of the searches covers the listed facts, and the audit finds them there. Only turns that
+no learner has read may need further rounds.
 """
 
 from __future__ import annotations
@@ -18,17 +19,19 @@ from crdtmem.api.facts.choice.dialogue import (
     MAJOR,
     Dialogue,
     Question,
+    as_question,
     is_learned_from,
     latest_topic,
 )
-from crdtmem.api.facts.choice.selection import Candidates, Search, fit_into_half
+from crdtmem.api.facts.choice.selection import Candidates, Search, fit_into_half, shares_for
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST
-from crdtmem.crdt.turns import NO_TURNS, SPEAKERS, USER_TURN
+from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 if TYPE_CHECKING:
@@ -42,6 +45,8 @@ _RECORDS_PER_MESSAGE: Final = 4
 _MOST_STORED: Final = 400
 _RECENT_TURNS: Final = 40
 _STANDING_PAGES: Final = 8
+_MOST_UNLEARNED: Final = 150
+"""The most turns whose facts are looked up, within the 200 conditions that a filter may have."""
 
 _BY_MEANING: Final = {**BY_LIKENESS, "semantic": 2_000}
 """A request seldom has the words of the preference that applies to it."""
@@ -87,6 +92,7 @@ class CandidateReader:
         await _together(reads)
         for searches in (found.hits, found.facts, found.wishes):
             searches.sort(key=lambda one: dialogue.questions.index(one.question))
+        await self._read_outdated()
         return dialogue, found
 
     def _count(self, weight: float) -> int:
@@ -141,7 +147,10 @@ class CandidateReader:
         """Search facts and turns; once more if copies of a few turns take most of the hits."""
         count = self._count(question.weight)
         search = partial(self._facts.recall, question.text, count=count, fold_turns=False)
-        found = await search(where=_without(dialogue.present))
+        where = _without(dialogue.present)
+        found, _ = await asyncio.gather(
+            search(where=where), self._search_replies(question, dialogue, where)
+        )
         # The message may have been stored since the list, and as the best hit distorts all scores.
         late = {
             hit.fact.id
@@ -150,6 +159,8 @@ class CandidateReader:
             and hit.fact.source == USER_TURN
         }
         where = _without(dialogue.present | late)
+        if late:
+            await self._search_replies(question, dialogue, where)
         if late or rerank is not None:
             found = await search(where=where, rerank=rerank)
         texts = Counter([str(hit.fact) for hit in found if hit.fact.source in SPEAKERS])
@@ -161,6 +172,19 @@ class CandidateReader:
             hits = found.hits + [hit for hit in more if hit.fact.id not in known]
             found = replace(more, hits=hits, trusted=found.trusted + more.trusted)
         self._found.hits.append(Search(question, found))
+
+    async def _search_replies(
+        self, question: Question, dialogue: Dialogue, where: dict[str, Any]
+    ) -> None:
+        """Search for the main question without ``manner``, which halves the score of a reply."""
+        if question != dialogue.questions[0] or not shares_for(question.text).replies:
+            return
+        # A filter by source would hide the facts that outdate a reply.
+        found = await self._facts.recall(
+            question.text, count=self._count(question.weight), where=where,
+            weights={"manner": 0}, fold_turns=False,
+        )  # fmt: skip
+        self._found.replies = [Search(question, found)]
 
     async def _read_previous(self, dialogue: Dialogue) -> None:
         """Read the end of the latest other conversation, or else the earlier part of this one."""
@@ -177,6 +201,36 @@ class CandidateReader:
             question.text, count=_RECENT_TURNS * _RECORDS_PER_MESSAGE, where=where, fold_turns=False
         )
         self._found.previous.append(Search(question, found))
+
+    async def _read_outdated(self) -> None:
+        """Search again for the turns that a replaced fact cites, but that lack the learner's note.
+
+        Recall marks such a turn as outdated only if the fact is among the same hits.
+        """
+        found = self._found
+        turns = {
+            f"fact:{hit.fact.id}": hit.fact
+            for search in found.searches
+            for hit in search.found
+            if hit.fact.source in SPEAKERS and LEARNED not in hit.fact.metadata
+        }
+        citing = found.few
+        names = [name for name, one in turns.items() if one.source == USER_TURN][:_MOST_UNLEARNED]
+        if names and not found.has_all_facts:
+            where = {**NO_TURNS, "OR": [{"evidence": {"contains": name}} for name in names]}
+            citing = (await self._facts.get_all(where=where, limit=FOUND_AT_MOST)).facts
+        replaced = [one for one in citing if one.replaced_by and turns.keys() & one.evidence]
+        if not replaced:
+            return
+        cited = [turns[name] for one in replaced for name in one.evidence if name in turns]
+        question = Question(as_question(" ".join(map(str, replaced + cited))), 1)
+        search = partial(self._facts.recall, question.text, count=HITS_AT_MOST, fold_turns=False)
+        ids = {one.id for one in cited}.union(*[(one.id, *one.replaced_by) for one in replaced])
+        again = await search(where={"id": {"in": sorted(ids)}})
+        if again.filtered:  # The replacements were replaced in turn.
+            again = await search(where={"id": {"in": sorted({*ids, *again.filtered})}})
+        hits = [hit for hit in again if changes_of(hit.fact)]
+        found.outdated.append(Search(question, replace(again, hits=hits)))
 
 
 def _without(ids: set[str]) -> dict[str, Any]:

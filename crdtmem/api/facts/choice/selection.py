@@ -1,7 +1,7 @@
 """Divides the budget of a prompt among its candidates, and accounts for each of them.
 
 Standing facts come first, then all facts if they are few. The rest is shared by weighted fair
-queueing among the hits of the whole search, wishes, facts, and the previous conversation. Shares
+queueing among the whole search, replies, wishes, facts, and the previous conversation. Shares
 are counted in tokens, so long replies take no room from facts, and an unused share goes to the
 other queues.
 
@@ -12,7 +12,7 @@ Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from itertools import chain, zip_longest
@@ -31,9 +31,10 @@ from crdtmem.api.facts.prompt import (
     REPLACED,
     Assembled,
     LeftOut,
-    _holders,
     assembled,
+    holders_among,
     line_of,
+    shortened,
 )
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
@@ -41,23 +42,26 @@ from crdtmem.crdt.verdicts import SAME
 from crdtmem.crdt.version_vector import Context
 
 
-class _Shares(NamedTuple):
+class Shares(NamedTuple):
     """The weights by which the queues divide their tokens."""
 
     hits: float
+    replies: float
     wishes: float
     facts: float
 
 
-_FOR_RECALL: Final = _Shares(8.5, 0.5, 1)
-_FOR_REQUEST: Final = _Shares(2, 6.5, 1.5)
-_FOR_OTHERS: Final = _Shares(6, 2.5, 1.5)
+_FOR_RECALL: Final = Shares(6.5, 2.5, 0.3, 0.7)
+_FOR_REQUEST: Final = Shares(2, 0, 6.5, 1.5)
+_FOR_OTHERS: Final = Shares(5, 1.5, 2.5, 1)
 _OF_PREVIOUS: Final = 20
 _OF_PREVIOUS_WITH_TOPIC: Final = 3
 """The weight for "When was the last time I hiked in Norway?", which a search answers better."""
 _OF_GUESS: Final = 0.5
 """The weight of a fact that only reads like a wish, beside a marked wish."""
 _RANK_OFFSET: Final = 2
+_SHORTEST_CUT_TOKENS: Final = 30
+_CUT_MARK_TOKENS: Final = 4
 _ORIGIN_TOKENS: Final = 3
 """The tokens that a turn saves by standing in the line of its fact."""
 
@@ -81,34 +85,55 @@ class Candidates:
     has_all_facts: bool = False
     hits: list[Search] = field(default_factory=list)
     """The searches among both facts and turns."""
+    replies: list[Search] = field(default_factory=list)
+    """The search in which the assistant's turns count as much as the user's."""
     facts: list[Search] = field(default_factory=list)
     wishes: list[Search] = field(default_factory=list)
     unmarked: list[Search] = field(default_factory=list)
     """The search for standing facts that lack the mark."""
     previous: list[Search] = field(default_factory=list)
     """The end of the previous conversation."""
+    outdated: list[Search] = field(default_factory=list)
+    """Turns that the other searches have found without the change that outdates them."""
 
     @property
     def searches(self) -> list[Search]:
         """All searches, first those whose filter excludes no replacement."""
-        return [*self.hits, *self.facts, *self.wishes, *self.unmarked, *self.previous]
+        filtered = *self.facts, *self.wishes, *self.unmarked, *self.previous, *self.outdated
+        return [*self.hits, *self.replies, *filtered]
 
 
 def fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
     """Return whether the lines of the facts that hold, equal ones once, take half of a budget."""
-    lines, seen = [], set[str]()
+    lines, seen = {}, set[str]()
     for fact in facts:
         if not fact.replaced_by and seen.isdisjoint(_equals(fact)):
-            lines.append(f"- {line_of(fact)}")
+            lines[_wording(fact), fact.trust] = f"- {line_of(fact)}"
         seen.add(fact.id)
-    return 2 * about_tokens("\n".join(lines)) <= budget_tokens
+    return 2 * about_tokens("\n".join(lines.values())) <= budget_tokens
 
 
 def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembled:
-    """Return the prompt for a dialogue."""
+    """Return the prompt for a dialogue. A best hit that finds no room is cut."""
+    hits = _fused([(one.question, one.found.hits) for one in found.hits])
+    prompt = _filled(dialogue, found, hits, budget_tokens)
+    reasons = {one.id: one.reason for one in prompt.left_out}
+    best = next((one for one in hits if reasons.get(one.id) != PRESENT), None)
+    if best is None or reasons.get(best.id) != BUDGET or best.kind == ALWAYS:
+        return prompt
+    return _filled(dialogue, found, hits, budget_tokens, too_long=best)
+
+
+def _filled(
+    dialogue: Dialogue,
+    found: Candidates,
+    hits: list[Fact],
+    budget_tokens: int,
+    too_long: Fact | None = None,
+) -> Assembled:
+    """Return a prompt in which the hit ``too_long`` is cut to the share of all hits."""
     selection = _Selection(dialogue, found, budget_tokens)
     standing = sorted(filter(selection.holds, found.marked), key=_urgency)
-    hits = _fused([(one.question, one.found.hits) for one in found.hits])
     trusted = [name for one in (*found.hits, *found.facts) for name in one.found.trusted]
 
     # So many marks that they exceed half of the budget are partly wrong, and get less room.
@@ -123,7 +148,11 @@ def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembl
     selection.take(sorted([selection.facts[name] for name in trusted], key=lambda one: -one.trust))
     guessed = filter(selection.holds, _seemingly_standing(found))
     selection.take(guessed, max(budget_tokens // 4, selection.tokens + budget_tokens // 12))
-    selection.share(_queues(dialogue, found, hits, selection))
+    queues = _queues(dialogue, found, hits, selection)
+    if too_long is not None:
+        weights = sum([weight for weight, queue in queues if queue])
+        selection.cut(too_long, shares_for(dialogue.questions[0].text).hits / weights)
+    selection.share(queues)
     selection.take(standing)
 
     prompt = selection.prompt([*standing, *hits][:1], [one.found for one in found.searches])
@@ -156,7 +185,7 @@ def _queues(
 ) -> list[tuple[float, list[Fact]]]:
     """Return the queues that share the budget, each with its weight."""
     asked = dialogue.questions[0].text if dialogue.questions else ""
-    shares = _shares_for(asked)
+    shares = shares_for(asked)
     facts = _fused([(one.question, _by_likeness(one.found)) for one in found.facts])
     marked = [(one.question, _by_likeness(one.found)) for one in found.wishes]
     guessed = [
@@ -164,16 +193,19 @@ def _queues(
         for (text, weight), facts_found in found.facts
     ]
     wishes = _fused(marked + guessed)
+    replies = [hit.fact for one in found.replies for hit in _by_likeness(one.found)]
     previous = _in_order_of_recap([hit.fact for one in found.previous for hit in one.found])
     return [
         (_OF_PREVIOUS_WITH_TOPIC if topic_words(asked) > 2 else _OF_PREVIOUS, previous),
         (shares.hits, hits),
+        (shares.replies, [one for one in replies if one.source == ASSISTANT_TURN]),
         (shares.wishes, [*map(selection.holder_of, wishes + facts)]),
         (shares.facts, [*map(selection.holder_of, facts)]),
     ]
 
 
-def _shares_for(message: str) -> _Shares:
+def shares_for(message: str) -> Shares:
+    """Return the weights for a question about the past, a request, or any other message."""
     if has_cue(message, "past"):
         return _FOR_RECALL
     if has_cue(message, "requests"):
@@ -215,6 +247,15 @@ def _equals(fact: Fact) -> list[str]:
     return [one.fact_id for one in fact.verdicts if one.relation == SAME]
 
 
+def _wording(fact: Fact) -> Hashable:
+    """Return a key that copies share. A replaced or disputed fact says more than its text."""
+    if fact.source in SPEAKERS:
+        return fact.source, str(fact).casefold()
+    if fact.replaced_by or fact.rivals or fact.contested:
+        return fact.id
+    return fact.user, str(fact), repr(fact.object), fact.invalid_at_us
+
+
 class _Selection:
     """The candidates that have got room so far, in the order of their lines."""
 
@@ -225,15 +266,17 @@ class _Selection:
         searched = [hit.fact for one in found.searches for hit in one.found]
         for fact in (*searched, *found.marked, *found.few):
             self.facts.setdefault(fact.id, fact)
+        self.facts |= {hit.fact.id: hit.fact for one in found.outdated for hit in one.found}
         self._ranks = {name: at for at, name in enumerate(self.facts)}
-        self._holders = _holders(self.facts)
+        self._holders = holders_among(self.facts)
         self._marked = {one.id for one in found.marked}
         self._taken: list[str] = []
         self._said: dict[str, Fact] = {}
         """The facts that the text says, also by an equal one."""
-        self._texts: dict[tuple[str | None, str], Fact] = {}
+        self._texts: dict[Hashable, Fact] = {}
         self._cited: set[str] = set()
         self._sizes: dict[str, int] = {}
+        self._uncut: dict[str, Fact] = {}
         self.tokens = 0
 
     def holder_of(self, fact: Fact) -> Fact:
@@ -254,6 +297,15 @@ class _Selection:
                 for one in group:
                     self._add(one)
 
+    def cut(self, fact: Fact, share: float) -> None:
+        """Shorten a candidate so that its line takes a share of the remaining room."""
+        whole = self.facts[fact.id]
+        notes = self._size(whole) - about_tokens(str(whole)) + _CUT_MARK_TOKENS
+        tokens = int((self._budget - self.tokens) * share) - notes
+        if _SHORTEST_CUT_TOKENS <= tokens < about_tokens(str(whole)):
+            self._uncut[fact.id], self.facts[fact.id] = whole, shortened(whole, tokens)
+            del self._sizes[fact.id]
+
     def share(self, queues: Sequence[tuple[float, Sequence[Fact]]]) -> None:
         """Take facts from the queue that has used least of its share, until all are empty."""
         waiting = {at: deque(facts) for at, (_, facts) in enumerate(queues) if facts}
@@ -268,7 +320,7 @@ class _Selection:
             used[at] += self.tokens - before
             # A text that no longer fits must not hold up its queue.
             for at, queue in [*waiting.items()]:
-                while queue and not self._fits([queue[0]], self._budget):
+                while queue and not self._fits([self.facts[queue[0].id]], self._budget):
                     queue.popleft()
                 if not queue:
                     del waiting[at]
@@ -312,8 +364,7 @@ class _Selection:
         self._taken.insert(at, fact.id)
         self._said[fact.id] = fact
         self._cited.update([one.removeprefix("fact:") for one in fact.evidence])
-        if fact.source in SPEAKERS:
-            self._texts[fact.source, str(fact).casefold()] = fact
+        self._texts[_wording(self._uncut.get(fact.id, fact))] = fact
 
     def _needless(self, fact: Fact) -> LeftOut | None:
         """Return the reason for which a fact needs no room, if there is one."""
@@ -321,7 +372,7 @@ class _Selection:
         present = dialogue.newest if fact.id in self._marked else dialogue.present
         if dialogue.has_text_of(fact) or is_learned_from(fact, present):
             return LeftOut(fact.id, text, PRESENT)
-        copy = self._texts.get((fact.source, text.casefold()))
+        copy = self._texts.get(_wording(fact))
         if copy is not None and copy.trust >= fact.trust:
             return LeftOut(fact.id, text, REPEATED, copy.id)
         for name in _equals(fact):
@@ -352,5 +403,12 @@ class _Selection:
             degraded=next((one.degraded for one in searches if one.degraded), ""),
         )
         prompt, offered = assembled(recalled, self._budget), {one.id for one in facts}
-        others = [self._left_out(one) for one in self.facts.values() if one.id not in offered]
-        return replace(prompt, left_out=[*prompt.left_out, *others])
+        whole = self.facts | self._uncut
+        others = [self._left_out(one) for one in whole.values() if one.id not in offered]
+        return replace(
+            prompt,
+            facts=[whole[one.id] for one in prompt.facts],
+            quoted=[whole[one.id] for one in prompt.quoted],
+            left_out=[*prompt.left_out, *others],
+            cut=prompt.cut or not offered.isdisjoint(self._uncut),
+        )

@@ -15,9 +15,9 @@ from pydantic import Field
 
 from crdtmem.api.checkpoints.threads import THREADS
 from crdtmem.api.facts import Fact
-from crdtmem.api.learning.turns import NO_TURNS
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.errors import MalformedFrame
 from crdtmem.node.http.pages.conversations import SEARCHED, latest_turns
 from crdtmem.node.http.pages.parts import path_to, value_text

@@ -27,12 +27,13 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
-from crdtmem.api.learning.turns import LEARNING, NO_TURNS, parts_of, store_turn
+from crdtmem.api.learning.turns import LEARNING, parts_of, store_turn
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, InvalidValue, LimitExceeded

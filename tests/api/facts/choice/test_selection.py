@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem import InvalidValue, SyncMemory
+from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.api.facts.choice import reads
+from crdtmem.api.facts.choice.phrases import has_cue
 from crdtmem.api.facts.prompt import reworded
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.api.streams.prompts import rebuilt_prompt
+from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.replica.facts.views import FactViews
+from tests.support.inside import run
 
 ALLERGY = "The user is allergic to peanuts."
 FLYER = "The user's frequent flyer number for flights is QX4471."
@@ -158,3 +161,59 @@ def test_message_that_is_stored_during_the_reads_is_no_hit(memory, monkeypatch):
 
     monkeypatch.setattr(reads.CandidateReader, "_list_stored", list_and_store)
     assert prompt_of(memory, REQUEST).left_out == []
+
+
+def test_idiom_is_no_cue_for_a_wish():
+    assert not has_cue("John can't wait to play with them.", "preference")
+    assert has_cue("John can't wait to go, but can't stand crowds.", "preference")
+
+
+def test_equal_facts_take_one_line(memory):
+    for day in range(3):
+        alice(memory).add(ALLERGY, key=f"day {day}", kind="always")
+    prompt = prompt_of(memory, HOTEL)
+    assert (prompt.text.count(ALLERGY), prompt.standing_left_out) == (1, 0)
+    assert [one.reason for one in prompt.left_out] == ["repeated"] * 2
+
+
+def test_best_hit_is_cut_if_it_exceeds_the_room(memory):
+    alice(memory).add(ALLERGY, kind="always")
+    talk(memory)
+    text = "My boiler shows error F28." + " The boiler rattles." * 100
+    say(memory, "may", text)
+    prompt = alice(memory).prompt("What error did my boiler show?", budget_tokens=200)
+    assert "F28" in prompt.text
+    assert prompt.cut
+    assert prompt.tokens <= 200
+    assert {ALLERGY, text} <= {*map(str, prompt.facts)}
+
+
+def test_reply_that_answers_has_room_beside_the_users_turns(memory):
+    talk(memory, 6, kind="wish")
+    alice(memory, session="may").add("The Astoria hotel has a garden.", source=ASSISTANT_TURN)
+    assert "Astoria" in prompt_of(memory, "Where was the hotel with a garden?", 160).text
+
+
+def test_audit_reproduces_a_prompt_with_an_outdated_turn_that_no_learner_read():
+    async def body():
+        async with Memory.open("memory:", tune_gc=False) as memory:
+            facts, stream = alice(memory), memory.space("t").stream("answers")
+            await facts.add(ALLERGY, kind="always")
+            turn = await facts.add("Book the train tickets on 1234.", source=USER_TURN)
+            old = await facts.add("Owns a Visa.", evidence=[f"fact:{turn.id}"])
+            for text in ("Owns a Maestro.", "Owns an Amex."):
+                new = await facts.add(text)
+                await facts.relate(new.id, "replaces", old.id)
+                old = new
+            for n in range(80):
+                await facts.add(f"The user took train {n}.")
+            prompt = await facts.prompt("Book the train tickets.", budget_tokens=300)
+            assert "outdated; now: Owns an Amex. (agent, " in prompt.text
+            await stream.publish("Done.", basis=prompt)
+            await facts.delete_all()
+            (event,) = (await stream.read()).events
+            rebuilt = await rebuilt_prompt(memory, ("t",), "answers", event)
+            assert rebuilt is not None
+            assert rebuilt.text == prompt.text
+
+    run(body)
