@@ -81,7 +81,7 @@ async def call_remember(facts: Facts, argument: str) -> str:
     elif kind or await _with_text(facts, text):
         ids = await remember(facts, text, kind)
     else:
-        return _UNKNOWN_ID
+        return "There is no memory with this id or text; recall shows the ids."
     return f"Remembered as {ids[0]}."
 
 

@@ -73,6 +73,7 @@ ADDED = named("""
 Document SyncDocument: append_text conflicts replace_text settle splice_text
 DocumentConflict
 DocumentConflict: displaced path value
+Assembled: standing_left_out
 Memories: added_to place standing_left_out
 Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
 Fact NewFact Said: kind

@@ -51,7 +51,7 @@ class Shares(NamedTuple):
     facts: float
 
 
-_FOR_RECALL: Final = Shares(6.5, 2.5, 0.3, 0.7)
+_FOR_RECALL: Final = Shares(6, 3, 0.3, 0.7)
 _FOR_REQUEST: Final = Shares(2, 0, 6.5, 1.5)
 _FOR_OTHERS: Final = Shares(5, 1.5, 2.5, 1)
 _OF_PREVIOUS: Final = 20
@@ -193,7 +193,7 @@ def _queues(
         for (text, weight), facts_found in found.facts
     ]
     wishes = _fused(marked + guessed)
-    replies = [hit.fact for one in found.replies for hit in _by_likeness(one.found)]
+    replies = [hit.fact for one in found.replies for hit in one.found]
     previous = _in_order_of_recap([hit.fact for one in found.previous for hit in one.found])
     return [
         (_OF_PREVIOUS_WITH_TOPIC if topic_words(asked) > 2 else _OF_PREVIOUS, previous),

@@ -189,7 +189,8 @@ def test_best_hit_is_cut_if_it_exceeds_the_room(memory):
 
 
 def test_reply_that_answers_has_room_beside_the_users_turns(memory):
-    talk(memory, 6, kind="wish")
+    for n in range(20):
+        say(memory, f"day {n}", f"Hotel {n} has no garden, and its breakfast is cold.")
     alice(memory, session="may").add("The Astoria hotel has a garden.", source=ASSISTANT_TURN)
     assert "Astoria" in prompt_of(memory, "Where was the hotel with a garden?", 160).text
 
