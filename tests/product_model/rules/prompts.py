@@ -35,6 +35,8 @@ def add_marked_fact(step: Step) -> None:
     check_facts(step, step.labels, step.user)
     prompt = _checked_prompt(step, facts_of(step), 12_000)
     said = {fact.id for fact in (*prompt.facts, *prompt.quoted)}
+    texts = {*map(str, prompt.facts)}
+    said |= {one.id for one in prompt.left_out if one.reason == "repeated" and one.text in texts}
     held = step.model.facts(step.labels, step.user).keys()
     _, verdicts = step.model.verdicts(step.labels, step.user)
     judged = {one for (one, _), relation in verdicts.items() if relation != "replaces"}
