@@ -38,7 +38,7 @@ impure_gossip = functools.partial(tidy.impure_imports, package="gossip")
 RULES: dict[Rule, tuple[str, ...]] = {
     tidy.impure_imports: ("crdtmem",),
     impure_gossip: ("gossip",),
-    tidy.unrepeatable: ("simulations",),
+    tidy.unrepeatable: ("simulations", "crdtmem.simulated"),
     tidy.undocumented_module: SHIPPED,
     tidy.oversized: SHIPPED,
     tidy.silent_excepts: (*SHIPPED, "tests"),
@@ -58,7 +58,7 @@ def everywhere() -> dict[Rule, list[str]]:
     try:
         for name, text in sources(*SHIPPED, "tests"):
             for rule, folders in RULES.items():
-                if name.partition(".")[0] in folders:
+                if any(f"{name}.".startswith(f"{folder}.") for folder in folders):
                     found[rule] += rule(name, text)
     finally:
         if collecting:

@@ -46,13 +46,20 @@ class _Call:
     ) -> None:
         self._driver, self._loop, self._ended = driver, driver.loop, ended
         self._timeout_ms, self._waited_ms = timeout_ms, 0
+        self._seen_advances = self._loop.begun_advances
         self._stuck: Stuck | None = None
         self._timer = self._loop.call_later(min(timeout_ms, _CHECK_MS) / 1_000, self._check)
         self.task = self._loop.create_task(carry_out(call))
         self.task.add_done_callback(self._end)
 
+    def lift_limit(self) -> None:
+        self._timer.cancel()
+
     def _check(self) -> None:
-        self._waited_ms += 0 if self._loop.advances else _CHECK_MS
+        # The first second of an advance counts, so that endless polling by ``advance`` is stuck.
+        if not self._loop.advances or self._loop.begun_advances != self._seen_advances:
+            self._waited_ms += _CHECK_MS
+        self._seen_advances = self._loop.begun_advances
         if self._loop.silent_s >= _SILENT_S:
             self._loop.silent_s = 0
             self._give_up(f"a thread has been blocked for {_SILENT_S} s of real time.")
@@ -93,13 +100,15 @@ class Driver:
         """Make a call on the loop, await its result, and return the outcome. Raises ``Stuck``."""
         refuse_on_event_loop("await regions[name] within regions.run(…) of a plain test function")
         loop, thread = self.loop, threading.get_ident()
-        if loop.is_closed():
-            raise Closed("these regions are closed", hint="use them within their with block")
+        self._check_open()
         is_job, has_ended, begun = thread in loop.job_threads, threading.Event(), list[_Call]()
 
         def begin() -> None:
-            loop.parked_jobs += is_job
             begun.append(_Call(self, call, timeout_ms, end))
+            if is_job:
+                loop.parked_jobs += 1
+                # Like a task, a job may outlast many calls of the test, which have the limits.
+                begun[0].lift_limit()
 
         def wake() -> None:
             with self._changed:
@@ -118,10 +127,15 @@ class Driver:
         loop.call_soon_threadsafe(begin)
         if is_job:
             # A job never runs the loop, or time would pass between the calls of the test.
-            has_ended.wait()
+            while not has_ended.wait(_CHECK_MS / 1_000):
+                self._check_open()
         else:
             self._drive_until(has_ended)
         return begun[0].result()
+
+    def _check_open(self) -> None:
+        if self.loop.is_closed():
+            raise Closed("these regions are closed", hint="use them within their with block")
 
     def _drive_until(self, has_ended: threading.Event) -> None:
         with self._changed:
@@ -146,9 +160,8 @@ class Driver:
         for task in others:
             task.cancel()
         if others:
-            self.loop.advances += 1
-            await asyncio.wait(others, timeout=_CLEAN_UP_S)
-            self.loop.advances -= 1
+            with self.loop.advancing():
+                await asyncio.wait(others, timeout=_CLEAN_UP_S)
 
 
 def _waits(loop: VirtualLoop) -> list[str]:

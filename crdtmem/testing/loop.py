@@ -15,8 +15,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, wait
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import Any, Final, TypeVar
@@ -69,8 +70,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.job_threads: set[int] = set()
         # The number of jobs that wait for a call through ``Driver``.
         self.parked_jobs = 0
-        # The number of running calls of ``Regions.advance``, which do not wait for loose jobs.
-        self.advances = 0
+        # The number of blocks of ``advancing`` that are open, and that were ever begun.
+        self.advances = self.begun_advances = 0
         # The seconds that the loop has waited for loose jobs since a thread last woke it.
         self.silent_s = 0.0
         self._jobs = 0
@@ -94,12 +95,22 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Whether the caller runs on this loop."""
         return asyncio._get_running_loop() is self
 
+    @contextmanager
+    def advancing(self) -> Iterator[None]:
+        """Mark a block that lets time pass on purpose: loose jobs do not slow it down."""
+        self.advances += 1
+        self.begun_advances += 1
+        try:
+            yield
+        finally:
+            self.advances -= 1
+
     def select(self, timeout_s: float | None) -> None:
         """Move the clock on by at most ``timeout_s``, and run the heap's events of that moment."""
         heap = self.heap
         if timeout_s == 0:
             self._busy_turns += 1
-            pause_us = max(0, self._busy_turns - _FREE_TURNS)
+            pause_us = max(0, self._busy_turns - _FREE_TURNS) // 10
         else:
             self._busy_turns = 0
             pause_us = max(1, round((timeout_s or 1) * 1e6))

@@ -12,11 +12,14 @@ from functools import partial
 from typing import Final
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.features import FEATURES
+from crdtmem.membership.members import announcement_operation
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.store_model import use_model
 from crdtmem.replica.effects import Disconnect, Send
+from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import draw_replica_id
@@ -27,6 +30,7 @@ from crdtmem.testing.journal import CommitEntry
 from crdtmem.testing.runtime import VirtualRuntime
 
 _LATENCY_US: Final = 40_000
+_JOIN_US: Final = 60_000_000
 _SYNC_US: Final = 1_000
 _REDIAL_US: Final = 500_000
 
@@ -79,6 +83,20 @@ class Machine:
         HistoryFetch(self._runtime, self.memory._start()).start()
         for peer in self._peers:
             self._dial(peer)
+
+    async def join(self) -> None:
+        """Wait for the admission to the cluster, and make a first write, in the system space.
+
+        A member that has never written may have to reach another one after a restart.
+        """
+        runtime, transaction = self._runtime, Transaction(author="crdtmem")
+        transaction.add(announcement_operation(self.memory.replica_id, FEATURES))
+        transaction.finalize(self.memory.limits)
+        ticket, now_us = runtime.ticket(), runtime.now_us()
+        runtime.apply(
+            runtime.engine.submit(ticket, transaction, now_us, deadline_us=now_us + _JOIN_US)
+        )
+        await ticket
 
     def crash(self) -> None:
         """End the process at once; the disk keeps only what was synced. Idempotent."""

@@ -96,8 +96,7 @@ class Regions:
     async def _found(self, model: ModelChoice | None) -> None:
         for name in self.names:
             self._machines[name] = Machine(name, self._network, model, self.journal.append)
-            while not self[name].engine.replica.writable:  # noqa: ASYNC110 - virtual time
-                await asyncio.sleep(_POLL_S)
+            await self._machines[name].join()
         await self.converge()
         self.journal.clear()
 
@@ -149,12 +148,13 @@ class Regions:
         """Run a coroutine in virtual time, and return its result.
 
         Tasks that it leaves behind go on during later calls. Raises ``Stuck`` after ``timeout_ms``
-        of virtual time, ten minutes by default; the time within ``advance`` does not count.
+        of virtual time, ten minutes by default; an ``advance`` counts as a second at most.
         """
         if not isinstance(coroutine, Awaitable):
             raise InvalidValue(
                 f"run takes a coroutine, not {coroutine!r:.60}", hint="write regions.run(main())"
             )
+        _check_time("timeout_ms", timeout_ms)
         return cast("T", self._driver.run(lambda: coroutine, timeout_ms))
 
     # ------------------------------------------------------------------ faults
@@ -263,14 +263,11 @@ class Regions:
         heap = self._heap
         self.journal.append(FaultEntry(heap.elapsed_us, "advance", ms=ms))
         end_us = heap.now_us + round(ms * 1_000)
-        self._loop.advances += 1
-        try:
+        with self._loop.advancing():
             for left in range(0 if exact or ms <= _EXACT_MS else _JUMPS, 0, -1):
                 await asyncio.sleep(_AWAKE_MS / 1_000)
                 heap.skip(max(0, (end_us - heap.now_us) // left - _AWAKE_MS * 1_000))
             await asyncio.sleep((end_us - heap.now_us) / 1e6)
-        finally:
-            self._loop.advances -= 1
 
     def converge(self, *, timeout_ms: int = 120_000) -> Awaitable[None]:
         """Wait until all running regions hold the same writes, and check that their states agree.

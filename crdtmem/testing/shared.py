@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from crdtmem.memory import Memory
 from crdtmem.synchronous.shared import Shared, within
@@ -13,6 +13,9 @@ from crdtmem.testing.driver import Driver
 
 T = TypeVar("T")
 
+_RECONNECT_S: Final = 0.1
+"""The pause after a restart. A learner of the crashed memory ends in it, so a new one starts."""
+
 
 class SharedRegion(Shared):
     """Passes each call to the present memory of a region. ``close`` leaves the region running."""
@@ -20,12 +23,16 @@ class SharedRegion(Shared):
     def __init__(self, driver: Driver, memory: Callable[[], Memory]) -> None:
         super().__init__()
         self._driver, self._memory = driver, memory
+        self._connected = memory()
 
     async def ask(self, call: Callable[[Any], Awaitable[T]]) -> T:
         """Call a function with the memory, and return its awaited result; on any event loop."""
-        if self._driver.loop.is_current:
-            return cast("T", await carry_out(lambda: call(self._memory())))
-        return await asyncio.to_thread(self.run, call)
+        if not self._driver.loop.is_current:
+            return await asyncio.to_thread(self.run, call)
+        while (memory := self._memory()) is not self._connected:
+            await asyncio.sleep(_RECONNECT_S)
+            self._connected = memory
+        return cast("T", await carry_out(lambda: call(memory)))
 
     def run(self, call: Callable[[Any], Awaitable[T]]) -> T:
         """Do the same as ``ask``, and block until it is done."""
