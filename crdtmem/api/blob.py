@@ -25,7 +25,7 @@ from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, Unreachable
-from crdtmem.replica.read_results import Reading
+from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Operation
 
 BLOB_BYTES: Final = 256 * 1024 * 1024
@@ -49,6 +49,12 @@ A client repeats a transaction after a lost connection, so on a thin link it rep
 _PARTS_AT_ONCE: Final = 4
 _ATTEMPTS: Final = 10
 _ABANDONED_US: Final = 24 * 3_600 * 1_000_000
+
+
+def is_of_blob(conflict: Conflict) -> bool:
+    """Return whether a conflict is in the register that describes a blob."""
+    values = [sibling["value"] for sibling in conflict.siblings]
+    return any(type(value) is dict and _TAG in value for value in values)
 
 
 class StoredBlob(NamedTuple):

@@ -372,6 +372,31 @@ class Space(Generic[R]):
         """Return the places of this space that hold concurrent values now."""
         return await self._backend.conflicts(self.name)
 
+    async def settle(
+        self, rule: Callable[[Conflict], Any], *, prefix: str = "", follow: bool = True
+    ) -> int:
+        """Let ``rule`` settle conflicts of values as they arise, until the call is cancelled.
+
+        ``rule`` gets the ``Conflict`` of each register, multi-value and map member whose key begins
+        with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to leave
+        the conflict open. It may be a coroutine function; any other runs in a thread. Its errors
+        end the call. With ``follow=False`` the call visits only the present conflicts, and returns
+        the number that it has settled.
+
+        If several regions settle one conflict at once, all keep the same one of their answers, and
+        the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
+        ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+        """
+        from crdtmem.api.value_settler import ValueSettler
+
+        if self._commit is None or self._in_transaction:
+            raise InvalidValue(
+                "settle takes transactions of its own",
+                hint="call it on the space of a memory or session",
+            )
+        settler = ValueSettler(self._backend, self.name, self._trust, rule, self._commit, prefix)
+        return await (settler.follow() if follow else settler.settle_present())
+
     async def policy(self, *, at_least: AnyContext | None = None) -> Policy:
         """Return the policy that applies: the space's own, one of a space above, or the default.
 

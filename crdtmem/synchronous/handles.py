@@ -7,7 +7,7 @@ class declares its methods, and ``shell_of`` carries them out.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Generic, Literal, Never, Unpack, overload
 
 import pycrdt
@@ -1062,6 +1062,23 @@ class SyncFacts(SyncFactsRead):
         a dot nor a field.
         """
 
+    def settle(
+        self,
+        rule: Callable[[Fact], Awaitable[Said | None] | Said | None],
+        *,
+        follow: bool = True,
+        everybody: bool = False,
+    ) -> int:
+        """Let ``rule`` settle all present and future conflicts, until the call is cancelled.
+
+        ``rule`` gets each contested ``Fact``, and returns a dict with the fields that hold (see
+        ``Said``), or ``None`` to leave the conflict open. It may be a coroutine function; any other
+        runs in a thread. Its errors end the call. Claims of higher trust stay.
+
+        With ``follow=False`` the call visits only the present conflicts, and returns the number
+        that it has settled. Several regions may settle at once: see ``Space.settle``.
+        """
+
     def relate(
         self,
         fact: str | Fact,
@@ -2058,6 +2075,22 @@ class SyncSpace(Shell, Generic[R]):
 
     def conflicts(self) -> list[Conflict]:
         """Return the places of this space that hold concurrent values now."""
+
+    def settle(
+        self, rule: Callable[[Conflict], Any], *, prefix: str = "", follow: bool = True
+    ) -> int:
+        """Let ``rule`` settle conflicts of values as they arise, until the call is cancelled.
+
+        ``rule`` gets the ``Conflict`` of each register, multi-value and map member whose key begins
+        with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to leave
+        the conflict open. It may be a coroutine function; any other runs in a thread. Its errors
+        end the call. With ``follow=False`` the call visits only the present conflicts, and returns
+        the number that it has settled.
+
+        If several regions settle one conflict at once, all keep the same one of their answers, and
+        the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
+        ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+        """
 
     def policy(self, *, at_least: AnyContext | None = None) -> Policy:
         """Return the policy that applies: the space's own, one of a space above, or the default.

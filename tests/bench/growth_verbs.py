@@ -36,6 +36,8 @@ APART: Final = {
         "makes an object, and looks at nothing",
     ),
     "Facts.keep_judging": "does what Facts.judge does, and never returns",
+    "Facts.settle": "calls Facts.conflicts and Facts.resolve, and never returns",
+    "Space.settle": "calls Space.conflicts and Register.set, and never returns",
     "MemoryProtocol.now_us": "reads the clock",
     "MemoryProtocol.receipt": "reads one record, after an erasure",
     "MemoryProtocol.move_facts": "rewrites every fact of a space, once",

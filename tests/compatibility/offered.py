@@ -77,6 +77,7 @@ Assembled: standing_left_out
 Memories: added_to place standing_left_out
 Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
 Fact NewFact Said: kind
+Facts SyncFacts Space SyncSpace: settle
 Facts SyncFacts: prompt
 Memories: began
 """)

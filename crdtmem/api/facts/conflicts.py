@@ -57,11 +57,22 @@ class Disagreements:
 
     def __init__(self, facts: ReadsFacts, feed: ChangeFeed) -> None:
         self._facts = facts
+        self._begin(feed)
+
+    def _begin(self, feed: ChangeFeed) -> None:
         self._feed = feed
+        # The facts of the last part that regions may have settled by different new facts.
+        self._replaced_by_several: list[Fact] = []
         self._known: dict[str, Fact] = {}
         self._undelivered: deque[Disagreement] = deque()
         self._next_cursor: Context | None = None
         self.cursor = feed.cursor
+
+    async def _continue_with(self, feed: ChangeFeed) -> None:
+        """Skip to the cursor of another feed of changes, and close the former one."""
+        former = self._feed
+        self._begin(feed)
+        await former.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -94,6 +105,7 @@ class Disagreements:
     async def _read_part(self) -> None:
         """Read the next part of the feed, and compare every fact in it."""
         part = await self._feed.next()
+        self._replaced_by_several = []
         if isinstance(part, Lagging):
             return
         changed = list(dict.fromkeys(c.key for c in part.changes if c.datatype == "fact"))
@@ -121,6 +133,8 @@ class Disagreements:
         fact = await self._facts.get(identity)
         if fact is not None and fact.heads_conflict:
             fact = fact.as_conflict()
+        if fact is not None and len(fact.replaced_by) > 1:
+            self._replaced_by_several.append(fact)
         was, now = _contested(before), _contested(fact)
         if fact is not None and now:
             self._known[identity] = fact

@@ -30,6 +30,7 @@ from crdtmem.api.facts.decision import (
 )
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.facts.following_judge import FollowingJudge
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
@@ -786,6 +787,38 @@ class Facts(FactsRead):
         Raises ``UnknownName`` if there is no such fact or claim, and ``InvalidValue`` with neither
         a dot nor a field.
         """
+        return await self._resolve(fact_id, dot, expect, said)
+
+    async def settle(
+        self,
+        rule: Callable[[Fact], Awaitable[Said | None] | Said | None],
+        *,
+        follow: bool = True,
+        everybody: bool = False,
+    ) -> int:
+        """Let ``rule`` settle all present and future conflicts, until the call is cancelled.
+
+        ``rule`` gets each contested ``Fact``, and returns a dict with the fields that hold (see
+        ``Said``), or ``None`` to leave the conflict open. It may be a coroutine function; any other
+        runs in a thread. Its errors end the call. Claims of higher trust stay.
+
+        With ``follow=False`` the call visits only the present conflicts, and returns the number
+        that it has settled. Several regions may settle at once: see ``Space.settle``.
+        """
+        self._refuse_in_transaction("settle")
+        async with await self.disagreements(everybody=everybody) as feed:
+            settler = FactSettler(self, rule, feed)
+            return await (settler.follow() if follow else settler.settle_present())
+
+    async def _resolve(
+        self,
+        fact_id: str,
+        dot: str | None,
+        expect: AnyObserved | None,
+        said: Said,
+        prepare: Callable[[Operation], Operation] = lambda step: step,
+    ) -> Remembered:
+        """Carry out ``resolve``; each operation passes ``prepare`` before the commit."""
         fact = await self._require(fact_id)
         claims = {claim.dot: claim for claim in fact.as_conflict().claims or (fact,)}
         if dot is not None and dot not in claims:
@@ -816,7 +849,8 @@ class Facts(FactsRead):
                 replaced = [await self.get(name) for name in losers]
                 steps += await self._passing_mark_on(winner, filter(None, replaced))
         settled = fact.id if winner is None else winner[0]
-        done = self._outcome(settled, "update", "settled", fact, await self._apply_all(steps))
+        committed = await self._apply_all([*map(prepare, steps)])
+        done = self._outcome(settled, "update", "settled", fact, committed)
         now = await self.get(settled) if fact.rivals and done.committed is not None else None
         if now is not None and now.rivals:
             return replace(done, reason=f"the fact still conflicts with {', '.join(now.rivals)}")
@@ -1006,35 +1040,14 @@ async def settle(facts: Facts, judge: Judge, disagreements: Disagreements) -> No
     a new conflict.
 
     ``disagreements`` is the feed that ``facts.disagreements()`` opened. The call runs until it is
-    cancelled or the feed raises an error, such as ``Closed``.
+    cancelled or the feed raises an error, such as ``Closed``. ``Facts.settle`` does the same with
+    a feed of its own, also in blocking code.
     """
-    # The claims of the conflicts that a settlement has left open, for lack of trust.
-    left: dict[str, set[str]] = {}
-    for fact in await facts.conflicts(everybody=not facts.scopes):
-        await _settle_one(facts, judge, fact.id, left)
-    async for event in disagreements:
-        await _settle_one(facts, judge, event.id, left)
 
+    async def on_event_loop(fact: Fact) -> Said | None:
+        return await judge(fact)
 
-async def _settle_one(facts: Facts, judge: Judge, fact_id: str, left: dict[str, set[str]]) -> None:
-    """Settle a conflict as it is now: an earlier settlement may have changed or ended it."""
-
-    async def read() -> tuple[Fact | None, set[str]]:
-        fact = await facts.get(fact_id)
-        if fact is None or not (fact.contested or fact.heads_conflict):
-            return None, set()
-        fact = fact.as_conflict()
-        return fact, {content_of(claim.as_value()).hex() for claim in fact.claims}
-
-    fact, claims = await read()
-    if fact is None:
-        left.pop(fact_id, None)
-    elif claims != left.get(fact_id) and (said := await judge(fact)) is not None:
-        await facts.resolve(fact_id, expect=fact.observed, **said)
-        _, now = await read()
-        trusts = [one.trust for one in fact.verdicts] + [one.trust for one in fact.claims]
-        if now and max(trusts) > facts._trust:
-            left[fact_id] = now
+    await FactSettler(facts, on_event_loop, disagreements).follow()
 
 
 def _sparing_other_statements(

@@ -1,0 +1,162 @@
+"""Settles conflicts between claims, within a fact or by verdicts: see ``api.settling``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from copy import deepcopy
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from crdtmem.api.facts.claim_input import Said
+from crdtmem.api.facts.conflicts import Disagreements
+from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.settling import (
+    BASIS,
+    Contest,
+    Settler,
+    basis_of,
+    dots_of,
+    settlement_options,
+    unless_stale,
+    without_repeated,
+)
+from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT, FactType, content_of
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.subjects import SUBJECTS
+from crdtmem.crdt.verdicts import REPLACES
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
+from crdtmem.replica.read_results import EntryView
+from crdtmem.replica.transaction import Operation, Options
+
+if TYPE_CHECKING:
+    from crdtmem.api.facts.facts import Facts
+
+
+class FactSettler(Settler[str, Fact]):
+    """Runs ``Facts.settle``. The value of each side is its ``Claim``."""
+
+    def __init__(self, facts: Facts, rule: Callable[[Fact], Any], feed: Disagreements) -> None:
+        super().__init__(facts._backend, facts._space, facts._trust, rule)
+        self._facts, self._feed = facts, feed
+
+    async def _present(self) -> list[str]:
+        return [fact.id for fact in await self._facts.conflicts(everybody=not self._facts.scopes)]
+
+    async def _changed(self) -> list[str]:
+        steps = await self._feed.following()
+        for fact in self._feed._replaced_by_several:
+            await self._keep_one_successor(fact)
+        return [step.id for step in steps]
+
+    async def _reopen_feed(self) -> None:
+        await self._feed._continue_with(await self._backend.changes(self._space))
+
+    async def _keep_one_successor(self, replaced: Fact) -> None:
+        """Let one of the new facts with which regions have settled a conflict replace the rest."""
+        successors: dict[str, Fact] = {}
+        sides: list[EntryView] = []
+        for fact_id in replaced.replaced_by:
+            fact = await self._facts.get(fact_id)
+            if fact is not None and not fact.replaced_by and fact.trust <= self._trust:
+                successors[fact.dot] = fact
+                sides += await self._sides(fact_id, [fact])
+        settlements = [side for side in sides if BASIS in side.metadata]
+        kept = without_repeated(settlements)
+        for side in settlements:
+            best = next(one for one in kept if basis_of(side) <= basis_of(one))
+            winner, loser = successors[best.dot], successors[side.dot]
+            if best is not side and await self._facts.verdict(winner.id, loser.id) is None:
+                await unless_stale(self._facts.relate(winner, REPLACES, loser))
+
+    async def _sides(
+        self, fact_id: str, claims: Iterable[Claim], as_of: Context | None = None
+    ) -> list[EntryView]:
+        """Return the entries of a fact's claims, since a ``Claim`` does not show its basis."""
+        reading = await self._backend.read(self._space, FactType.code, fact_id, as_of=as_of)
+        entries = {entry.dot: entry for entry in reading.siblings}
+        return [
+            replace(entries[claim.dot], value=claim) for claim in claims if claim.dot in entries
+        ]
+
+    async def _sides_at(self, place: str, moment: Context) -> list[EntryView]:
+        fact = await self._facts.get(place, as_of=moment)
+        return [] if fact is None else await self._sides(place, _claims_of(fact), moment)
+
+    async def _read(self, place: str) -> Contest[Fact] | None:
+        fact = await self._facts.get(place)
+        if fact is None or not (fact.contested or fact.heads_conflict):
+            return None
+        sides = await self._sides(place, _claims_of(fact))
+        # Concurrent settlements within the fact go first, so that the rule gets only one of them.
+        kept = without_repeated(sides)
+        is_one_place = not fact.rivals or (len(kept) == 1 and bool(self._removable(sides, kept)))
+        rivals = {} if is_one_place else fact.rivals
+        for rival_id, claim in rivals.items():
+            sides += await self._sides(rival_id, [claim])
+        if len(sides) < len(_claims_of(fact)) + len(rivals):
+            return None
+        trusts = [side.trust for side in sides]
+        trusts += [verdict.trust for verdict in fact.verdicts if verdict.fact_id in rivals]
+        is_outranked = max(trusts) > self._trust
+        return Contest(fact, sides, fact.context or Context(), is_outranked, is_one_place)
+
+    def _question(self, contest: Contest[Fact], shown: list[EntryView]) -> Fact:
+        claims = tuple(deepcopy(side.value) for side in shown)
+        return replace(contest.conflict, contested=True, claims=claims)
+
+    async def _write(self, contest: Contest[Fact], shown: list[EntryView], answer: Said) -> None:
+        if not isinstance(answer, Mapping):
+            raise InvalidValue(
+                f"a rule for facts must return a dict or None, not {answer!r:.60}",
+                hint='return the fields that hold, such as {"text": …} or {"object": …}',
+            )
+
+        def as_settlement(step: Operation) -> Operation:
+            options = replace(step.options or Options(), made_from=contest.context)
+            if (claim := step.arguments[0].get(CLAIM)) is None:
+                return replace(step, options=options)
+            chosen = [side for side in shown if _content(side) == content_of(claim)]
+            # ``resolve`` has taken the persons of the claim that readers saw, which may have lost.
+            metadata = {name: one for name, one in options.metadata.items() if name != SUBJECTS}
+            if "about" in answer:
+                metadata = options.metadata
+            marked = settlement_options(replace(options, metadata=metadata), shown, chosen)
+            if "ttl_ms" in answer:
+                marked = replace(marked, expires_at_us=options.expires_at_us)
+            return replace(step, options=marked)
+
+        fact = contest.conflict.as_conflict()
+        fields: Any = dict(answer)
+        dot = fields.pop("dot", None)
+        if dot is not None and parse_dot(dot) not in fact.observed.dots:
+            fields = {**_statement_of(dot, shown), **fields}
+            dot = None
+        await self._facts._resolve(fact.id, dot, fact.observed, fields, as_settlement)
+
+    def _removable(self, sides: list[EntryView], kept: list[EntryView]) -> frozenset[int]:
+        """Return the claims that differ from all kept ones; agreeing authors stay listed."""
+        holding = set(map(_content, kept))
+        differing = [side for side in sides if _content(side) not in holding]
+        return dots_of(side for side in differing if side.trust <= self._trust)
+
+    async def _keep_only(self, contest: Contest[Fact], kept: list[EntryView]) -> None:
+        if dots := self._removable(contest.sides, kept):
+            removal = self._facts._operation(contest.conflict.id, "delete", options=Options(dots))
+            await self._facts._apply(removal)
+
+
+def _claims_of(fact: Fact) -> tuple[Claim, ...]:
+    return fact.claims or (Claim.of(fact.as_value()),)
+
+
+def _content(side: EntryView) -> bytes:
+    return content_of(side.value.as_value())
+
+
+def _statement_of(dot: str, shown: list[EntryView]) -> dict[str, Any]:
+    """Return the fields of a claim that the rule got from the history, and has chosen by dot."""
+    for side in shown:
+        if side.dot == dot:
+            return {name.removesuffix("_us"): getattr(side.value, name) for name in CONTENT}
+    raise InvalidValue(f"the fact has no claim {dot!r:.60}", hint="name the dot of a claim")

@@ -1,0 +1,256 @@
+"""The loop in which a user's rule settles conflicts, of values and of facts alike.
+
+Regions that settle one conflict at once write concurrent *settlements*. If the rule got these as a
+new conflict, a sum would double and a model would be asked forever. So each settlement records its
+*basis*, the dots of the original writes that it stands for:
+
+* A settlement whose basis is part of another one's is removed, without a call of the rule. All
+  regions rank settlements alike, so two regions never remove each other's choice.
+* If two bases only overlap, the rule gets one settlement and the writes that it lacks, from the
+  history. So each write counts once.
+
+A removal opens no conflict, and a call of the rule enlarges the basis. Therefore settling ends once
+the application stops writing. The basis is ordinary metadata, which all versions replicate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.subjects import SUBJECTS, with_persons
+from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, NotCovered, UnknownName
+
+if TYPE_CHECKING:
+    from crdtmem.api.backend import InternalBackend
+    from crdtmem.crdt.batch import SpaceName
+    from crdtmem.crdt.version_vector import Context
+    from crdtmem.replica.read_results import EntryView
+    from crdtmem.replica.transaction import Options
+
+P = TypeVar("P")
+C = TypeVar("C")
+
+BASIS: Final = "$settles"
+"""The metadata name of a settlement's basis."""
+
+_LARGEST_BASIS: Final = 64
+"""Beyond so many dots a basis begins anew, with the dots of the entries that the rule got."""
+
+_ATTEMPTS: Final = 8
+"""A conflict that changes during the rule is read again: feeds of facts do not show an erasure."""
+
+_MOST_LEFT_OPEN: Final = 100_000
+"""The open conflicts that a loop remembers, so that the rule is not asked about them again."""
+
+
+def basis_of(side: EntryView) -> frozenset[str]:
+    """Return the dots of the writes that an entry stands for: its own, if it is no settlement."""
+    basis = side.metadata.get(BASIS)
+    is_valid = type(basis) is list and basis and all(map(parse_dot, basis))
+    return frozenset(side.metadata[BASIS] if is_valid else [side.dot])
+
+
+def dots_of(sides: Iterable[EntryView]) -> frozenset[int]:
+    """Return the dots of entries, as a write observes them."""
+    return frozenset(dot for side in sides if (dot := parse_dot(side.dot)) is not None)
+
+
+def without_repeated(sides: Iterable[EntryView]) -> list[EntryView]:
+    """Return the entries for which no entry of higher rank stands, the highest first."""
+    kept: list[EntryView] = []
+    ranked = sorted(sides, key=lambda side: (side.trust, len(basis_of(side)), side.dot))
+    for side in reversed(ranked):
+        if not any(basis_of(side) <= basis_of(other) for other in kept):
+            kept.append(side)
+    return kept
+
+
+def settlement_options(
+    options: Options, shown: Sequence[EntryView], chosen: Sequence[EntryView]
+) -> Options:
+    """Return a write's options with the basis, the persons and the expiry of a settlement.
+
+    ``chosen`` are the entries that equal the rule's answer. Any other answer may contain parts of
+    all ``shown`` entries. It lasts as long as the last of them, as under the resolver ``merge``.
+    """
+    basis = {dot for side in shown for dot in basis_of(side)}
+    if len(basis) > _LARGEST_BASIS:
+        basis = {side.dot for side in shown}
+    sources = chosen or shown
+    persons = {name for side in sources for name in side.metadata.get(SUBJECTS, ())}
+    ends_us = [side.expires_at_us for side in sources if side.expires_at_us is not None]
+    return replace(
+        options,
+        metadata=with_persons({**options.metadata, BASIS: sorted(basis)}, persons),
+        expires_at_us=max(ends_us) if len(ends_us) == len(sources) else None,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Contest(Generic[C]):
+    """A conflict as a settler has read it."""
+
+    conflict: C
+    sides: list[EntryView]
+    context: Context
+    is_outranked: bool
+    """Whether the settler has too little trust to end the conflict."""
+    is_one_place: bool = True
+    """False if the sides are separate facts, of which a settlement removes none."""
+
+
+class Settler(ABC, Generic[P, C]):
+    """Settles the conflicts of a space. ``P`` names a conflict, and the rule gets it as ``C``."""
+
+    def __init__(
+        self, backend: InternalBackend, space: SpaceName, trust: int, rule: Callable[[C], Any]
+    ) -> None:
+        if not callable(rule):
+            raise InvalidValue(
+                f"a rule must be a function, not {rule!r:.60}",
+                hint="pass a function that takes a conflict; set_policy takes a resolver's name",
+            )
+        self._backend, self._space, self._trust, self._rule = backend, space, trust, rule
+        self._left_open: dict[frozenset[int], None] = {}
+
+    async def settle_present(self) -> int:
+        """Settle the conflicts that are open now; return the number that were settled."""
+        return sum([await self._settle(place) for place in await self._present()])
+
+    async def follow(self) -> int:
+        """Settle present and future conflicts, until the call is cancelled or the feed fails."""
+        await self.settle_present()
+        while True:
+            try:
+                places = await self._changed()
+            except HistoryGap:
+                # An erasure or retention has taken unread changes. The state has all conflicts.
+                await self._reopen_feed()
+                places = await self._present()
+            for place in places:
+                await self._settle(place)
+
+    async def _settle(self, place: P) -> bool:
+        """Settle a conflict as it is now; return whether a write has ended it."""
+        tried: frozenset[int] | None = None
+        for _ in range(_ATTEMPTS):
+            if (contest := await self._read(place)) is None:
+                break
+            dots = dots_of(contest.sides)
+            if dots == tried or dots in self._left_open:
+                break
+            if await self._try(place, contest):
+                return not contest.is_outranked
+            tried = dots
+        return False
+
+    async def _try(self, place: P, contest: Contest[C]) -> bool:
+        """Decide a conflict; return false if the rule leaves it open, or if it has changed."""
+        kept = without_repeated(contest.sides) if contest.is_one_place else contest.sides
+        if len(kept) == 1 or (contest.is_outranked and _was_decided(kept)):
+            return await unless_stale(self._keep_only(contest, kept))
+        shown = await self._each_write_once(place, kept) if contest.is_one_place else kept
+        answer = await self._ask(self._question(contest, shown))
+        if answer is None:
+            self._leave_open(dots_of(contest.sides))
+            return False
+        now = await self._read(place)
+        if now is None or not dots_of(contest.sides) <= dots_of(now.sides):
+            # The answer would bring back a side that was deleted or erased, or has expired.
+            return False
+        is_written = await unless_stale(self._write(contest, shown, answer))
+        if is_written and contest.is_outranked:
+            self._leave_open(dots_of(contest.sides))
+        return is_written
+
+    def _leave_open(self, dots: frozenset[int]) -> None:
+        if len(self._left_open) >= _MOST_LEFT_OPEN:
+            del self._left_open[next(iter(self._left_open))]
+        self._left_open[dots] = None
+
+    async def _ask(self, conflict: C) -> Any:
+        rule = self._rule
+        is_async = any(map(inspect.iscoroutinefunction, (rule, type(rule).__call__)))
+        answer = rule(conflict) if is_async else await asyncio.to_thread(rule, conflict)
+        return await answer if inspect.isawaitable(answer) else answer
+
+    async def _each_write_once(self, place: P, ranked: list[EntryView]) -> list[EntryView]:
+        """Replace each settlement that overlaps a higher one by the writes that only it has."""
+        shown: list[EntryView] = []
+        counted: set[str] = set()
+        for side in ranked:
+            basis = basis_of(side)
+            writes = await self._past_writes(place, basis - counted) if basis & counted else None
+            shown += [side] if writes is None else writes
+            counted |= basis
+        return sorted(shown, key=lambda side: parse_dot(side.dot) or 0)
+
+    async def _past_writes(self, place: P, dots: frozenset[str]) -> list[EntryView] | None:
+        """Return superseded entries of a place; ``None`` if the history lacks any of them."""
+        found: list[EntryView] = []
+        try:
+            for dot in sorted(dots):
+                with concerning([self._space]):
+                    moment = await self._backend.moment(dot=dot)
+                found += [one for one in await self._sides_at(place, moment) if one.dot == dot]
+        except (HistoryGap, NotCovered, UnknownName):
+            return None
+        return found if len(found) == len(dots) else None
+
+    @abstractmethod
+    async def _present(self) -> list[P]:
+        """List the open conflicts."""
+
+    @abstractmethod
+    async def _changed(self) -> list[P]:
+        """Wait for the next part of the feed; return the conflicts that it may have changed."""
+
+    @abstractmethod
+    async def _reopen_feed(self) -> None:
+        """Replace the feed by a feed that begins now."""
+
+    @abstractmethod
+    async def _read(self, place: P) -> Contest[C] | None:
+        """Read a conflict; ``None`` if it has ended."""
+
+    @abstractmethod
+    async def _sides_at(self, place: P, moment: Context) -> list[EntryView]:
+        """Return the entries that a place held at an earlier context."""
+
+    @abstractmethod
+    def _question(self, contest: Contest[C], shown: list[EntryView]) -> C:
+        """Return the argument of the rule, with ``shown`` as its sides."""
+
+    @abstractmethod
+    async def _write(self, contest: Contest[C], shown: list[EntryView], answer: Any) -> None:
+        """Write the rule's answer over the sides of a conflict."""
+
+    @abstractmethod
+    async def _keep_only(self, contest: Contest[C], kept: list[EntryView]) -> None:
+        """Remove the other sides of a conflict, as far as the settler's trust allows."""
+
+
+def _was_decided(sides: list[EntryView]) -> bool:
+    """Return whether a rule has already seen each original write among the sides."""
+    seen = {dot for side in sides if BASIS in side.metadata for dot in (side.dot, *basis_of(side))}
+    return all(side.dot in seen for side in sides)
+
+
+async def unless_stale(write: Awaitable[object]) -> bool:
+    """Await a write; return false if its conflict was changed, deleted or erased just before."""
+    try:
+        await write
+    except UnknownName:
+        return False
+    except ConditionFailed as error:
+        if error.details.keys().isdisjoint({"observed", "is_erased"}):
+            raise
+        return False
+    return True

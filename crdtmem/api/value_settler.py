@@ -1,0 +1,140 @@
+"""Settles conflicts of registers, multi-values and map members: see ``api.settling``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import replace
+from typing import Any, Final
+
+from crdtmem.api.backend import ChangeFeed, CommitSteps, InternalBackend
+from crdtmem.api.blob import is_of_blob
+from crdtmem.api.facts.judge_lease import KEY as LEASE_KEY
+from crdtmem.api.places import code_of
+from crdtmem.api.policies import find_policy
+from crdtmem.api.settling import Contest, Settler, dots_of, settlement_options
+from crdtmem.api.shards.tenants import joined_at
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import freeze, pack
+from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
+from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.entries import parse_dot, without_copies
+from crdtmem.crdt.file_keys import file_of
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
+from crdtmem.replica.changes import Lagging
+from crdtmem.replica.read_results import Conflict, EntryView, Reading, describe
+from crdtmem.replica.transaction import Operation, Options
+
+_DATATYPES: Final = frozenset({"register", "multi_value", "map"})
+
+
+class ValueSettler(Settler[Conflict, Conflict]):
+    """Runs ``Space.settle``."""
+
+    _feed: ChangeFeed
+
+    def __init__(
+        self,
+        backend: InternalBackend,
+        space: SpaceName,
+        trust: int,
+        rule: Callable[[Conflict], Any],
+        commit: CommitSteps,
+        prefix: str,
+    ) -> None:
+        super().__init__(backend, space, trust, rule)
+        if not isinstance(prefix, str):
+            raise InvalidValue(
+                f"a prefix must be text, not {prefix!r:.60}", hint="pass the beginning of the keys"
+            )
+        self._commit, self._prefix = commit, prefix
+        self._listed_at = Context()
+
+    async def follow(self) -> int:
+        """Follow a feed of the space, which is closed when the call ends."""
+        self._feed = await self._backend.changes(self._space)
+        try:
+            return await super().follow()
+        finally:
+            await self._feed.close()
+
+    async def _reopen_feed(self) -> None:
+        await self._feed.close()
+        self._feed = await self._backend.changes(self._space)
+
+    def _selects(self, datatype: str, key: str) -> bool:
+        return datatype in _DATATYPES and key.startswith(self._prefix)
+
+    async def _present(self) -> list[Conflict]:
+        self._listed_at = await joined_at(self._backend, self._space)
+        return [
+            conflict
+            for conflict in await self._backend.conflicts(self._space)
+            if self._selects(conflict.datatype, conflict.key)
+            and not _is_internal(conflict)
+            and _listed_dots(conflict) not in self._left_open
+        ]
+
+    async def _changed(self) -> list[Conflict]:
+        # A change does not name its map member. One listing serves all changes before it, so a
+        # burst of writes costs no read for each key.
+        part = await self._feed.next()
+        is_outdated = not isinstance(part, Lagging) and any(
+            self._selects(change.datatype, change.key)
+            and not self._listed_at.vector.covers(parse_dot(change.dot) or 0)
+            for change in part.changes
+        )
+        return await self._present() if is_outdated else []
+
+    async def _reading(self, place: Conflict, as_of: Context | None = None) -> Reading:
+        address = self._space, code_of(place.datatype), place.key
+        if place.path:
+            return await self._backend.read_member(*address, place.path, as_of=as_of)
+        return await self._backend.read(*address, as_of=as_of)
+
+    async def _read(self, place: Conflict) -> Contest[Conflict] | None:
+        reading, dots = await self._reading(place), _listed_dots(place)
+        entries = tuple(entry for entry in reading.entries if entry[0] in dots)
+        if len(entries) < len(dots):
+            return None
+        if any(stamp.trust > self._trust for _, _, stamp in entries):
+            policy, _ = await find_policy(self._backend, self._space)
+            if policy.trust_ordered:
+                return None
+        sides = [describe(entry) for entry in without_copies(entries)]
+        return Contest(place, sides, reading.context, is_outranked=False)
+
+    async def _sides_at(self, place: Conflict, moment: Context) -> list[EntryView]:
+        return (await self._reading(place, moment)).siblings
+
+    def _question(self, contest: Contest[Conflict], shown: list[EntryView]) -> Conflict:
+        # A rule may merge into a sibling's value. That must not look like the choice of it.
+        return replace(contest.conflict, siblings=[deepcopy(side.as_value()) for side in shown])
+
+    async def _write(self, contest: Contest[Conflict], shown: list[EntryView], answer: Any) -> None:
+        packed = pack(freeze(answer))
+        chosen = [side for side in shown if pack(freeze(side.value)) == packed]
+        read = Options(_listed_dots(contest.conflict), conditional=True, made_from=contest.context)
+        await self._apply(contest.conflict, settlement_options(read, shown, chosen), "set", answer)
+
+    async def _keep_only(self, contest: Contest[Conflict], kept: list[EntryView]) -> None:
+        others = _listed_dots(contest.conflict) - dots_of(kept)
+        await self._apply(contest.conflict, Options(others), "delete")
+
+    async def _apply(self, place: Conflict, options: Options, name: str, *arguments: Any) -> None:
+        if place.datatype == "map" and (member := parse_field(place.field)) is not None:
+            datatype = DATATYPES_BY_CODE[member.datatype].name
+            name, arguments = "apply", (list(member.path), datatype, name, *arguments)
+        code = code_of(place.datatype)
+        await self._commit([Operation(self._space, code, place.key, name, arguments, options)])
+
+
+def _is_internal(conflict: Conflict) -> bool:
+    """Return whether a conflict is between records of crdtmem, which a rule could damage."""
+    key = conflict.key
+    return file_of(key) is not None or key.startswith(LEASE_KEY) or is_of_blob(conflict)
+
+
+def _listed_dots(conflict: Conflict) -> frozenset[int]:
+    return frozenset(filter(None, (parse_dot(one["dot"]) for one in conflict.siblings)))
