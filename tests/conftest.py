@@ -18,6 +18,7 @@ from tests.integrations.environments import ENVIRONMENT_FOLDERS
 from tests.support.capabilities import ROOT, SHARED_DATA, in_ci, is_legitimate_skip, needs
 from tests.support.depth import THOROUGH, deep
 from tests.support.waiting import PATIENCE_S, Scenario
+from tests.tools.slices import SLICES, slices_of, slices_of_file
 
 pytest_plugins = ["tests.tools.second_try"]
 
@@ -83,7 +84,10 @@ _LONGEST = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option ``--pack``."""
+    """Add the options ``--slice`` and ``--pack``."""
+    parser.addoption(
+        "--slice", choices=["", *SLICES], metavar="NAME", help="only the tests of this slice of CI"
+    )
     parser.addoption(
         "--pack", action="store_true", help="pack every table of this process after every commit"
     )
@@ -117,12 +121,21 @@ def pytest_collection() -> None:
     gc.disable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Ignore the files of other slices, whose import may need programs that this slice lacks."""
+    name = config.getoption("--slice")
+    if not name:
+        return None
+    files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
+    owners = (slices_of_file(str(file.relative_to(config.rootpath))) for file in files)
+    return None if any(SLICES[name] in some for some in owners) else True
+
+
 def _mark(item: pytest.Item) -> None:
     """Give a test the markers that follow from its place and its kind, and a slow one time."""
     if str(item.path).startswith(_DEEP_SUITES):
         item.add_marker("slow" if item.get_closest_marker("smoke") else "deep")
         if item.path.name not in _IN_REAL_TIME and set(_SIMULATED) & set(item.path.parents):
-            # `.ci/run` gives these only the processor time that other steps leave.
             item.add_marker(pytest.mark.simulated)
             item.add_marker(pytest.mark.timeout(_SIMULATED_TIMEOUT_S * deep(1)), append=False)
     if item.get_closest_marker("containers"):
@@ -138,13 +151,17 @@ def _mark(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the tests, and apply ``-m`` at once.
+    """Mark the tests, and apply ``--slice`` and ``-m`` at once.
 
     The plugin of hypothesis parses all imported modules if it still finds a property test. That
     takes seconds in each worker.
     """
     for item in items:
         _mark(item)
+    if name := config.getoption("--slice"):
+        others = {item for item in items if name not in slices_of(item)}
+        config.hook.pytest_deselected(items=list(others))
+        items[:] = [item for item in items if item not in others]
     config.pluginmanager.get_plugin("mark").pytest_collection_modifyitems(items, config)
 
 

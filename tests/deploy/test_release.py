@@ -14,6 +14,8 @@ import pytest
 
 from crdtmem import __version__
 from tests.support.capabilities import ROOT
+from tests.support.ci_copy import copy_ci, record_as_passed, run_script
+from tests.tools.slices import SLICES
 
 CHANGELOG = "# Changelog\n\n## {}\n\n- Something new.\n\n## 0.0.1\n\n- Something old.\n"
 
@@ -24,9 +26,10 @@ def source(tmp_path: Path) -> Path:
     for name in ("crdtmem", "gossip", "simulations"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))
     (tmp_path / "deploy").mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore", "deploy/release"):
+    for name in ("pyproject.toml", "README.md", "LICENSE", "deploy/release"):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / "CHANGELOG.md").write_text(CHANGELOG.format(__version__))
+    copy_ci(tmp_path)
     return tmp_path
 
 
@@ -38,10 +41,7 @@ def test_changelog_and_chart_have_the_version_of_the_package() -> None:
 
 
 def release(source: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [source / "deploy" / "release", source / "out"],
-        cwd=source.parent, capture_output=True, text=True, check=False,
-    )  # fmt: skip
+    return run_script(source / "deploy" / "release", source / "out")
 
 
 @pytest.mark.parametrize("version", ["Unreleased", "99.0.0"])
@@ -59,9 +59,19 @@ def test_release_overwrites_nothing(source: Path) -> None:
 
 
 @pytest.mark.slow
+def test_release_refuses_source_with_a_slice_that_has_not_passed(source: Path) -> None:
+    record_as_passed(source, set(SLICES) - {"deep-oldest"})
+    done = release(source)
+    assert done.returncode == 1
+    assert ": deep-oldest\nrelease: this source has not passed all checks" in done.stderr
+    assert not (source / "out").exists()
+
+
+@pytest.mark.slow
 @pytest.mark.deep
 @pytest.mark.timeout(900)
 def test_release_is_whole(source: Path) -> None:
+    record_as_passed(source, set(SLICES))
     done = release(source)
     assert done.returncode == 0, done.stdout + done.stderr
     name = f"crdtmem-{__version__}"

@@ -1,9 +1,9 @@
 """Runs servers of other projects for tests: starts, stops and kills them, on loopback only.
 
 What Debian lacks comes from conda-forge, Maven and npm, and is installed once, into a cache outside
-the checkout. ``python -m tests.support.servers`` installs all of it; otherwise its first test does.
-That includes a small language model, unless the model hub does not serve it. With the argument
-``short`` it leaves out what only ``deep`` tests need.
+the checkout. ``python -m tests.support.servers NEED…`` installs the servers among the needs of a
+slice of CI; otherwise a server's first test does. That includes a small language model, unless the
+model hub does not serve it.
 """
 
 from __future__ import annotations
@@ -388,11 +388,23 @@ class LlamaServer(Server):
                 return False
 
 
+INSTALLERS: Final[dict[str, Callable[[], object]]] = {
+    "compose": lambda: installed("docker-compose"),
+    "helm": lambda: program("helm"),
+    "kafka": kafka_jars,
+    "kafka-clients": lambda: (
+        schema_registry_jar(), kafka_streams_jars(), go_kafka_clients(), kafkajs()
+    ),
+    "kubernetes": lambda: (program("etcd"), program("kube-apiserver")),
+    "llama": lambda: absence("chat_model") or (gguf_file(), program("llama-server")),
+    "mcp-memory": mcp_memory_script,
+    "postgres": lambda: installed("postgres"),
+    "postgres14": lambda: installed("oldest/postgres"),
+    "rclone": lambda: installed("rclone"),
+    "typescript": typescript_packages,
+}  # fmt: skip
+"""Installs each need of ``tests/tools/slices.py`` that Debian's packages do not cover."""
+
 if __name__ == "__main__":
-    print(*map(installed, ("postgres", "rclone")), sep="\n")
-    print(*map(program, ("helm", "redis-server")), kafka_jars(), mcp_memory_script(), sep="\n")
-    if sys.argv[1:] != ["short"]:
-        print(installed("oldest/postgres"), *map(program, ("etcd", "kube-apiserver")), sep="\n")
-        print(schema_registry_jar(), kafka_streams_jars(), installed("docker-compose"), sep="\n")
-        print(go_kafka_clients(), kafkajs(), typescript_packages(), sep="\n")
-        print(absence("chat_model") or f"{gguf_file()}\n{program('llama-server')}")
+    for need in sorted(INSTALLERS.keys() & sys.argv[1:]):
+        print(f"{need}: {INSTALLERS[need]()}")

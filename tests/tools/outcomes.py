@@ -6,9 +6,8 @@ or has no tests counts too. ``python -m tests.tools.outcomes FOLDER`` prints the
 with 1 if anything failed. It needs only the standard library, since a failed installation is
 reported too.
 
-Each run of pytest also lists the tests that it has collected and left out. A second argument,
-``short`` or ``deep``, says that all steps of that run were started. A test that no step has run is
-then a failure, unless the run is the short one and the test is marked ``deep``.
+Each run of pytest also lists the tests that it has collected and left out. A slice fails if none of
+its steps, whose folders are named ``SLICE.STEP``, has run such a test that belongs to it.
 """
 
 from __future__ import annotations
@@ -24,6 +23,8 @@ from typing import Final, Literal, NamedTuple
 
 Verdict = Literal["passed", "skipped", "xfailed", "repeated", "delayed", "failed"]
 """``delayed`` is a failure that may get a second try; ``repeated`` has passed at that try."""
+
+FAILURES: Final[tuple[Verdict, ...]] = ("delayed", "failed")
 
 UNFINISHED: Final = "unfinished"
 OUTPUT: Final = "output"
@@ -41,7 +42,7 @@ _LISTS: Final[dict[str, tuple[Verdict, ...]]] = {
     "Skipped": ("skipped",),
     "Expected to fail": ("xfailed",),
     "Passed only at a second try": ("repeated",),
-    "Failed": ("delayed", "failed"),
+    "Failed": FAILURES,
 }
 
 
@@ -59,32 +60,42 @@ def write(step: Path, outcomes: Iterable[Outcome]) -> None:
     (step / f"{uuid.uuid4().hex}.json").write_text(json.dumps(list(outcomes)), encoding="utf-8")
 
 
-def write_left_out(step: Path, tests: Mapping[str, bool]) -> None:
-    """Add the tests that one run of pytest has left out, each with whether it is ``deep``."""
+def write_left_out(step: Path, tests: Mapping[str, list[str]]) -> None:
+    """Add the tests that one run of pytest has left out, each with the names of its slices."""
     step.mkdir(parents=True, exist_ok=True)
     (step / f"{uuid.uuid4().hex}{_LEFT_OUT}").write_text(json.dumps(tests), encoding="utf-8")
 
 
-def never_run(steps: Iterable[Path]) -> dict[str, bool]:
+def never_run(steps: Iterable[Path]) -> dict[str, list[str]]:
     """Return the tests that a step has left out and none has run, as ``write_left_out`` takes them.
 
     A step without such a list runs the tests of a release, whose names say nothing about today's.
     """
-    left_out: dict[str, bool] = {}
+    left_out: dict[str, list[str]] = {}
     ran: set[str] = set()
     for step in steps:
         for path in step.glob(f"*{_LEFT_OUT}"):
             left_out |= json.loads(path.read_text(encoding="utf-8"))
         if any(step.glob(f"*{_LEFT_OUT}")):
             ran |= {outcome.test for outcome in read(step)}
-    return {test: is_deep for test, is_deep in left_out.items() if test not in ran}
+    return {test: slices for test, slices in left_out.items() if test not in ran}
+
+
+def close_slice(run: Path, name: str) -> list[Outcome]:
+    """Return a slice's outcomes; add a failure for left-out tests of this slice, or of none."""
+    missing = never_run(run.glob(f"{name}.*"))
+    if forgotten := [test for test, slices in missing.items() if name in slices or not slices]:
+        names = "".join(f"\n    {test}" for test in sorted(forgotten)[:_MOST_FORGOTTEN])
+        reason = f"no step has run {len(forgotten)} of them, among these:{names}"
+        write(run / f"{name}.end", [Outcome("the collected tests", "failed", reason)])
+    return [outcome for step in run.glob(f"{name}.*") for outcome in read(step)]
 
 
 def read(step: Path) -> list[Outcome]:
     """Return the outcomes of a step. An unfinished step has at least one failure."""
     files = [json.loads(path.read_text(encoding="utf-8")) for path in step.glob("*.json")]
     found = sorted(Outcome(*row) for rows in files for row in rows)
-    if (step / UNFINISHED).exists() and not any(one.verdict in _LISTS["Failed"] for one in found):
+    if (step / UNFINISHED).exists() and not any(one.verdict in FAILURES for one in found):
         found.append(Outcome("the step itself", "failed", _last_words(step)))
     return found
 
@@ -106,23 +117,11 @@ def _durations(steps: Iterable[Path]) -> str:
     return ", ".join(f"{name} {count}" for name, count in seconds.most_common())
 
 
-def summary(run: Path, whole: str = "") -> tuple[str, bool]:
-    """Return the lists and the closing line of a run, and whether nothing failed.
-
-    ``whole`` is ``short`` or ``deep`` if all steps of that run were started.
-    """
+def summary(run: Path) -> tuple[str, bool]:
+    """Return the lists and the closing line of a run, and whether nothing failed."""
     steps = sorted(path for path in run.iterdir() if path.is_dir())
     found = [(step.name, outcome) for step in steps for outcome in read(step)]
     lines: list[str] = []
-    if whole:
-        missing = never_run(steps)
-        forgotten = [test for test, is_deep in missing.items() if whole == "deep" or not is_deep]
-        if forgotten:
-            names = "".join(f"\n    {test}" for test in sorted(forgotten)[:_MOST_FORGOTTEN])
-            reason = f"no step has run {len(forgotten)} of them, among these:{names}"
-            found.append((f"the {whole} run", Outcome("the collected tests", "failed", reason)))
-        if left := len(missing) - len(forgotten):
-            lines.append(f"Left to `.ci/run deep`: {left} tests")
     counts: dict[str, int] = {}
     for title, verdicts in _LISTS.items():
         listed = [(step, one) for step, one in found if one.verdict in verdicts]
@@ -137,6 +136,6 @@ def summary(run: Path, whole: str = "") -> tuple[str, bool]:
 
 
 if __name__ == "__main__":
-    text, has_passed = summary(Path(sys.argv[1]), *sys.argv[2:])
+    text, has_passed = summary(Path(sys.argv[1]))
     print(text)
     sys.exit(0 if has_passed else 1)

@@ -19,6 +19,7 @@ import pytest
 from tests.support.waiting import Delayed
 from tests.tools import outcomes
 from tests.tools.outcomes import Outcome, Verdict
+from tests.tools.slices import slices_of
 
 _FROM_BEST: Final[tuple[Verdict, ...]] = ("passed", "skipped", "xfailed", "delayed", "failed")
 _REASON_LENGTH: Final = 200
@@ -61,8 +62,7 @@ def pytest_collection_modifyitems(
         items[:] = [item for item in items if item.nodeid in chosen]
     elif is_first and (folder := config.getoption("outcomes")):
         left_out = set(collected) - set(() if config.getoption("collectonly") else items)
-        depths = {item.nodeid: item.get_closest_marker("deep") is not None for item in left_out}
-        outcomes.write_left_out(Path(folder), depths)
+        outcomes.write_left_out(Path(folder), {item.nodeid: slices_of(item) for item in left_out})
 
 
 @pytest.hookimpl(wrapper=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import processes
-from tests.support.capabilities import ROOT
+from tests.support.ci_copy import copy_ci, run_script
 from tests.support.processes import NodeFailed, NodeProcess
 from tests.support.waiting import Delayed, assert_in_time, wait_for_start, wait_until
 from tests.tools import outcomes
@@ -186,15 +186,12 @@ def test_unfinished_step_counts_as_one_failure(tmp_path: Path) -> None:
 
 def run_steps(folder: Path, ruff: str, *steps: str) -> subprocess.CompletedProcess[str]:
     """Run steps of ``.ci/run`` in a copy, whose ruff is a line of shell and whose mypy passes."""
-    for name in (".ci/run", "tests/tools/outcomes.py", "tests/__init__.py"):
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes((ROOT / name).read_bytes())
+    copy_ci(folder)
     (folder / ".venv/bin").mkdir(parents=True)
     for name, line in (("ruff", ruff), ("mypy", "echo types were checked")):
         (folder / ".venv/bin" / name).write_text(f"#!/bin/sh\n{line}\n")
         (folder / ".venv/bin" / name).chmod(0o755)
-    command = ["bash", str(folder / ".ci/run"), *steps]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return run_script(folder / ".ci/run", *steps)
 
 
 @pytest.mark.parametrize(("ruff", "failed"), [("true", 0), ('test "$1" = format', 1)])
@@ -211,7 +208,7 @@ def test_ci_goes_on_after_a_failed_step_and_fails_at_its_end(
 def test_ci_refuses_an_unknown_step(tmp_path: Path) -> None:
     done = run_steps(tmp_path, "true", "style", "stile")
     assert (done.returncode, done.stdout) == (2, "")
-    assert "no step is called stile" in done.stderr
+    assert "no slice or step is called stile" in done.stderr
 
 
 def test_summary_has_the_last_lines_of_a_step_that_failed_without_tests(tmp_path: Path) -> None:
