@@ -80,6 +80,7 @@ Fact NewFact Said: kind
 Facts SyncFacts Space SyncSpace: settle
 Facts SyncFacts: prompt
 Memories: began
+crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call wrap_tool_call
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 
