@@ -134,9 +134,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self.silent_s = 0.0
             self._woken.set()
 
-    def run_in_executor(
+    def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any
-    ) -> asyncio.Future[T]:  # type: ignore[override]
+    ) -> asyncio.Future[T]:
         """Start a job, and stand still during its first turn."""
         if isinstance(executor, InlineExecutor | ProcessPoolExecutor):
             wait([ended := executor.submit(func, *args)])
@@ -170,7 +170,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 return
 
     async def _refuse_network(self, *_: Any, **__: Any) -> Any:
-        raise NotImplementedError(
+        """Raise ``RuntimeError``, since this loop has no sockets."""
+        raise RuntimeError(
             "code in Regions.run has no real network: replace the service by a function, or call "
             "it with a blocking client through asyncio.to_thread"
         )

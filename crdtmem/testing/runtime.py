@@ -65,11 +65,11 @@ class VirtualRuntime(Runtime):
         worker = _DiskWorker(heap, device)
         super().__init__(engine, store, tune_gc=False, random=random, store_worker=worker)
 
-    def wall_us(self) -> int:  # type: ignore[override]
+    def wall_us(self) -> int:
         """Return the time that the region's clock shows."""
         return self._clock.now_us()
 
-    def elapsed_us(self) -> int:  # type: ignore[override]
+    def elapsed_us(self) -> int:
         """Return the true virtual time."""
         return self._heap.now_us
 
