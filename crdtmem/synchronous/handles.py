@@ -829,26 +829,6 @@ class SyncFactsRead(Shell):
         it, and ``left_out`` of the result says which. Raises ``InvalidValue`` for a budget below 1.
         """
 
-    def prompt(
-        self,
-        messages: Iterable[Any] | str,
-        *,
-        conversation: str = "",
-        budget_tokens: int = 1000,
-        rerank: Reranker | None = None,
-    ) -> Assembled:
-        """Build the text with the memories that an agent needs to answer a user's last message.
-
-        It has the facts of the kind ``always``, and the wishes, facts and turns that suit the
-        conversation. Turns that are among the messages are left out. Nothing is stored.
-
-        - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
-        - ``conversation`` is the session in which their turns are stored.
-        - ``rerank`` is that of ``recall``, for the search among both facts and turns.
-
-        Raises ``InvalidValue`` without a scope, and for a budget below 1.
-        """
-
     def history(self, fact_id: str, *, after: str | None = None, limit: int = 100) -> KeyHistory:
         """Return a page of all writes to a fact, oldest first, also if the fact is deleted.
 
@@ -932,6 +912,26 @@ class SyncFacts(SyncFactsRead):
 
     def decided_by(self, policy: DecisionPolicy) -> SyncFacts:
         """Return the same facts with another policy for new statements: see ``DecisionPolicy``."""
+
+    def prompt(
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        conversation: str = "",
+        budget_tokens: int = 1000,
+        rerank: Reranker | None = None,
+    ) -> Assembled:
+        """Build the text with the memories that an agent needs to answer a user's last message.
+
+        It has the facts of the kind ``always``, and the wishes, facts and turns that suit the
+        conversation. Turns that are among the messages are left out. Nothing is stored.
+
+        - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
+        - ``conversation`` is the session in which their turns are stored.
+        - ``rerank`` is that of ``recall``, for the search among both facts and turns.
+
+        Raises ``InvalidValue`` without a scope, and for a budget below 1.
+        """
 
     @overload
     def add(

@@ -32,13 +32,17 @@ from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.facts.following_judge import FollowingJudge
+from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
+from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.placing import place_statement, shows_statement
+from crdtmem.api.facts.prompt import Assembled, assembled
 from crdtmem.api.facts.reader import FactsRead, missing
+from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
 from crdtmem.api.shards.tenants import joined_at
@@ -214,6 +218,39 @@ class Facts(FactsRead):
             **changed,
         }
         return Facts(self._backend, space or self._space, self._write, self.instructions, **kept)
+
+    async def prompt(
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        conversation: str = "",
+        budget_tokens: int = 1_000,
+        rerank: Reranker | None = None,
+    ) -> Assembled:
+        """Build the text with the memories that an agent needs to answer a user's last message.
+
+        It has the facts of the kind ``always``, and the wishes, facts and turns that suit the
+        conversation. Turns that are among the messages are left out. Nothing is stored.
+
+        - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
+        - ``conversation`` is the session in which their turns are stored.
+        - ``rerank`` is that of ``recall``, for the search among both facts and turns.
+
+        Raises ``InvalidValue`` without a scope, and for a budget below 1.
+        """
+        from crdtmem.api.facts.choice.reads import CandidateReader
+        from crdtmem.api.facts.choice.selection import chosen
+
+        given = [messages] if isinstance(messages, str | Mapping) else messages
+        if not (isinstance(given, Iterable) and isinstance(conversation, str)):
+            raise InvalidValue(
+                "messages must be a text or a list, and conversation a text",
+                hint='call prompt([{"role": "user", "content": "Hello"}], conversation="monday")',
+            )
+        budget_tokens = plain(budget_tokens)
+        assembled(Recalled([], None, 0, ""), budget_tokens)  # Refuses a bad budget before any read.
+        reader = CandidateReader(self, conversation, budget_tokens)
+        return chosen(*await reader.read([*map(message_of, given)], rerank), budget_tokens)
 
     # ------------------------------------------------------------------ remembering
 

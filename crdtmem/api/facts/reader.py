@@ -8,7 +8,7 @@ through that scope only.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -20,7 +20,6 @@ from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Fact, Verdict, listing
 from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
 from crdtmem.api.facts.instructions import Instructions
-from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
 from crdtmem.api.facts.reranking import CANDIDATES, Reranker, check_reranker, reranked
@@ -408,39 +407,6 @@ class FactsRead:
         """
         recalled = await self.recall(question, count=count, **{"fold_turns": False, **more})
         return assembled(recalled, budget_tokens, count_tokens, events)
-
-    async def prompt(
-        self,
-        messages: Iterable[Any] | str,
-        *,
-        conversation: str = "",
-        budget_tokens: int = 1_000,
-        rerank: Reranker | None = None,
-    ) -> Assembled:
-        """Build the text with the memories that an agent needs to answer a user's last message.
-
-        It has the facts of the kind ``always``, and the wishes, facts and turns that suit the
-        conversation. Turns that are among the messages are left out. Nothing is stored.
-
-        - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
-        - ``conversation`` is the session in which their turns are stored.
-        - ``rerank`` is that of ``recall``, for the search among both facts and turns.
-
-        Raises ``InvalidValue`` without a scope, and for a budget below 1.
-        """
-        from crdtmem.api.facts.choice.reads import CandidateReader
-        from crdtmem.api.facts.choice.selection import chosen
-
-        given = [messages] if isinstance(messages, str | Mapping) else messages
-        if not (isinstance(given, Iterable) and isinstance(conversation, str)):
-            raise InvalidValue(
-                "messages must be a text or a list, and conversation a text",
-                hint='call prompt([{"role": "user", "content": "Hello"}], conversation="monday")',
-            )
-        budget_tokens = plain(budget_tokens)
-        assembled(Recalled([], None, 0, ""), budget_tokens)  # Refuses a bad budget before any read.
-        reader = CandidateReader(self, conversation, budget_tokens)
-        return chosen(*await reader.read([*map(message_of, given)], rerank), budget_tokens)
 
     # ------------------------------------------------------------------ the past
 

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from crdtmem.api.facts.choice.dialogue import (
     EARLIER_MESSAGES,
@@ -29,13 +29,11 @@ from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN
 from crdtmem.replica.facts.index import FOUND_AT_MOST
-
-if TYPE_CHECKING:
-    from crdtmem.api.facts.reader import FactsRead
 
 _TOKENS_PER_HIT: Final = 20
 _SHORTEST_LINE_TOKENS: Final = 6
