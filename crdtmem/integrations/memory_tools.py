@@ -19,7 +19,7 @@ from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.learning.turns import forget
+from crdtmem.api.learning.forgetting import forget
 from crdtmem.crdt.turns import NO_TURNS, SPEAKERS
 
 TOOLS: Final = {

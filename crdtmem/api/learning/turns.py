@@ -1,4 +1,4 @@
-"""Stores the turns of a conversation as facts, and removes them with what was learned from them.
+"""Stores the turns of a conversation as facts.
 
 Invariant: a user's turn and the task to learn from it are one transaction, so no crash leaves a
 turn that nothing will learn from.
@@ -12,13 +12,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts import Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, NO_TURNS, SPEAKERS, USER_TURN
+from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
 from crdtmem.errors import UnknownName
 
 LEARNING: Final = "learning"
@@ -120,16 +120,3 @@ async def _is_in_history(facts: Facts, key: str) -> bool:
 def learned_from(turn_id: str) -> dict[str, Any]:
     """Return the filter for the facts that were learned from a turn."""
     return {"evidence": {"contains": f"fact:{turn_id}"}}
-
-
-async def forget(facts: Facts, fact: Fact) -> int:
-    """Delete a fact with the turns that it came from, or a turn with its facts; count them.
-
-    Either of the two would bring the matter back into prompts. Claims of higher trust stay.
-    """
-    if fact.source in SPEAKERS:
-        linked = learned_from(fact.id)
-    else:
-        turns = [one.removeprefix("fact:") for one in fact.evidence if one.startswith("fact:")]
-        linked = {"id": {"in": turns}, "NOT": NO_TURNS}
-    return (await facts.delete_all(where={"OR": [{"id": fact.id}, linked]})).deleted
