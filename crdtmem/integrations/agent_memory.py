@@ -8,36 +8,25 @@ work of a turn is in ``conversation``. Programs also import the names of that mo
 from __future__ import annotations
 
 import asyncio
-import atexit
-import contextvars
 import logging
 import os
-import threading
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from functools import cache, partial
-from typing import Any, Final, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar
 
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
-from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.reranking import Reranker, check_reranker
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
-from crdtmem.api.learning.learner import Learner
-from crdtmem.api.learning.turns import LEARNING
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
-from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
-from crdtmem.crdt.user_groups import groups_of
 from crdtmem.errors import (
-    Closed,
     CrdtmemError,
     InvalidValue,
     LocalError,
     Unreachable,
 )
+from crdtmem.integrations.background_learning import BackgroundLearning
 from crdtmem.integrations.conversation import TURN_GOES_ON as TURN_GOES_ON
 from crdtmem.integrations.conversation import Conversation as Conversation
 from crdtmem.integrations.conversation import unanswered as unanswered
@@ -46,19 +35,14 @@ from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
 from crdtmem.integrations.open_turns import OpenTurns, enclosing_turn, part_of_turn
-from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, sync_method
+from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block
 
 T = TypeVar("T")
 
 _log = logging.getLogger("crdtmem.agent")
 
-_AWAITED_TASKS: Final = 1_000
-_STOP_S: Final = 5.0
-_EXIT_S: Final = 10
-"""How long a program that ends without ``close`` waits for the extractor."""
 
-
-class AgentMemory:
+class AgentMemory(BackgroundLearning):
     """The long-term memory of an agent, for all its users, threads and event loops.
 
     ```python
@@ -117,28 +101,20 @@ class AgentMemory:
                 hint="leave it out to raise",
             )
         check_place(place)
-        CallBudget(calls_per_hour)
         if rerank is not None:
             check_reranker(rerank)
         self._rerank = rerank
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
-        self._space = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
-        self._groups = groups_of(self._space) if spread else []
-        self._memory = AdapterMemory(memory)
-        self._extractor = extractor
+        labels = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
+        super().__init__(AdapterMemory(memory), labels, spread, extractor, calls_per_hour)
         self._author = PreferredAuthor(author)
         self._learns = learn or extractor is not None
-        self._calls_per_hour = calls_per_hour
         self._budget_tokens = budget_tokens
         self._place = place
         self._has_warned = False
         self._continues = if_unreachable == "continue"
         self._timeout_s = timeout_ms / 1_000
-        self._learning: asyncio.Task[None] | None = None
-        self._has_stopped = threading.Event()
-        self._is_closed = False
         self._turns = OpenTurns()
-        self._tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
 
     @classmethod
     def given(
@@ -170,36 +146,6 @@ class AgentMemory:
         given = {"agent": agent, "session": conversation}
         named = {name: str(one) for name, one in given.items() if one}
         return Conversation(self, {"user": user, **named})
-
-    async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
-        """Wait until the turns that are stored so far are learned; return whether they are.
-
-        These are the last 1,000 that were stored here, and 1,000 that wait from other programs.
-        """
-        return await self._memory.ask(partial(self._wait, timeout_ms, of_others=True))
-
-    async def _wait(self, timeout_ms: int, memory: Any, *, of_others: bool) -> bool:
-        self._start_learner(memory)
-        clock = asyncio.get_running_loop()
-        ends_s, names = clock.time() + timeout_ms / 1_000, [*self._tasks]
-        # A task that a learner gives back meanwhile is in one of the three lists.
-        for space in (self._groups or [self._space]) if of_others else ():
-            for state in ("waiting", "claimed", "waiting"):
-                listed = await memory.space(*space, LEARNING).tasks.list(
-                    state, limit=_AWAITED_TASKS
-                )
-                names += [(space, task.id) for task in listed]
-        for space, name in dict.fromkeys(names):
-            tasks = memory.space(*space, LEARNING).tasks
-            left_ms = max(1, int((ends_s - clock.time()) * 1_000))
-            # A task is missing if its user was erased, or a week after it was done.
-            if await tasks.get(name):
-                if (await tasks.wait(name, timeout_ms=left_ms)).state != "done":
-                    return False
-        return True
-
-    wait_for_learning = sync_method(await_learning)
-    """Do the same as ``await_learning``, and block."""
 
     async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         """Call a function with a session; if the user chose so, return ``instead`` on failure."""
@@ -238,45 +184,6 @@ class AgentMemory:
                 count,
             )
 
-    def _start_learner(self, memory: Any) -> None:
-        """Start the learner on the loop of the memory, unless it runs."""
-        if self._extractor is None or self._is_closed:
-            return
-        if self._learning is None or self._learning.done():
-            session, calls = self._memory.writer(memory), self._calls_per_hour
-            learner = Learner(session, self._space, self._extractor, calls_per_hour=calls)
-            self._has_stopped.clear()
-            # With the agent's context, a framework would stream the extractor's answer to the user.
-            self._learning = asyncio.create_task(
-                learner.run(stop=asyncio.Event(), groups=self._groups),
-                context=contextvars.Context(),
-            )
-            self._learning.add_done_callback(self._note_end)
-            _LEARNING.add(self)
-            _finish_at_exit()
-
-    def _note_end(self, learning: asyncio.Task[None]) -> None:
-        _LEARNING.discard(self)
-        error = None if learning.cancelled() else learning.exception()
-        if error is not None and not isinstance(error, Closed):
-            _log.error("learning has stopped, and starts again with the next turn: %s", error)
-        self._has_stopped.set()
-
-    def _finish_learning(self) -> None:
-        """Give the learner some seconds for the turns that were stored here, and stop it."""
-        if self._learning is not None and self._learning.get_loop().is_running():
-            try:
-                self._wait_at_exit()
-            except (CrdtmemError, TimeoutError) as error:
-                _log.warning("some turns are left to the next learner: %r", error)
-        self._stop_learning()
-
-    async def _await_at_exit(self) -> None:
-        waiting = partial(self._wait, _EXIT_S * 1_000, of_others=False)
-        await self._memory.ask(waiting, timeout_s=_EXIT_S + 1)
-
-    _wait_at_exit = sync_method(_await_at_exit)
-
     def close(self) -> None:
         """Stop learning, and close the memory if it was opened here. Idempotent.
 
@@ -284,15 +191,6 @@ class AgentMemory:
         """
         self._stop_learning()
         self._memory.close()
-
-    def _stop_learning(self) -> None:
-        self._is_closed = True
-        if self._learning is not None and not self._learning.done():
-            loop = self._learning.get_loop()
-            with suppress(RuntimeError):  # The loop is closed, and the learner has gone with it.
-                loop.call_soon_threadsafe(self._learning.cancel)
-            if loop.is_running() and (can_block() or asyncio.get_running_loop() is not loop):
-                self._has_stopped.wait(_STOP_S)
 
     def __enter__(self) -> Self:
         return self
@@ -304,24 +202,5 @@ class AgentMemory:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.close)
-
-
-_LEARNING: Final[set[AgentMemory]] = set()
-"""The memories whose learner runs."""
-os.register_at_fork(after_in_child=_LEARNING.clear)
-
-
-@cache
-def _finish_at_exit() -> None:
-    """Let learners finish when the program ends, while its stores and executors still work.
-
-    Those end before the calls of ``atexit``, in calls of which the last one registered comes first.
-    """
-
-    def finish() -> None:
-        for memory in [*_LEARNING]:
-            memory._finish_learning()
-
-    with suppress(RuntimeError):  # The program is ending already.
-        getattr(threading, "_register_atexit", atexit.register)(finish)
+        await self._await_stop()
+        await self._memory.__aexit__()

@@ -109,7 +109,8 @@ class AdapterMemory:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.close)
+        if self._own is not None:
+            await asyncio.to_thread(self.close)
 
 
 def _loop_of(memory: object) -> asyncio.AbstractEventLoop:

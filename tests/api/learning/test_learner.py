@@ -12,6 +12,7 @@ from crdtmem import Memory, ModelExtractor, NewFact, Policy, Unreachable
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.learning import learner
 from crdtmem.api.learning.learner import Learner
+from crdtmem.api.learning.turn_facts import TurnFacts
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of, store_turn
 from crdtmem.crdt.turns import NO_TURNS
 from tests.support.inside import run
@@ -196,7 +197,7 @@ def test_learner_that_ends_at_any_step_doubles_no_fact_and_loses_no_verdict(
 ):
     async def body(memory):
         await facts_of(memory).add("The user lives in Rome.")
-        stored, real, reached = await say(memory, "I moved to Oslo."), getattr(Learner, step), []
+        stored, real, reached = await say(memory, "I moved to Oslo."), getattr(TurnFacts, step), []
 
         async def hang(*arguments):
             if is_done:
@@ -206,7 +207,7 @@ def test_learner_that_ends_at_any_step_doubles_no_fact_and_loses_no_verdict(
 
         extractor = Scripted()
         with monkeypatch.context() as patch:
-            patch.setattr(Learner, step, hang)
+            patch.setattr(TurnFacts, step, hang)
             async with learning(memory, extractor):
                 await eventually(lambda: reached, "the step")
         async with learning(memory, extractor):
