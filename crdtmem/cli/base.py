@@ -30,7 +30,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _DEFAULT_CONFIG: Final = "crdtmem.toml"
 _DEFAULT_SOCKET: Final = "crdtmem.sock"
-_KEY_VARIABLE: Final = "CRDTMEM_KEY"
 NODE_VARIABLE: Final = "CRDTMEM_NODE"
 """Takes the place of ``--node``."""
 
@@ -369,8 +368,9 @@ def given_key() -> str | None:
     context = click.get_current_context(silent=True)
     path = None if context is None else context.meta.get(_KEY_FILE)
     if path is None:
-        # A Secret that was made from a key's file ends with its line break.
-        return os.environ.get(_KEY_VARIABLE, "").rstrip("\r\n") or None
+        from crdtmem.client.address import environment_key
+
+        return environment_key()
     from crdtmem.node.access.tokens import read_key_file
 
     return read_key_file(path)
@@ -418,7 +418,9 @@ def _configured_url(config_path: str | None) -> str:
     """Return the control socket in the settings, or else that of the node in this folder."""
     from pathlib import Path
 
-    own = {_KEY_VARIABLE, NODE_VARIABLE}
+    from crdtmem.client.address import KEY_VARIABLE
+
+    own = {KEY_VARIABLE, NODE_VARIABLE}
     is_set = config_path is not None or any(
         name.startswith("CRDTMEM_") and name not in own for name in os.environ
     )

@@ -20,6 +20,9 @@ from crdtmem.lean_dataclass import hashable_dataclass
 SOCKET_ROUTE: Final = "/v1/socket"
 """Where a node's HTTP port serves the WebSocket."""
 
+KEY_VARIABLE: Final = "CRDTMEM_KEY"
+"""Holds the API key of commands and adapters that are given none."""
+
 _MOST_ADDRESSES: Final = 64
 _HOST_PORT: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9.-]+):[0-9]{1,5}")
 _HINT: Final = (
@@ -42,6 +45,11 @@ class Address:
 
     def __str__(self) -> str:
         return self.path or self.url
+
+    @property
+    def is_unencrypted(self) -> bool:
+        """Whether requests cross the network without TLS."""
+        return self.socket_url.startswith("ws:") and not _LOOPBACK.match(self.socket_url)
 
 
 def parse_address(node_url: str) -> Address:
@@ -101,6 +109,12 @@ def is_key(text: str) -> bool:
     return _KEY.fullmatch(text) is not None
 
 
+def environment_key() -> str | None:
+    """Return the API key in ``CRDTMEM_KEY``; ``None`` without one."""
+    # A Secret that was made from a key's file ends with its line break.
+    return os.environ.get(KEY_VARIABLE, "").rstrip("\r\n") or None
+
+
 def check_key(key: str, addresses: Iterable[Address]) -> None:
     """Raise ``ConfigError`` for a malformed API key, or one that would be sent unencrypted."""
     if not isinstance(key, str) or not _KEY.fullmatch(key):
@@ -108,7 +122,7 @@ def check_key(key: str, addresses: Iterable[Address]) -> None:
             "that is no API key", hint="pass it whole, as `crdtmem keys create` showed it"
         )
     for address in addresses:
-        if address.socket_url.startswith("ws:") and not _LOOPBACK.match(address.socket_url):
+        if address.is_unencrypted:
             raise ConfigError(
                 f"the API key would cross the network unsealed on its way to {address}",
                 hint="write https://",

@@ -8,10 +8,11 @@ work of a turn is in ``conversation``. Programs also import the names of that mo
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Final, Literal, Self, TypeVar
 
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
 from crdtmem.api.facts.reranking import Reranker, check_reranker
@@ -35,11 +36,14 @@ from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
 from crdtmem.integrations.open_turns import OpenTurns, enclosing_turn, part_of_turn
-from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block
+from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, check_durability
 
 T = TypeVar("T")
 
 _log = logging.getLogger("crdtmem.agent")
+
+_WAIT_SHARE: Final = 0.8
+"""A wait for other nodes ends before the call's time-out, so that its error names the cause."""
 
 
 class AgentMemory(BackgroundLearning):
@@ -72,6 +76,10 @@ class AgentMemory(BackgroundLearning):
       counts for ``timeout_ms``, but not the loading of a cross-encoder, by the first call.
     - ``if_unreachable`` says what a call does if the memory fails or takes over ``timeout_ms``:
       ``"raise"``, or ``"continue"`` with a warning, without memories and without storing the turn.
+    - ``key`` is the API key for the URL of a node; at an HTTP port the default is ``CRDTMEM_KEY``.
+    - ``durability`` is that of turns and tools, such as ``"majority"``: see ``Session.session``.
+    - ``store_filter`` is called with the role and the text of a message. It returns the text to
+      store, such as one without card numbers, or ``None`` to store nothing.
     """
 
     def __init__(
@@ -89,6 +97,9 @@ class AgentMemory(BackgroundLearning):
         timeout_ms: int = 10_000,
         rerank: Reranker | None = None,
         place: Place | None = None,
+        key: str | None = None,
+        durability: str | None = None,
+        store_filter: Callable[[str, str], str | None] | None = None,
     ) -> None:
         if extractor is not None and not callable(getattr(extractor, "extract", None)):
             raise InvalidValue(
@@ -100,17 +111,29 @@ class AgentMemory(BackgroundLearning):
                 f'if_unreachable must be "raise" or "continue", not {if_unreachable!r:.40}',
                 hint="leave it out to raise",
             )
+        if store_filter is not None and (
+            not callable(store_filter) or inspect.iscoroutinefunction(store_filter)
+        ):
+            raise InvalidValue(
+                "store_filter must be a synchronous function",
+                hint="pass one that takes role and text, and returns the text to store or None",
+            )
         check_place(place)
+        check_durability(durability)
         if rerank is not None:
             check_reranker(rerank)
         self._rerank = rerank
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
         labels = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
-        super().__init__(AdapterMemory(memory), labels, spread, extractor, calls_per_hour)
+        super().__init__(AdapterMemory(memory, key=key), labels, spread, extractor, calls_per_hour)
         self._author = PreferredAuthor(author)
         self._learns = learn or extractor is not None
         self._budget_tokens = budget_tokens
         self._place = place
+        self._store_filter = store_filter
+        # Not for the learner: it goes on in a partition, and facts that are lost are learned again.
+        self._durability = durability
+        self._wait_ms = int(timeout_ms * _WAIT_SHARE)
         self._has_warned = False
         self._continues = if_unreachable == "continue"
         self._timeout_s = timeout_ms / 1_000
@@ -153,8 +176,11 @@ class AgentMemory(BackgroundLearning):
 
         async def started(memory: Any) -> T:
             self._start_learner(memory)
+            session = self._memory.writer(memory)
+            if self._durability is not None:
+                session = session.session(durability=self._durability, timeout_ms=self._wait_ms)
             with part_of_turn(*turn):
-                return await call(self._memory.writer(memory))
+                return await call(session)
 
         if model := self._unloaded:
             # Before the time-out begins: PyTorch alone takes seconds to import.

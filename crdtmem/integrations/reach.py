@@ -11,12 +11,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from functools import wraps
-from os import PathLike
+from os import PathLike, fspath
 from typing import Any, Self, TypeVar
 
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
+from crdtmem.client.address import environment_key, parse_address
 from crdtmem.crdt.subjects import subjects_of
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import ConfigError, InvalidValue
+from crdtmem.membership.durability import DURABILITIES
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.synchronous import Shared
 from crdtmem.synchronous.shared import within
@@ -60,7 +62,15 @@ class AdapterMemory:
     It closes the memory only if it opened the memory itself.
     """
 
-    def __init__(self, memory: Any, about: str | Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        memory: Any,
+        about: str | Sequence[str] = (),
+        *,
+        key: str | None = None,
+        durability: str | None = None,
+    ) -> None:
+        check_durability(durability)
         self._options: dict[str, Any] = {}
         if isinstance(memory, Session) and not isinstance(memory, MemoryBase):
             given = {name: getattr(memory.options, name) for name in WriteOptions.__slots__}
@@ -68,7 +78,9 @@ class AdapterMemory:
             self._options, memory = changed, memory._backend
         if about:
             self._options["about"] = (*self._options.get("about", ()), *subjects_of(about))
-        self._own = Shared(memory) if isinstance(memory, str | PathLike) else None
+        if durability is not None:
+            self._options["durability"] = durability
+        self._own = _own_memory(memory, key)
         self._reach: Any = self._own or (
             memory if isinstance(memory, Shared) else _LoopBoundMemory(memory)
         )
@@ -111,6 +123,42 @@ class AdapterMemory:
     async def __aexit__(self, *_: object) -> None:
         if self._own is not None:
             await asyncio.to_thread(self.close)
+
+
+def check_durability(durability: str | None) -> None:
+    """Raise ``InvalidValue`` for an unknown durability, which would only fail at a write."""
+    if durability is not None and durability not in DURABILITIES:
+        raise InvalidValue(
+            f"there is no durability {durability!r:.40}", hint=f"use {', '.join(DURABILITIES)}"
+        )
+
+
+def _own_memory(memory: object, key: str | None) -> Shared | None:
+    """Return a ``Shared`` for a URL or path, and ``None`` for a memory of the program."""
+    url = fspath(memory) if isinstance(memory, str | PathLike) else None
+    if key is not None and (url is None or url.startswith("memory:")):
+        raise InvalidValue(
+            "an adapter takes an API key only with the URL of a node",
+            hint="leave the key out, or pass it where the memory is opened: Shared(url, key=…)",
+        )
+    if not isinstance(memory, str | PathLike):
+        return None
+    if key is None and _takes_environment_key(fspath(memory)):
+        key = environment_key()
+    return Shared(memory) if key is None else Shared(memory, key=key)
+
+
+def _takes_environment_key(url: str) -> bool:
+    """Return whether a URL names an HTTP port to which an API key may be sent.
+
+    Stores and control sockets need no key, and one that is set for commands must not change the
+    author and rights of a program there.
+    """
+    try:
+        address = parse_address(url)
+    except ConfigError:  # The URL names a store, or the first call says what is wrong with it.
+        return False
+    return bool(address.socket_url) and not address.is_unencrypted
 
 
 def _loop_of(memory: object) -> asyncio.AbstractEventLoop:

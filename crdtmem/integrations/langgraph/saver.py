@@ -229,6 +229,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
       later ones continue it in that form.
     - ``ttl_ms`` lets a thread expire as a whole, between 1 and 1.25 times so many milliseconds
       after its last checkpoint.
+    - ``key`` is the API key for the URL of a node; at an HTTP port the default is ``CRDTMEM_KEY``.
+    - ``durability`` is that of all writes, such as ``"majority"``: see ``Session.session``.
 
     ```python
     with CrdtSaver("sqlite:///agents.db") as saver:
@@ -248,13 +250,15 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         timeout_ms: int = 10_000,
         store_once: bool = False,
         ttl_ms: int | None = None,
+        key: str | None = None,
+        durability: str | None = None,
     ) -> None:
         if ttl_ms is not None and (type(ttl_ms) is not int or ttl_ms <= 0):
             raise InvalidValue(
                 f"a ttl_ms of {ttl_ms!r:.40} is no whole number above 0", hint="pass milliseconds"
             )
         BaseCheckpointSaver.__init__(self, serde=strict_serializer(serde, types))
-        AdapterMemory.__init__(self, memory)
+        AdapterMemory.__init__(self, memory, key=key, durability=durability)
         self._root = root
         self._author = author
         self._timeout_ms = timeout_ms

@@ -48,6 +48,8 @@ class CrdtStore(BaseStore, AdapterMemory):
     - ``about`` is a pattern for the first labels of namespaces that name a person, such as
       ``("users", "{user_id}")``; ``*`` matches any label. Items in them are marked as that person's
       data, so that an erasure removes them.
+    - ``key`` is the API key for the URL of a node; at an HTTP port the default is ``CRDTMEM_KEY``.
+    - ``durability`` is that of all writes, such as ``"majority"``: see ``Session.session``.
 
     ```python
     with CrdtStore("sqlite:///agents.db", about=("users", "{user_id}")) as store:
@@ -67,12 +69,14 @@ class CrdtStore(BaseStore, AdapterMemory):
         root: str = "store",
         author: str = "",
         about: Sequence[str] = (),
+        key: str | None = None,
+        durability: str | None = None,
     ) -> None:
         self.index_config = index
         self.ttl_config = ttl
         self._index = None if index is None else TextIndex(index)
         self.embeddings = None if self._index is None else self._index.embeddings
-        AdapterMemory.__init__(self, memory)
+        AdapterMemory.__init__(self, memory, key=key, durability=durability)
         self._number = next(_numbers)
         self._root = root
         self._author = author
