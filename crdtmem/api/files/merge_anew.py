@@ -22,7 +22,7 @@ from crdtmem.errors import CrdtmemError
 
 _MOST_CHECKED: Final = 10_000
 
-_checked: Final = BoundedDict[frozenset[str], None](_MOST_CHECKED)
+_checked: Final = BoundedDict[tuple[frozenset[str], int], None](_MOST_CHECKED)
 """The sets of concurrent records that need no correction, so that the history is read once."""
 
 
@@ -44,8 +44,9 @@ async def correct_merge(
     """
     file, woven = held.record.id, text_of(updates)
     writers = await reader.record_hashes(file)
-    dots = frozenset(writers)
-    if dots in _checked or {*writers.values()} == {content_hash(woven)}:
+    # Dots alone repeat in a process that runs simulated regions twice with one seed.
+    edits = frozenset(writers), hash(frozenset(updates))
+    if edits in _checked or {*writers.values()} == {content_hash(woven)}:
         return []
     if writer.trust > held.trust and await reader.orders_trust():
         # A mere read would give the file the reader's trust, and lock its authors out.
@@ -68,5 +69,5 @@ async def correct_merge(
                 # The file is being changed, or this session or store may not write now. A read must
                 # not fail for that: the document is read as it is, and another session merges it.
                 return []
-    _checked.put(dots, None)
+    _checked.put(edits, None)
     return []

@@ -132,6 +132,21 @@ def test_next_write_merges_edits_of_two_regions_by_lines() -> None:
     play(body)
 
 
+def test_merge_does_not_depend_on_earlier_cluster_with_the_same_dots() -> None:
+    def check(base: str, ours: str, theirs: str, merged: str) -> None:
+        async def body(regions: Regions, one: Files, other: Files) -> None:
+            await one.write("a", base)
+            await agreed(regions, one, other)
+            await one.write("a", ours)
+            await other.write("a", theirs)
+            assert await agreed(regions, one, other) == {"a": merged}
+
+        play(body)
+
+    check("tea\nBob\n", "rice\nBob\n", "tea\nAnn\n", "rice\nAnn\n")
+    check("tea\n- milk 1\nsalt\n", "tea\nsalt\n", "tea\n- milk 2\nsalt\n", "tea\n- milk 2\nsalt\n")
+
+
 def test_same_file_created_in_two_regions_is_known_exactly() -> None:
     async def body(regions: Regions, one: Files, other: Files) -> None:
         await asyncio.gather(one.write("a", "one\n"), other.write("a", "one\n"))
