@@ -309,7 +309,7 @@ def test_move_names_the_member_that_it_waits_for_and_ends_if_the_policy_is_turne
         call = regions[0].move_facts(APP, progress=lambda *said: late.extend(said[2]))
         moving = asyncio.ensure_future(call)
         await eventually(lambda: late, "a report")
-        assert late[0] == f"{regions[1].replica_id:016x}"
+        assert late[0] == "us/us"
         assert not _stored(regions[0], in_main=False)
         await regions[0].space(*APP).set_policy(Policy())
         with pytest.raises(ConditionFailed, match="turned off"):

@@ -1,16 +1,19 @@
-"""Runs memories in several regions, which exchange their batches when a test says so."""
+"""Runs memories in several regions, which exchange their batches when a test says so.
+
+``in_regions`` builds on ``crdtmem.testing``. ``Regions.met`` hands batches over directly, for
+memories that a test has opened itself: on real files, with settings, or beside real threads.
+"""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
+from crdtmem import testing
 from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.version_vector import Context
 from crdtmem.memory import BatchFeed, Memory
 from tests.support.kernel_node import snapshot_of
-from tests.support.memories import fresh_url, opened
 
 
 class Regions:
@@ -50,15 +53,28 @@ class Regions:
             await memory.wait_for(reached)
 
 
-def in_regions(body: Callable[[Regions], Awaitable[None]], *names: str) -> None:
-    """Run a test's body over memories in some regions, three unless named."""
+class _Partitioned(Regions):
+    """Simulated regions whose links work only during an exchange."""
 
-    async def run() -> None:
-        memories = [await opened(fresh_url(), region=name) for name in names or ("eu", "us", "ap")]
+    def __init__(self, simulated: testing.Regions) -> None:
+        self.memories = [simulated[name] for name in simulated]
+        self._simulated = simulated
+        self._cut()
+
+    def _cut(self) -> None:
+        for name in self._simulated:
+            self._simulated.cut(name)
+
+    async def exchange(self) -> None:
+        """Heal all links until the regions have converged."""
+        self._simulated.heal()
         try:
-            await body(await Regions.met(memories))
+            await self._simulated.converge()
         finally:
-            for memory in memories:
-                await memory.close()
+            self._cut()
 
-    asyncio.run(run())
+
+def in_regions(body: Callable[[Regions], Awaitable[None]], *names: str) -> None:
+    """Run a test's body in virtual time over some regions, three unless named."""
+    with testing.Regions(*names) as simulated:
+        simulated.run(body(_Partitioned(simulated)))
