@@ -4,5 +4,16 @@ from __future__ import annotations
 
 from crdtmem.testing.failures import NotConverged, Stuck
 from crdtmem.testing.regions import Regions
+from crdtmem.testing.reports import report, save_picture
+from crdtmem.testing.schedule import Fault, Schedule, Turn
 
-__all__ = ["NotConverged", "Regions", "Stuck"]
+__all__ = [
+    "Fault",
+    "NotConverged",
+    "Regions",
+    "Schedule",
+    "Stuck",
+    "Turn",
+    "report",
+    "save_picture",
+]

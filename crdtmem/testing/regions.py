@@ -25,6 +25,7 @@ from crdtmem.testing.failures import NotConverged
 from crdtmem.testing.journal import JOURNAL_ENTRIES, CommitEntry, FaultEntry
 from crdtmem.testing.loop import VirtualLoop
 from crdtmem.testing.machine import Machine
+from crdtmem.testing.reports import report
 from crdtmem.testing.shared import SharedRegion
 
 T = TypeVar("T")
@@ -63,7 +64,7 @@ class Regions:
 
     Faults are plain calls, in blocking and in asynchronous code. ``advance`` and ``converge`` take
     time: await them in a coroutine; elsewhere they block. A method raises ``UnknownName`` for a
-    region that does not exist.
+    region that does not exist. An error that leaves the ``with`` block gets a ``report`` as a note.
     """
 
     def __init__(
@@ -103,8 +104,12 @@ class Regions:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *error: object) -> None:
-        self.close()
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            if error is not None:
+                error.add_note(report(self))
+        finally:
+            self.close()
 
     def close(self) -> None:
         """Cancel the tasks that still run, and close all memories. Idempotent."""

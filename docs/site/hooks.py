@@ -149,12 +149,13 @@ def _reference() -> Iterator[tuple[str, str]]:
     for thing in sorted(offered.python_objects(), key=_rank):
         members = offered.members(thing) if inspect.isclass(thing) else None
         pages[_topic_of(thing)].append(_directive(f"{thing.__module__}.{thing.__name__}", members))
-    pages["adapters"] = ["# Adapters\n"]
+    pages |= {"adapters": ["# Adapters\n"], "testing": ["# Tests of applications\n"]}
+    homes = {"integrations": pages["adapters"], "testing": pages["testing"]}
     for module, names in offered.DOCUMENTED.items():
-        if module.startswith("crdtmem.integrations") and "conformance" not in module:
+        if (page := homes.get(module.split(".")[1])) and "conformance" not in module:
             for name in names.split():
-                pages["adapters"] += [_directive(f"{module}.{name}", None)]
-                pages["adapters"] += [f"Import it with `from {module} import {name}`.\n"]
+                page += [_directive(f"{module}.{name}", None)]
+                page += [f"Import it with `from {module} import {name}`.\n"]
     yield from ((f"reference/{name}.md", "\n".join(parts)) for name, parts in pages.items())
     _fence_examples(cli._root)
     yield "reference/cli.md", _COMMANDS

@@ -91,6 +91,7 @@ nav:
           - views.md
           - audit.md
       - subjects.md
+      - test-your-application.md
       - Connect agents:
           - mcp.md
           - folder.md
@@ -135,6 +136,7 @@ nav:
           - reference/errors.md
           - reference/synchronous.md
           - reference/adapters.md
+          - reference/testing.md
       - reference/cli.md
       - http.md
       - errors.md

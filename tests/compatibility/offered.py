@@ -46,6 +46,8 @@ DOCUMENTED = {
     "crdtmem.integrations.langgraph.events": "CrdtEvents",
     "crdtmem.integrations.openai": "CrdtEvents CrdtMemory CrdtSession",
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
+    "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture",
+    "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
 }
 """The names that the manual imports from other modules than ``crdtmem``."""
@@ -70,6 +72,11 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+crdtmem.testing: Fault NotConverged Regions Schedule Stuck Turn report save_picture
+crdtmem.testing.Regions: advance close converge crash cut delay elapsed_ms heal is_up restart run
+crdtmem.testing.Regions: shared skew sync
+crdtmem.testing.Schedule: play regions
+crdtmem.testing.strategies: schedules
 Document SyncDocument: append_text conflicts replace_text settle splice_text
 DocumentConflict
 DocumentConflict: displaced path value

@@ -89,8 +89,8 @@ def test_new_method_is_reported_and_not_offered(monkeypatch: pytest.MonkeyPatch)
     assert "submit" not in members(Space)
 
 
-WITH_MODULE = ("simulations.", "crdtmem.integrations.")
-"""Names that are not imported from ``crdtmem``; the page of adapters shows all their members."""
+WITH_MODULE = ("simulations.", "crdtmem.integrations.", "crdtmem.testing.")
+"""Names that are not imported from ``crdtmem``; pages of their own show all their members."""
 
 
 def test_reference_shows_the_added_names_and_no_internal_member() -> None:

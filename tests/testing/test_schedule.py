@@ -1,0 +1,63 @@
+"""Tests how a schedule is played."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from crdtmem import LocalError, UnknownName
+from crdtmem.testing import Fault, Schedule, Turn
+
+NAMES = ("eu", "us")
+
+
+def test_play_skips_turn_of_crashed_region_and_converges_at_its_end() -> None:
+    faults = [Fault("cut", "eu"), Fault("crash", "us"), Fault("skew", "eu", ms=60_000)]
+    schedule = Schedule(NAMES, [*faults, Turn("us", 1), Turn("eu", 2)])
+    with schedule.regions() as regions:
+        for turn in schedule.play(regions):
+            regions.sync(turn.region).space("s").log("turns").append(turn.action)
+        assert regions.sync("us").space("s").log("turns").get() == [2]
+        assert regions["eu"].runtime.now_us() > regions["us"].runtime.now_us() + 59_000_000
+
+
+@pytest.mark.parametrize(("options", "count"), [({}, 2), ({"pause_ms": 0}, 1)])
+def test_turns_race_on_working_links_only_without_pause(
+    options: dict[str, int], count: int
+) -> None:
+    schedule = Schedule(NAMES, [Turn("us"), Turn("eu")])
+    with schedule.regions() as regions:
+        regions.sync("eu").space("s").put("n", 0)
+        for turn in schedule.play(regions, **options):
+            space = regions.sync(turn.region).space("s")
+            space.put("n", space.get("n") + 1)
+        assert space.get("n") == count
+
+
+def test_error_gets_one_report_and_saves_picture(tmp_path: Path) -> None:
+    schedule, picture = Schedule(NAMES, [], seed=3), tmp_path / "run.html"
+    with pytest.raises(KeyError, match="seed=3") as raised, schedule.regions(picture=picture):
+        raise KeyError
+    assert len(raised.value.__notes__) == 1
+    assert picture.exists()
+
+
+def test_picture_that_cannot_be_saved_does_not_hide_the_error(tmp_path: Path) -> None:
+    picture = tmp_path / "absent" / "run.html"
+    with pytest.raises(KeyError, match="not saved"), Schedule(NAMES, []).regions(picture=picture):
+        raise KeyError
+
+
+def test_play_in_coroutine_is_refused() -> None:
+    async def play() -> None:
+        next(schedule.play(regions))
+
+    schedule = Schedule(NAMES, [Turn("eu")])
+    with schedule.regions() as regions, pytest.raises(LocalError):
+        regions.run(play())
+
+
+def test_unknown_fault_is_refused() -> None:
+    with pytest.raises(UnknownName, match="flood"):
+        Fault("flood")
