@@ -25,6 +25,7 @@ from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
 from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import Nodes
+from crdtmem.client.standby import Standbys
 from crdtmem.client.tls import client_tls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -132,6 +133,7 @@ class Client(ClusterClient):
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
         super().__init__(nodes, retry=retry)
         self._routed: RoutedCalls | None = None
+        self._standbys = Standbys[Client](self)
 
     async def close(self) -> None:
         """Close the connections and all feeds; calls under way raise ``Closed``.
@@ -143,6 +145,7 @@ class Client(ClusterClient):
         await super().close()
         if self._routed is not None:
             await self._routed.close()
+        await self._standbys.close()
 
     # ------------------------------------------------------------------ the seen context
 
@@ -161,8 +164,27 @@ class Client(ClusterClient):
         Call it if the only node with those writes is lost for good, so that calls raise
         ``NotCovered``. Reads may then show an older state than before.
         """
-        for client in (self,) if self._routed is None else self._routed.clients.values():
-            client.nodes.forget_seen()
+        for nodes in self._all_nodes:
+            nodes.forget_seen()
+        self._standbys.forget_writes()
+
+    @property
+    def _all_nodes(self) -> list[Nodes]:
+        clients = (self,) if self._routed is None else self._routed.clients.values()
+        return [client.nodes for client in clients]
+
+    def _unopened_copy(self) -> Client:
+        """Return a client of the same nodes that has seen nothing; its first call connects it."""
+        own = self.nodes
+        urls = [address.url for address in own.addresses]
+        copy = Client(urls, timeout_ms=own.bound_ms, retry=self.retry, key=own.key)
+        copy.options, copy.nodes.tls, copy.nodes.acts_as = self.options, own.tls, own.acts_as
+        return copy
+
+    async def _connected_at(self, space: SpaceName) -> ClusterClient:
+        if self.nodes.shard is None:
+            await self._connected()
+        return (await self._shard_clients(space))[0]
 
     def _saw(self, flat: Any) -> Context:
         context = super()._saw(flat)

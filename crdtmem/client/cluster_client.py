@@ -14,7 +14,8 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -67,6 +68,9 @@ if TYPE_CHECKING:
 
 _RESENT_BYTES: Final = 64 * 1024
 """A larger transaction is sent again only if the node does not know it."""
+
+ON_WRITE: Final[ContextVar[Callable[[Context], None] | None]] = ContextVar("on_write", default=None)
+"""Is called with the context of each write that the present task makes through a client."""
 
 
 class ClusterClient(Calls, VerbReads, MemoryBase):
@@ -187,6 +191,8 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
             ) from error
         committed = decode_committed(answer)
         self.nodes.saw(committed.context)
+        if (note := ON_WRITE.get()) is not None:
+            note(committed.context)
         return committed
 
     async def _answer(self, verb: str, *values: Any) -> Any:

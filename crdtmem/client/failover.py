@@ -128,6 +128,8 @@ class Nodes:
         """An API key or a certificate's name, whose rights each connection of a node takes."""
         self.covered: tuple[SpaceName, ...] = ()
         """The prefixes of the spaces that the API key is limited to."""
+        self.behind: NotCovered | None = None
+        """The refusal, if the last round has found only nodes that lack some of ``seen``."""
         self.closed = False
         self._index = 0
         self._connection: NodeConnection | None = None
@@ -224,7 +226,7 @@ class Nodes:
 
     def forget_seen(self) -> None:
         """Clear ``seen``, so that the client accepts a node with an older state."""
-        self.seen = Context()
+        self.seen, self.behind = Context(), None
         self._refusals.clear()
         if self._attempt is not None:
             self._attempt.cancel()
@@ -339,8 +341,11 @@ class Nodes:
                 self._refusals[index] = error
             else:
                 self._refusals.clear()
+                self.behind = None
                 return connection
-        raise _combined_error(list(self._refusals.values()))
+        refusal = _combined_error(list(self._refusals.values()))
+        self.behind = refusal if isinstance(refusal, NotCovered) else None
+        raise refusal
 
     def _order(self) -> list[int]:
         """Return the nodes in order of preference: the lost one is the last to be tried."""

@@ -21,6 +21,7 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import (
     CrdtmemError,
     InvalidValue,
@@ -36,7 +37,7 @@ from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
 from crdtmem.integrations.open_turns import OpenTurns, enclosing_turn, part_of_turn
-from crdtmem.integrations.reach import AdapterMemory, AnyMemory, can_block, check_durability
+from crdtmem.integrations.reach import AnyMemory, UsersMemory, can_block, check_durability
 
 T = TypeVar("T")
 
@@ -82,6 +83,8 @@ class AgentMemory(BackgroundLearning):
       store, such as one without card numbers, or ``None`` to store nothing.
     """
 
+    _memory: UsersMemory
+
     def __init__(
         self,
         memory: AnyMemory,
@@ -125,7 +128,7 @@ class AgentMemory(BackgroundLearning):
         self._rerank = rerank
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
         labels = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
-        super().__init__(AdapterMemory(memory, key=key), labels, spread, extractor, calls_per_hour)
+        super().__init__(UsersMemory(memory, key=key), labels, spread, extractor, calls_per_hour)
         self._author = PreferredAuthor(author)
         self._learns = learn or extractor is not None
         self._budget_tokens = budget_tokens
@@ -170,9 +173,10 @@ class AgentMemory(BackgroundLearning):
         named = {name: str(one) for name, one in given.items() if one}
         return Conversation(self, {"user": user, **named})
 
-    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
+    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T, user: str = "") -> T:
         """Call a function with a session; if the user chose so, return ``instead`` on failure."""
         turn = enclosing_turn()
+        space = group_of(self._space, user) if self._groups else self._space
 
         async def started(memory: Any) -> T:
             self._start_learner(memory)
@@ -188,7 +192,7 @@ class AgentMemory(BackgroundLearning):
             loading.result() if can_block() else await asyncio.wrap_future(loading)
             self._unloaded = ""
         try:
-            return await self._memory.ask(started, timeout_s=self._timeout_s)
+            return await self._memory.ask_for(user, space, started, self._timeout_s)
         except TimeoutError:
             error: CrdtmemError = Unreachable(
                 f"the memory has not answered within {self._timeout_s:g} s",

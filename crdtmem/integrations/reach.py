@@ -16,6 +16,9 @@ from typing import Any, Self, TypeVar
 
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
 from crdtmem.client.address import environment_key, parse_address
+from crdtmem.client.client import Client
+from crdtmem.client.connection import copy_error
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.membership.durability import DURABILITIES
@@ -123,6 +126,42 @@ class AdapterMemory:
     async def __aexit__(self, *_: object) -> None:
         if self._own is not None:
             await asyncio.to_thread(self.close)
+
+
+class UsersMemory(AdapterMemory):
+    """The handle of an adapter that fails over user by user: see ``client.standby``."""
+
+    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Call a function with the memory, or with its standby if that is in use."""
+        return await super().ask(
+            lambda one: call(one._standbys.in_use() if isinstance(one, Client) else one), timeout_s
+        )
+
+    async def ask_for(
+        self, user: str, space: SpaceName, call: Callable[[Any], Awaitable[T]], timeout_s: float
+    ) -> T:
+        """Call a function with a memory that has a user's writes to a space.
+
+        Raises ``NotCovered`` in place of ``TimeoutError`` if a node that is behind is the cause.
+        """
+        client: Client | None = None
+
+        async def serve(memory: Any) -> T:
+            nonlocal client
+            if not isinstance(memory, Client):
+                return await call(memory)
+            client = memory._standbys.in_use()  # For the error, if connecting takes too long.
+            client = await memory._standbys.connected(space)
+            async with memory._standbys.serving(client, space, user):
+                return await call(client)
+
+        try:
+            return await super().ask(serve, timeout_s)
+        except TimeoutError:
+            for nodes in () if client is None else client._all_nodes:
+                if refusal := nodes.behind:
+                    raise copy_error(refusal) from None
+            raise
 
 
 def check_durability(durability: str | None) -> None:
