@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
+from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Claim, Fact
@@ -20,6 +21,7 @@ from crdtmem.api.settling import (
     unless_stale,
     without_repeated,
 )
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT, FactType, content_of
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.subjects import SUBJECTS
@@ -29,14 +31,36 @@ from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import EntryView
 from crdtmem.replica.transaction import Operation, Options
 
-if TYPE_CHECKING:
-    from crdtmem.api.facts.facts import Facts
+
+class _Facts(Protocol):
+    """The part of ``Facts`` that a settler uses."""
+
+    _backend: InternalBackend
+    _space: SpaceName
+    _trust: int
+
+    @property
+    def scopes(self) -> Mapping[str, str]: ...
+
+    async def get(self, fact_id: str, /, *, as_of: Context | None = None) -> Fact | None: ...
+
+    async def conflicts(self, *, everybody: bool) -> list[Fact]: ...
+
+    async def verdict(self, fact_id: str, other_id: str, /) -> object: ...
+
+    async def relate(self, fact: Fact, relation: str, other: Fact, /) -> object: ...
+
+    async def _resolve(self, *arguments: Any, **options: Any) -> object: ...
+
+    def _operation(self, identity: str, name: str, /, *, options: Options) -> Operation: ...
+
+    async def _apply(self, operation: Operation, /) -> object: ...
 
 
 class FactSettler(Settler[str, Fact]):
     """Runs ``Facts.settle``. The value of each side is its ``Claim``."""
 
-    def __init__(self, facts: Facts, rule: Callable[[Fact], Any], feed: Disagreements) -> None:
+    def __init__(self, facts: _Facts, rule: Callable[[Fact], Any], feed: Disagreements) -> None:
         super().__init__(facts._backend, facts._space, facts._trust, rule)
         self._facts, self._feed = facts, feed
 
