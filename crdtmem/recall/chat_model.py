@@ -1,4 +1,4 @@
-"""Asks a language model for a JSON object, through OpenAI's endpoint for chat completions.
+"""Asks a language model for a JSON object, through OpenAI's protocol or through a function.
 
 A call sends one request. More are sent only to learn what the server accepts: a refused parameter
 is replaced or left out, and a model whose answer is cut off, as after long reasoning, gets more
@@ -9,20 +9,34 @@ server that refuses one question from one that refuses all.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 
-from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
-from crdtmem.recall.model_service import CHECK_SETTINGS, ModelService, Response
+from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue
+from crdtmem.recall.model_errors import (
+    CHECK_SETTINGS,
+    Response,
+    check_finish,
+    outcome_of,
+    timed_out,
+)
+from crdtmem.recall.model_service import ModelService
+
+Complete = Callable[[str, str], Awaitable[str] | str]
+"""Returns a model's answer to a system message and a user's message."""
 
 _RESPONSE_BYTES: Final = 256 * 1024
 _REASONING_TOKENS: Final = 4_096
 _TOKEN_START: Final = re.compile(r"[<\[\]](?=[^\s\d])")
 """How special tokens begin, such as ``<|im_end|>``, ``</s>`` and ``[INST]``; not ``x < 5``."""
-_THOUGHTS: Final = re.compile(r"\A(.*</think>|\s*<think>.*)", re.DOTALL)
+_THOUGHTS: Final = re.compile(
+    r"\A(.*(</(think|thinking|thought)>|\[/THINK])|\s*(<(think|thinking|thought)>|\[THINK]).*)",
+    re.DOTALL,
+)
 """Reasoning before an answer. Its opening tag is missing if the prompt's template ends in that."""
 
 
@@ -34,16 +48,12 @@ def quoted(text: object, most_characters: int) -> str:
     )
 
 
-def without_thoughts(content: str) -> str:
-    """Return what a model says after its reasoning."""
-    return _THOUGHTS.sub("", content).strip()
-
-
 class ChatModel:
     """The model ``model`` at ``url``, in the ``role`` by which errors name it.
 
-    Its answers should follow the JSON ``schema``, within ``tokens``. Every server should accept
-    ``plain_question``. ``timeout_ms`` limits a whole call.
+    Its answers should follow the JSON ``schema``, within ``tokens``; an answer that is cut off gets
+    up to ``most_tokens``. Every server should accept ``plain_question``. ``timeout_ms`` limits a
+    whole call.
     """
 
     def __init__(
@@ -53,12 +63,15 @@ class ChatModel:
         *,
         role: str,
         key: str,
+        headers: Mapping[str, str] | None,
         timeout_ms: int,
         schema: Mapping[str, Any],
         tokens: int,
+        most_tokens: int = _REASONING_TOKENS,
         plain_question: str,
     ) -> None:
-        self._service = ModelService(url, "chat/completions", f"the {role} {model}", key)
+        self._service = ModelService(url, "chat/completions", f"the {role} {model}", key, headers)
+        self._most_tokens = most_tokens
         self.label = self._service.label
         self._model = model
         self._timeout_s = timeout_ms / 1_000
@@ -80,10 +93,7 @@ class ChatModel:
             async with asyncio.timeout(self._timeout_s):
                 return await self._ask(instructions, question)
         except TimeoutError:
-            raise Unreachable(
-                f"{self.label} gives no answer within {self._timeout_s:g} s",
-                hint="try again later, or allow a slow model more time",
-            ) from None
+            raise timed_out(self.label, self._timeout_s) from None
 
     async def _ask(self, instructions: str, question: str) -> str:
         parameters = self._parameters
@@ -91,29 +101,28 @@ class ChatModel:
             response = await self._post(instructions, question, parameters)
             if response.status == HTTPStatus.OK:
                 answer, is_cut = self._answer(response)
-                if is_cut and parameters.get("max_tokens", _REASONING_TOKENS) < _REASONING_TOKENS:
-                    parameters = {**parameters, "max_tokens": _REASONING_TOKENS}
+                if is_cut and (larger := self._with_more_tokens(parameters)):
+                    parameters = larger
                     continue
                 # Only now: a refusal may name a parameter just because it echoes the question.
-                self._parameters = parameters
+                # A text on which the model never ends must not raise the limit for all others.
+                if not is_cut:
+                    self._parameters = parameters
                 return answer
-            if response.is_too_long:
-                raise InvalidValue(
-                    f"{self.label} refuses a question as too long",
-                    hint="give the model a context of at least 8,192 tokens",
-                )
-            if not response.is_refusal:
-                raise self._service.error(response)
+            if not response.is_unexplained:
+                raise response.error(self.label)
             if (simpler := _without_refused(parameters, response.body)) is None:
-                raise await self._explain_refusal(instructions, parameters)
+                plain = await self._post(instructions, self._plain_question, parameters)
+                is_up = plain.status == HTTPStatus.OK
+                raise response.refusal(self.label) if is_up else plain.error(self.label)
             parameters = simpler
 
-    async def _explain_refusal(self, instructions: str, parameters: dict[str, Any]) -> CrdtmemError:
-        """Return the error for a refused question, by whether the server accepts a plain one."""
-        response = await self._post(instructions, self._plain_question, parameters)
-        if response.status != HTTPStatus.OK:
-            return self._service.error(response)
-        return InvalidValue(f"{self.label} refuses a question", hint="the server's log may say why")
+    def _with_more_tokens(self, parameters: dict[str, Any]) -> dict[str, Any] | None:
+        name = "max_tokens" if "max_tokens" in parameters else "max_completion_tokens"
+        for tokens in (_REASONING_TOKENS, self._most_tokens):
+            if parameters.get(name, tokens) < tokens:
+                return {**parameters, name: tokens}
+        return None
 
     async def _post(self, instructions: str, question: str, parameters: dict[str, Any]) -> Response:
         messages = [
@@ -122,7 +131,7 @@ class ChatModel:
         ]
         asked = {"model": self._model, "messages": messages, **parameters}
         async with self._service.session() as session:
-            return await self._service.post(session, asked, _RESPONSE_BYTES)
+            return await self._service.post(session, asked, [question], _RESPONSE_BYTES)
 
     def _answer(self, response: Response) -> tuple[str, bool]:
         """Return what the model says after its reasoning, and whether it ran out of tokens."""
@@ -133,13 +142,63 @@ class ChatModel:
             )
         try:
             choice = response.json()["choices"][0]
+            check_finish(choice.get("finish_reason"), label=self.label)
+            check_finish(choice["message"].get("refusal") and "refusal", label=self.label)
             content = choice["message"].get("content")
         except (TypeError, LookupError, AttributeError):
             raise ConfigError(
-                f"{self.label} answers with no chat completion", hint=CHECK_SETTINGS
+                f"{self.label} answers with no chat completion, {response.summary}",
+                hint=CHECK_SETTINGS,
             ) from None
-        answer = without_thoughts(content) if isinstance(content, str) else ""
-        return answer, choice.get("finish_reason") == "length"
+        return _said(content), choice.get("finish_reason") == "length"
+
+
+class FunctionModel:
+    """A model behind a function, such as a framework's. It is called like a ``ChatModel``."""
+
+    def __init__(
+        self, complete: Complete, label: str, timeout_ms: int, plain_question: str
+    ) -> None:
+        self._complete, self._label = complete, label
+        self._timeout_s = timeout_ms / 1_000
+        self._plain_question = plain_question
+
+    async def __call__(self, instructions: str, question: str) -> str:
+        """Answer or raise as ``ChatModel`` does; an error of unknown kind is raised unchanged."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                outcome = await self._ask(instructions, question)
+                if isinstance(outcome, Response) and outcome.is_unexplained:
+                    plain = await self._ask(instructions, self._plain_question)
+                    outcome = outcome.refusal(self._label) if isinstance(plain, str) else plain
+        except TimeoutError:
+            raise timed_out(self._label, self._timeout_s) from None
+        if isinstance(outcome, str):
+            return outcome
+        raise outcome.error(self._label) if isinstance(outcome, Response) else outcome
+
+    async def _ask(self, instructions: str, question: str) -> str | Response | CrdtmemError:
+        try:
+            answer = (
+                self._complete(instructions, question)
+                if inspect.iscoroutinefunction(self._complete)
+                else await asyncio.to_thread(self._complete, instructions, question)
+            )
+            return _said(await answer if inspect.isawaitable(answer) else answer)
+        except CrdtmemError as error:
+            return error
+        except Exception as error:
+            if (outcome := outcome_of(error, self._label, question)) is None:
+                raise
+            return outcome
+
+
+def _said(content: object) -> str:
+    """Return the text of a message without reasoning; ``content`` may be a list of parts."""
+    if isinstance(content, list):
+        parts = [part for part in content if isinstance(part, dict) and part.get("type") == "text"]
+        content = "".join([str(part.get("text", "")) for part in parts])
+    return _THOUGHTS.sub("", content).strip() if isinstance(content, str) else ""
 
 
 def _without_refused(parameters: dict[str, Any], refusal: bytes) -> dict[str, Any] | None:

@@ -7,13 +7,10 @@ replies and the known facts, which the model sees too, are no source of facts.
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import json
 import re
 import unicodedata
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import accumulate
 from typing import Any, Final, Self
@@ -26,11 +23,8 @@ from crdtmem.api.learning.extractor import NEAREST_FIRST, TURNS_BEFORE, NewFact
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.chat_model import ChatModel, quoted, without_thoughts
+from crdtmem.recall.chat_model import ChatModel, Complete, FunctionModel, quoted
 from crdtmem.wall_clock import now_us
-
-Complete = Callable[[str, str], Awaitable[str] | str]
-"""Returns a model's answer to a system message and a user's message."""
 
 _INSTRUCTIONS: Final = """\
 You keep the long-term memory of an assistant. You get JSON: "today", the "known" facts by number, \
@@ -77,6 +71,10 @@ _FIELDS: Final = {
 }
 _SPELLINGS: Final = {"always": ALWAYS, "wish": WISH, "wishes": WISH, "preference": WISH}
 _ANSWER_TOKENS: Final = 1_024
+_MOST_TOKENS: Final = 16_384
+_JSON_START: Final = re.compile(r'\{\s*"|\[\s*[{\]]')
+_TRAILING_COMMA: Final = re.compile(r'("(?:[^"\\]|\\.)*+"?)|,(?=\s*[}\]])')
+"""Also matches whole strings, so that the commas within them stay."""
 _CONTEXT_CHARACTERS: Final = 500
 _FACT_CHARACTERS: Final = 1_000
 _SHORT_TURN_CHARACTERS: Final = 500
@@ -93,13 +91,22 @@ class ModelExtractor:
     """The model ``model`` at ``url``, the address below which ``/chat/completions`` lies.
 
     Pass it to ``AgentMemory``, or as ``extract=`` to ``Facts.add``. ``timeout_ms`` limits a whole
-    call. There is nothing to close. Calls raise the errors of ``ModelJudge``.
+    call. ``headers`` go with each request. There is nothing to close.
+    Calls raise the errors of ``ModelJudge``.
     """
 
     version: str = "2"
     """The version of the prompt."""
 
-    def __init__(self, url: str, model: str, *, key: str = "", timeout_ms: int = 120_000) -> None:
+    def __init__(
+        self,
+        url: str,
+        model: str,
+        *,
+        key: str = "",
+        timeout_ms: int = 120_000,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
         self.name: str = model
         """The name of the model."""
         self._complete: Callable[[str, str], Awaitable[str]] = ChatModel(
@@ -107,9 +114,11 @@ class ModelExtractor:
             model,
             role="extractor",
             key=key,
+            headers=headers,
             timeout_ms=timeout_ms,
             schema=_object_of({"facts": {"type": "array", "items": _object_of(_FIELDS)}}),
             tokens=_ANSWER_TOKENS,
+            most_tokens=_MOST_TOKENS,
             plain_question=_question("Hello", 0, (), ()),
         )
 
@@ -118,20 +127,13 @@ class ModelExtractor:
         """Return an extractor that asks any model by ``complete(instructions, question)``.
 
         That returns the model's answer as text. It may be a coroutine function; any other runs in a
-        thread.
+        thread. The errors of providers' clients become those of ``ModelJudge``: a content filter
+        gives ``InvalidValue``, and a rate limit ``Unreachable``. Other errors pass unchanged.
         """
-
-        async def ask(instructions: str, question: str) -> str:
-            async with asyncio.timeout(timeout_ms / 1_000):
-                answer = (
-                    complete(instructions, question)
-                    if inspect.iscoroutinefunction(complete)
-                    else await asyncio.to_thread(complete, instructions, question)
-                )
-                return without_thoughts(await answer if inspect.isawaitable(answer) else answer)
-
         extractor = cls("", name)
-        extractor._complete = ask
+        extractor._complete = FunctionModel(
+            complete, f"the extractor {name}", timeout_ms, _question("Hello", 0, (), ())
+        )
         return extractor
 
     async def extract(
@@ -153,42 +155,87 @@ class ModelExtractor:
                 before = [*before, part][-TURNS_BEFORE:]
         return found
 
-    async def _ask(
+    async def _answer(
         self, text: str, at_us: int, before: Sequence[Message], known: Sequence[Fact]
-    ) -> list[NewFact]:
+    ) -> tuple[str, Sequence[Fact]]:
+        """Return the model's answer, and the known facts that it saw.
+
+        A refused question is asked again with less around the turn: the model's context may be too
+        small, or a filter may object to an earlier message or a known fact.
+        """
         sizes = accumulate(len(quoted(fact, _CONTEXT_CHARACTERS).encode()) for fact in known)
         known = known[: max(NEAREST_FIRST, sum(size <= _KNOWN_BYTES for size in sizes))]
         # A short turn, such as "the first one", means little without the whole offer.
         room = PART_CHARACTERS * (2 if len(text) <= _SHORT_TURN_CHARACTERS else 1)
-        question = _question(text, at_us, before, known, room)
-        try:
-            answer = await self._complete(_INSTRUCTIONS, question)
-        except InvalidValue:
-            # The model's context may be too small, and the turn would then be left without facts.
-            known = known[:NEAREST_FIRST]
-            if (shorter := _question(text, at_us, before[-2:], known)) == question:
-                raise
-            answer = await self._complete(_INSTRUCTIONS, shorter)
+        nearest = known[:NEAREST_FIRST]
+        questions = {
+            _question(text, at_us, before, known, room): known,
+            _question(text, at_us, before[-2:], nearest): nearest,
+            _question(text, at_us, (), nearest): nearest,
+        }
+        refusal = self._unreadable()
+        for question, shown in questions.items():
+            try:
+                # Frameworks return an empty text for an answer that was blocked.
+                if answer := await self._complete(_INSTRUCTIONS, question):
+                    return answer, shown
+            except InvalidValue as error:
+                refusal = error
+        # Without known facts a correction replaces nothing, so only a filter justifies that.
+        if known and refusal.details.get("filtered"):
+            return await self._answer(text, at_us, (), ())
+        raise refusal
+
+    async def _ask(
+        self, text: str, at_us: int, before: Sequence[Message], known: Sequence[Fact]
+    ) -> list[NewFact]:
+        answer, known = await self._answer(text, at_us, before, known)
+        if (items := _items(answer)) is None:
+            raise self._unreadable()
         ids = {str(number): fact.id for number, fact in enumerate(known, 1)}
         letters, found = _letters(text), {}
-        for item in self._items(answer):
+        for item in items:
             quote, said = _letters(item["quote"]), " ".join(item["text"].split())
             if quote and quote in letters and 0 < len(said) <= _FACT_CHARACTERS:
                 named = {name: _ids_of(item.get(name), ids) for name in _RELATIONS}
-                kind = _kind_of(item.get("kind", item.get("Kind")))
+                kind = _kind_of(item.get("kind"))
                 found[said] = NewFact(said.encode("utf-8", "replace").decode(), kind=kind, **named)
         return [*found.values()]
 
-    def _items(self, answer: str) -> list[dict[str, Any]]:
-        """Return the facts of an answer, which may have a fence or words around its object."""
-        with suppress(ValueError, LookupError, TypeError, RecursionError):
-            items = json.JSONDecoder().raw_decode(answer, answer.index("{"))[0]["facts"]
-            if all(type(item["quote"]) is type(item["text"]) is str for item in items):
-                return list(items)
-        raise InvalidValue(
+    def _unreadable(self) -> InvalidValue:
+        return InvalidValue(
             f"the extractor {self.name} answers with something other than a list of facts",
             hint="if that is frequent, choose a larger model or a server with structured output",
         )
+
+
+def _items(answer: str) -> list[dict[str, Any]] | None:
+    """Return the well-formed facts of an answer; ``None`` if it is unreadable.
+
+    Fences and words may surround the JSON. An answer that is cut off is unreadable, since its turn
+    would otherwise count as learned with only some of its facts.
+    """
+    decoder = json.JSONDecoder(
+        strict=False, object_pairs_hook=lambda pairs: {name.lower(): one for name, one in pairs}
+    )
+    answer, at, is_empty = _TRAILING_COMMA.sub(r"\1", answer), 0, False
+    items: list[Any] = []
+    while start := _JSON_START.search(answer, at):
+        try:
+            value, at = decoder.raw_decode(answer, start.start())
+        except (ValueError, RecursionError):
+            return None
+        if isinstance(value, dict) and "facts" in value:
+            # The form that was asked for is the whole answer: a small model may ramble on.
+            value, at, items = value["facts"], len(answer), []
+            is_empty = value in ([], None)
+        items += value if isinstance(value, list) else [value]
+    facts = [
+        item
+        for item in items
+        if isinstance(item, dict) and type(item.get("quote")) is type(item.get("text")) is str
+    ]
+    return facts if facts or is_empty or re.fullmatch(r"(```\w*)?\s*\[\s*]\s*`*", answer) else None
 
 
 def _question(

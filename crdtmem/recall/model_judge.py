@@ -7,6 +7,7 @@ and cannot form a special token of a chat template.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from crdtmem.errors import InvalidValue
@@ -45,13 +46,22 @@ _ANSWER_TOKENS: Final = 32
 class ModelJudge:
     """The model ``model`` at ``url``, the address below which ``/chat/completions`` lies.
 
-    ``timeout_ms`` limits a whole call. There is nothing to close.
+    ``timeout_ms`` limits a whole call. ``headers`` go with each request.
+    There is nothing to close.
     """
 
     version: str = "1"
     """The version of the prompt."""
 
-    def __init__(self, url: str, model: str, *, key: str = "", timeout_ms: int = 30_000) -> None:
+    def __init__(
+        self,
+        url: str,
+        model: str,
+        *,
+        key: str = "",
+        timeout_ms: int = 30_000,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
         self.name: str = model
         """The name of the model."""
         self._model = ChatModel(
@@ -59,6 +69,7 @@ class ModelJudge:
             model,
             role="judge",
             key=key,
+            headers=headers,
             timeout_ms=timeout_ms,
             schema=_SCHEMA,
             tokens=_ANSWER_TOKENS,

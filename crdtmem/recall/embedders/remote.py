@@ -11,9 +11,12 @@ by half. A limit of texts is remembered. Before the first halving, a plain word 
 service that refuses everything. ``dimensions`` is sent only to a service that has answered with
 longer vectors, since the services of models that cannot shorten theirs refuse it.
 
+Status 500 may be due to one text too, as when Ollama computes NaN. Such a request is divided in the
+same way, as long as the service embeds the plain word after each failure.
+
 Invariants: a text is never sent again after its vector arrived, and vectors that arrived are
 returned whatever fails later. Responses are bounded in size and validated. No error message
-contains the key.
+contains the key or a text.
 
 Source: the embeddings endpoint of OpenAI's API reference.
 """
@@ -21,7 +24,7 @@ Source: the embeddings endpoint of OpenAI's API reference.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from itertools import pairwise
@@ -32,7 +35,8 @@ import aiohttp
 from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
 from crdtmem.recall.embedders.base import FunctionEmbedder, versioned
-from crdtmem.recall.model_service import ModelService, Response
+from crdtmem.recall.model_errors import Response
+from crdtmem.recall.model_service import ModelService
 
 _BATCH: Final = 128
 _REQUEST_BYTES: Final = 256 * 1024
@@ -50,6 +54,10 @@ _PLAIN_WORD: Final = "word"
 
 class _Refused(Exception):
     """The service refused a request, but may accept a smaller one."""
+
+
+class _Failed(_Refused):
+    """The service failed on a request, and then embedded a plain word."""
 
 
 @dataclass(slots=True)
@@ -75,6 +83,7 @@ class RemoteEmbedder(FunctionEmbedder):
     """The model ``model`` at ``url``, the address below which ``/embeddings`` lies.
 
     The prefixes are put before each question and each other text, such as ``"query: "``.
+    ``headers`` go with each request.
 
     Besides the errors of every embedder, it raises ``Unreachable`` if the service does not answer,
     and ``ConfigError`` if the service refuses the request.
@@ -90,15 +99,16 @@ class RemoteEmbedder(FunctionEmbedder):
         timeout_ms: int = 30_000,
         question_prefix: str = "",
         text_prefix: str = "",
+        headers: Mapping[str, str] | None = None,
     ) -> None:
         super().__init__(self._embed_all, model, dimensions, versioned("remote", text_prefix))
         self._prefix = text_prefix
         if question_prefix != text_prefix:
             self.for_questions = RemoteEmbedder(
-                url, model, dimensions, key=key, timeout_ms=timeout_ms,
+                url, model, dimensions, key=key, timeout_ms=timeout_ms, headers=headers,
                 question_prefix=question_prefix, text_prefix=question_prefix,
             )  # fmt: skip
-        self._service = ModelService(url, "embeddings", model, key, follows_redirects=True)
+        self._service = ModelService(url, "embeddings", model, key, headers, follows_redirects=True)
         self._timeout_ms = timeout_ms
         self._parameters: dict[str, Any] = {"model": model}
         self._most_texts = _BATCH
@@ -129,14 +139,16 @@ class RemoteEmbedder(FunctionEmbedder):
                     continue
                 asked = texts[part.first : part.last]
                 try:
-                    found[part.first : part.last] = await self._embed_part(session, asked)
+                    found[part.first : part.last] = await self._embed_part(
+                        session, asked, is_dividing=is_checked and len(part) > 1
+                    )
                 except _Refused as refusal:
                     try:
                         if not is_checked:
                             await self._check(session, refusal)
                             is_checked = True
                         if len(part) > 1:
-                            waiting += _halves(part, texts)
+                            waiting += _halves(part, texts, refusal)
                         else:
                             found[part.first] = await self._embed_beginning(
                                 session, asked[0], refusal
@@ -182,12 +194,19 @@ class RemoteEmbedder(FunctionEmbedder):
             hint="its fact is found by its words",
         )
 
-    async def _embed_part(self, session: aiohttp.ClientSession, texts: Sequence[str]) -> list[Any]:
+    async def _embed_part(
+        self, session: aiohttp.ClientSession, texts: Sequence[str], *, is_dividing: bool = False
+    ) -> list[Any]:
+        """Return the vectors of a request; with ``is_dividing``, status 500 is not retried."""
         pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         for left in reversed(range(_TRIES)):
             try:
                 return await self._ask(session, texts)
             except Unreachable as error:
+                if error.details.get("may_be_text") and (is_dividing or not left):
+                    plain = await self._post(session, [_PLAIN_WORD])
+                    if plain.status == HTTPStatus.OK:
+                        raise _Failed(error.details["summary"]) from None
                 pause_s = max(pauses.take_s(), error.details.get("retry_after_ms", 0) / 1_000)
                 if not left or pause_s > _LONGEST_PAUSE_S:
                     error.hint = "the texts are kept; they are embedded when the service is back"
@@ -203,7 +222,7 @@ class RemoteEmbedder(FunctionEmbedder):
         """
         response = await self._post(session, texts)
         if response.is_refusal:
-            raise _Refused(self._service.excerpt(response))
+            raise _Refused(response.summary)
         vectors = self._vectors(response, len(texts))
         came = next((len(one) for one in vectors if len(one) != self.dimensions), self.dimensions)
         if came > self.dimensions and "dimensions" not in self._parameters:
@@ -220,15 +239,16 @@ class RemoteEmbedder(FunctionEmbedder):
         self, session: aiohttp.ClientSession, texts: Sequence[str], **more: Any
     ) -> Response:
         asked = {**self._parameters, **more, "input": [self._prefix + text for text in texts]}
-        return await self._service.post(session, asked, _ANSWER_BYTES)
+        return await self._service.post(session, asked, texts, _ANSWER_BYTES)
 
     def _vectors(self, response: Response, count: int) -> list[Any]:
         """Return the vectors of a response in the order of their texts."""
         if response.status != HTTPStatus.OK:
-            error = self._service.error(response)
+            error = response.error(self._service.label)
             if isinstance(error, Unreachable):
+                error.details["summary"] = response.summary
                 raise error
-            raise self._config_error(self._service.excerpt(response))
+            raise self._config_error(response.summary)
         if len(response.body) > _ANSWER_BYTES:
             raise self._config_error(f"more than {_ANSWER_BYTES:,} bytes")
         try:
@@ -237,7 +257,7 @@ class RemoteEmbedder(FunctionEmbedder):
             placed = {each.get("index", at): list(each["embedding"]) for at, each in data}
             vectors = [placed[at] for at in sorted(placed)]
         except (TypeError, KeyError, AttributeError):
-            raise self._config_error(f"no embeddings, {self._service.excerpt(response)}") from None
+            raise self._config_error(f"no embeddings, {response.summary}") from None
         if len(vectors) != count:
             raise self._config_error(f"{len(vectors)} vectors for {count} texts")
         return vectors
@@ -260,10 +280,11 @@ def _parts(texts: Sequence[str]) -> list[_Part]:
     return [_Part(first, last) for first, last in pairwise([*begins, len(texts)])][::-1]
 
 
-def _halves(part: _Part, texts: Sequence[str]) -> list[_Part]:
+def _halves(part: _Part, texts: Sequence[str], refusal: _Refused) -> list[_Part]:
     """Return the two halves of a refused part, the second first."""
     middle = (part.first + part.last + 1) // 2
     # A refusal of long texts may be due to their length, and shows no limit of texts.
     size = sum(map(len, texts[part.first : part.last]))
-    halves = _Halves() if size <= _LONG_TEXT * len(part) else None
+    shows_limit = size <= _LONG_TEXT * len(part) and not isinstance(refusal, _Failed)
+    halves = _Halves() if shows_limit else None
     return [_Part(middle, part.last, halves), _Part(part.first, middle, halves)]
