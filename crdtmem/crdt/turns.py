@@ -25,6 +25,17 @@ ANSWER: Final = "answer"
 LEARNED: Final = "_learned"
 """The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""
 
+LEARNED_FIELD: Final = "metadata:" + LEARNED
+"""The field of that mark among a turn's versions."""
+
+_MOST_LISTED: Final = 256
+
+
+def listed_in(record: Any, name: str) -> list[str]:
+    """Return a list of a record such as the learner's mark; any client may have written that."""
+    listed = record.get(name) if isinstance(record, dict) else None
+    return [*map(str, listed[:_MOST_LISTED])] if isinstance(listed, list | tuple) else []
+
 
 def text_digest(text: str) -> str:
     """Return the digest of a learned text, by which a reader notices a later correction."""

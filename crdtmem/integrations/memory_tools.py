@@ -15,6 +15,7 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.choice.dialogue import as_question
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.kinds import ALWAYS, WISH
+from crdtmem.api.facts.orphans import orphans_among, was_deleted_as_linked, without_orphans
 from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
@@ -89,11 +90,10 @@ async def call_forget(facts: Facts, memory_id: str) -> str:
     """Carry out the tool ``forget``, and return its answer."""
     fact = await facts.get(memory_id.strip())
     if fact is None:
-        return _UNKNOWN_ID
-    await forget(facts, fact)
-    if await facts.get(fact.id) is None:
-        return "Forgotten."
-    return "A more trusted author has stated this memory, so it stays."
+        is_gone = await was_deleted_as_linked(facts, memory_id.strip())
+        return "That was already deleted with another memory." if is_gone else _UNKNOWN_ID
+    left = (await forget(facts, fact)).describe()
+    return f"Not all of it is gone. {left}" if left else "Forgotten."
 
 
 async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
@@ -101,7 +101,8 @@ async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fac
     found = await facts.recall(
         as_question(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
     )
-    return [hit.fact for hit in unfolded(found.hits)]
+    hits = [hit.fact for hit in unfolded(found.hits)]
+    return without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
 
 
 def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:

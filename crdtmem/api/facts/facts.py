@@ -37,8 +37,10 @@ from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
+from crdtmem.api.facts.linked import deletion_record, highest_trust, linked_to
 from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import hits_for
+from crdtmem.api.facts.orphans import was_deleted_as_linked
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.prompt import Assembled, assembled
 from crdtmem.api.facts.reader import FactsRead, missing
@@ -239,7 +241,6 @@ class Facts(FactsRead):
         Raises ``InvalidValue`` without a scope, and for a budget below 1.
         """
         from crdtmem.api.facts.choice.reads import CandidateReader
-        from crdtmem.api.facts.choice.selection import chosen
 
         given = [messages] if isinstance(messages, str | Mapping) else messages
         if not (isinstance(given, Iterable) and isinstance(conversation, str)):
@@ -250,7 +251,7 @@ class Facts(FactsRead):
         budget_tokens = plain(budget_tokens)
         assembled(Recalled([], None, 0, ""), budget_tokens)  # Refuses a bad budget before any read.
         reader = CandidateReader(self, conversation, budget_tokens)
-        return chosen(*await reader.read([*map(message_of, given)], rerank), budget_tokens)
+        return await reader.prompt([*map(message_of, given)], rerank)
 
     # ------------------------------------------------------------------ remembering
 
@@ -698,6 +699,9 @@ class Facts(FactsRead):
     ) -> Remembered:
         """Delete the fact with an id, or the one that was added with a ``key``.
 
+        A turn goes with the facts that were learned from it, a learned fact with its turn, and both
+        with the replies to that turn. Deleting one of these afterwards is a ``"noop"``.
+
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
 
@@ -707,14 +711,26 @@ class Facts(FactsRead):
         """
         fact = await self.get(fact_id, key=key)
         if fact is None:
+            if fact_id is not None and await was_deleted_as_linked(self, fact_id):
+                return Remembered(fact_id, "noop", "it was deleted with its turn or fact")
             raise missing(fact_id or key)
-        return await self._delete(fact, expect)
+        linked = await linked_to(self, [fact], self._trust)
+        staying = [one.id for one in linked if highest_trust(one) > self._trust]
+        steps = self._deletions([fact], [one for one in linked if one.id not in staying])
+        if expect is not None:
+            options = Options(observed=_own_claims(expect, fact).dots, conditional=True)
+            steps[-1] = self._operation(fact.id, "delete", *steps[-1].arguments, options=options)
+        reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
+        return self._outcome(fact.id, "delete", reason, fact, await self._apply_all(steps))
 
-    async def _delete(self, fact: Fact, expect: AnyObserved | None = None) -> Remembered:
-        observed = None if expect is None else _own_claims(expect, fact).dots
-        options = Options(observed=observed, conditional=expect is not None)
-        operation = self._operation(fact.id, "delete", options=options)
-        return self._outcome(fact.id, "delete", "", fact, await self._apply(operation))
+    def _deletions(self, named: Sequence[Fact], linked: Sequence[Fact]) -> list[Operation]:
+        """Return the operations that delete the ``linked`` memories, and then the named ones."""
+        going, steps = {fact.id for fact in (*linked, *named)}, []
+        for at, fact in enumerate((*linked, *named)):
+            record = deletion_record(fact, going, is_linked=at < len(linked))
+            arguments = [record] if record else []
+            steps.append(self._operation(fact.id, "delete", *arguments, options=Options()))
+        return steps
 
     async def delete_all(
         self,
@@ -728,7 +744,8 @@ class Facts(FactsRead):
 
         ``where`` is a filter as in ``get_all``. ``limit`` is the most facts that one call visits;
         pass the result's ``after`` to continue. Facts that are added meanwhile survive, and so do
-        claims of higher trust. The history keeps deleted claims until it expires.
+        claims of higher trust. The history keeps deleted claims until it expires. Turns and learned
+        facts go together as in ``delete``, and all of them are counted.
         """
         limit = plain(limit)
         if limit is not None and (type(limit) is not int or limit <= 0):
@@ -746,41 +763,48 @@ class Facts(FactsRead):
                 everybody=everybody,
                 ended=True,
             )
-            gone: list[bool] = []
-            for part in sliced(page.facts, _DELETED_PER_TURN):
-                if await self._try_delete_in_one_transaction(part):
-                    gone += [True] * len(part)
-                else:
-                    # Each may fail on its own.
-                    gone += await asyncio.gather(*map(self._delete_whole, part))
+            # Linked memories share their scopes, so only a filter can separate them.
+            linked = await linked_to(self, page.facts, self._trust) if where else []
+            gone = await self._delete_together(page.facts, linked)
             deleted, kept, after = deleted + sum(gone), kept + gone.count(False), page.after
             if after is None:
                 break
         return DeletedFacts(deleted, kept, after)
 
-    async def _try_delete_in_one_transaction(self, facts: Sequence[Fact]) -> bool:
+    async def _delete_together(self, named: Sequence[Fact], linked: Sequence[Fact]) -> list[bool]:
+        """Delete memories in few transactions; return for each whether no claim of it is left."""
+        planned = [*zip((*linked, *named), self._deletions(named, linked), strict=True)]
+        gone: list[bool] = []
+        for part in sliced(planned, _DELETED_PER_TURN):
+            if await self._try_delete_in_one_transaction(part):
+                gone += [True] * len(part)
+            else:
+                # Each may fail on its own.
+                gone += await asyncio.gather(*[self._delete_whole(*one) for one in part])
+        return gone
+
+    async def _try_delete_in_one_transaction(self, part: Sequence[tuple[Fact, Operation]]) -> bool:
         """Try to delete facts in a single transaction; return whether they were deleted.
 
         Nothing is deleted if a claim has a higher trust than this session, or if the transaction is
         refused.
         """
-        claims = [claim for fact in facts for claim in fact.claims or (fact,)]
-        if self._commit_steps is None or any(claim.trust > self._trust for claim in claims):
+        if self._commit_steps is None or any(highest_trust(fact) > self._trust for fact, _ in part):
             return False
-        steps = [self._operation(fact.id, "delete", options=Options()) for fact in facts]
         try:
-            await self._commit_steps(steps)
+            await self._commit_steps([step for _, step in part])
         except (ConditionFailed, LimitExceeded):
             # A claim came meanwhile, or the facts have more claims than a transaction holds.
             return False
         return True
 
-    async def _delete_whole(self, fact: Fact) -> bool:
+    async def _delete_whole(self, fact: Fact, deletion: Operation) -> bool:
         """Delete a fact; returns whether no claim is left."""
         try:
-            return (await self._delete(fact)).action == "delete"
+            committed = await self._apply(deletion)
         except ConditionFailed:
             return False
+        return self._outcome(fact.id, "delete", "", fact, committed).action == "delete"
 
     def _outcome(
         self,

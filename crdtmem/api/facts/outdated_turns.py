@@ -13,10 +13,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, text_digest
+from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, listed_in, text_digest
 from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES, SAME, Rulings, Value, began
 
 BY_EVIDENCE: Final = "evidence"
@@ -99,10 +99,7 @@ def _changes(key: str, rulings: Rulings) -> Iterator[tuple[str, str, str]]:
 
 
 def _learned(turn: Value, name: str) -> list[str]:
-    """Return a list of the learner's mark on a turn; any client may have written that."""
-    mark: Any = turn.get("metadata", {}).get(LEARNED)
-    listed = mark.get(name) if isinstance(mark, dict) else None
-    return [*map(str, listed[:_MOST_LEARNED])] if isinstance(listed, list | tuple) else []
+    return listed_in(turn.get("metadata", {}).get(LEARNED), name)[:_MOST_LEARNED]
 
 
 def _is_corrected(key: str, fact: Value, turn: Value) -> bool:

@@ -23,6 +23,7 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label, part_of
 from crdtmem.crdt.entries import Field
+from crdtmem.crdt.turns import USER_TURN
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options
 
@@ -43,7 +44,11 @@ def plan_fact(
 ) -> None:
     """Add the operations that restore a fact's claims, tags and metadata to ``plan``."""
     claims = fields.get(CLAIM)
-    if claims is None or not _plan_claims(claims, place, by, plan):
+    if claims is None:
+        return
+    if not _plan_claims(claims, place, by, plan):
+        is_turn = any(one.value.get("source") == USER_TURN for one in claims.ever_written())
+        plan.ends_turn = is_turn and bool(plan.removals or not claims.live)
         return
     # Removals come first: a verdict that returns may need the room of one that goes.
     for field, held in sorted(fields.items(), key=lambda item: bool(item[1].without_writes)):

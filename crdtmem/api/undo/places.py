@@ -237,6 +237,10 @@ class FieldHistory:
         """Return the author's entries that are there now."""
         return [entry for dot, entry in self.live.items() if dot in self._hidden]
 
+    def ever_written(self) -> list[Version]:
+        """Return the author's entries, also those that have been removed since."""
+        return [*self._origins.values()]
+
     def to_restore(self, now_us: int) -> list[Version]:
         """Return the unexpired entries that the author superseded and the undo must write again.
 

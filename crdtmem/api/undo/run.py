@@ -20,6 +20,7 @@ from crdtmem.api.bridge_records import BRIDGES, is_record
 from crdtmem.api.files.records import file_of, is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
+from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backends_of, tenant_of
 from crdtmem.api.undo.files import ReturningFiles
 from crdtmem.api.undo.find import (
@@ -32,6 +33,7 @@ from crdtmem.api.undo.find import (
     has_late_writes,
 )
 from crdtmem.api.undo.keys import KeyPlanner, NewGap
+from crdtmem.api.undo.learned import plan_learned
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.batch import SpaceName
@@ -306,7 +308,11 @@ class _Run:
         is_ordered = DATATYPES_BY_CODE[datatype].trust_ordered or await self._is_ordered(space)
         by = UndoContext(self._session.options.trust, is_ordered, memory.now_us())
         given = by, memory.replica_id, memory.draw_number
-        return await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
+        plan = await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
+        if plan.ends_turn:
+            facts = Session(memory, self._session.options).space(*space).facts
+            await plan_learned(facts, key, by, plan)
+        return plan
 
     async def _is_decided_by_home(self, space: SpaceName, key: str) -> bool:
         """Return whether a register holds a request about tasks, or a task that has moved on.
@@ -387,3 +393,5 @@ def _outcomes(keys: list[Key], plans: list[UndoPlan], refused: str = "") -> Iter
             left[refused], undone = undone, ()
         if left or undone:
             yield Undone(space, DATATYPES_BY_CODE[datatype].name, key, undone, left)
+        for fact_id, outcome in plan.learned.items():
+            yield from _outcomes([(space, fact_id, datatype)], [outcome], refused)

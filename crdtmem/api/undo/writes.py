@@ -141,11 +141,15 @@ class UndoPlan:
     undone: list[Any]
     left: list[NotUndone]
     once: list[str]
+    learned: dict[str, UndoPlan]
+    """The outcomes for the facts of a turn, by their ids; ``removals`` has their operations."""
+    ends_turn: bool = False
+    """Whether the key is a user's turn that would not exist without the writes."""
 
 
 def new_plan() -> UndoPlan:
     """Return an empty plan."""
-    return UndoPlan([], [], [], [], [])
+    return UndoPlan([], [], [], [], [], {})
 
 
 def dot_of(version: Version) -> int:

@@ -25,6 +25,8 @@ from crdtmem.api.facts.graph_keys import (
     observation_key,
     relation_key,
 )
+from crdtmem.api.facts.linked import highest_trust
+from crdtmem.api.learning.forgetting import forget
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
@@ -209,7 +211,7 @@ class KnowledgeGraph:
         return Remembered(added.id, "update")
 
     async def forget(self, fact_id: str) -> Remembered:
-        """Delete a fact. Raises ``InvalidValue`` for an entity, which has observations."""
+        """Forget a fact. Raises ``InvalidValue`` for an entity, which has observations."""
         async with self._turns:
             fact = await self._require(fact_id)
             if ENTITY in fact.tags:
@@ -217,7 +219,9 @@ class KnowledgeGraph:
                     f"memory {fact_id} is the entity {fact.subject or ''!r:.80}",
                     hint="use delete_entities, which also deletes its observations and relations",
                 )
-            return await self._facts().delete(fact_id)
+            if highest_trust(fact) > self._session.options.trust:
+                return await self._facts().delete(fact_id)  # It names the claims that stay.
+            return Remembered(fact_id, "delete", (await forget(self._facts(), fact)).describe())
 
     async def _require(self, fact_id: str) -> Fact:
         """Return the fact with an id; raises ``UnknownName`` if there is none in the scopes."""

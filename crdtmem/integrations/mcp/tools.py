@@ -605,8 +605,8 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
         ),
         ToolSpec(
             "forget",
-            "Delete one memory, for all agents; history still shows it. Use remember with replaces "
-            "for what has changed",
+            "Delete a memory with its repetitions and messages, for all agents; history still "
+            "shows it. Use remember with replaces for what has changed",
             _Id, _forget, destroys=True,
         ),
         ToolSpec(

@@ -2,7 +2,8 @@
 
 There are two rounds of concurrent reads: first lists, then the searches that follow from them. So
 the context of the searches covers the listed facts, and the audit finds them there. Only turns that
-no learner has read may need further rounds.
+no learner has read may need further rounds. A last round looks for orphans among the chosen facts
+whose turns no search has found.
 """
 
 from __future__ import annotations
@@ -23,12 +24,14 @@ from crdtmem.api.facts.choice.dialogue import (
     is_learned_from,
     latest_topic,
 )
-from crdtmem.api.facts.choice.selection import Candidates, Search, fit_into_half, shares_for
+from crdtmem.api.facts.choice.selection import Candidates, Search, chosen, fit_into_half, shares_for
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.orphans import orphans_among, without_orphans
 from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST
@@ -68,7 +71,25 @@ class CandidateReader:
         self._found = Candidates()
         self._spare_hits = 0
 
-    async def read(
+    async def prompt(self, messages: Sequence[Message], rerank: Reranker | None) -> Assembled:
+        """Return the prompt for some messages, without the facts of deleted turns."""
+        dialogue, found = await self._read(messages, rerank)
+        checked = {hit.fact.id for search in found.searches for hit in search.found}
+        while True:
+            prompt = chosen(dialogue, found, self._budget)
+            shown = *prompt.facts, *prompt.quoted
+            if not (orphans := await orphans_among(self._facts, shown, checked)):
+                return prompt
+            found.marked = without_orphans(found.marked, orphans)
+            found.few = without_orphans(found.few, orphans)
+            for _, recalled in found.searches:
+                recalled.hits[:] = [
+                    replace(hit, fact=fact)
+                    for hit in recalled
+                    for fact in without_orphans([hit.fact], orphans)
+                ]
+
+    async def _read(
         self, messages: Sequence[Message], rerank: Reranker | None
     ) -> tuple[Dialogue, Candidates]:
         """Return the dialogue of some messages, and all memories that its prompt may have."""
