@@ -45,6 +45,13 @@ class Left(NamedTuple):
         return "\n".join(lines)
 
 
+async def is_from_conversation(facts: Facts, fact: Fact) -> bool:
+    """Return whether a memory is a turn, or whether it or one of its repetitions cites a turn."""
+    claims = fact, *[one.claim for one in fact.verdicts if one.relation == SAME]
+    cited = await held(facts, [name for claim in claims for name in cited_ids(claim)])
+    return any(one.source in SPEAKERS for one in (fact, *cited))
+
+
 async def forget(facts: Facts, fact: Fact) -> Left:
     """Delete a fact or turn with the repetitions, the turns and the replies that belong to it."""
     if highest_trust(fact) > facts._trust:

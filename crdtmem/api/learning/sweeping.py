@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -31,8 +32,20 @@ _LOOK_BACK_US: Final = 3_600_000_000
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 60.0
 
 
-async def sweep_orphans(session: Session, space: SpaceName, author: PreferredAuthor) -> None:
-    """Delete the orphans of a space, until the call is cancelled or the memory is closed."""
+@asynccontextmanager
+async def sweeping(
+    session: Session, space: SpaceName, author: PreferredAuthor
+) -> AsyncIterator[None]:
+    """Delete the orphans of a space in the background, until the block ends."""
+    sweeper = asyncio.create_task(_sweep(session, space, author))
+    try:
+        yield
+    finally:
+        sweeper.cancel()
+        await asyncio.wait([sweeper])
+
+
+async def _sweep(session: Session, space: SpaceName, author: PreferredAuthor) -> None:
     pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
     while True:
         try:

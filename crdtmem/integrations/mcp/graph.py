@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final, TypedDict
 
 from crdtmem.api.facts import Fact, Facts, Remembered
@@ -26,10 +27,11 @@ from crdtmem.api.facts.graph_keys import (
     relation_key,
 )
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.api.learning.forgetting import forget
+from crdtmem.api.learning.forgetting import forget, is_from_conversation
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 
 _KINDS: Final = (ENTITY, OBSERVATION, RELATION)
@@ -219,9 +221,13 @@ class KnowledgeGraph:
                     f"memory {fact_id} is the entity {fact.subject or ''!r:.80}",
                     hint="use delete_entities, which also deletes its observations and relations",
                 )
-            if highest_trust(fact) > self._session.options.trust:
-                return await self._facts().delete(fact_id)  # It names the claims that stay.
-            return Remembered(fact_id, "delete", (await forget(self._facts(), fact)).describe())
+            facts = self._facts()
+            may_delete = highest_trust(fact) <= self._session.options.trust
+            if may_delete and await is_from_conversation(facts, fact):
+                return Remembered(fact_id, "delete", (await forget(facts, fact)).describe())
+            done = await facts.delete(fact_id)
+            same = ", ".join([one.fact_id for one in fact.verdicts if one.relation == SAME])
+            return replace(done, reason=done.reason or (same and f"its repetitions stay: {same}"))
 
     async def _require(self, fact_id: str) -> Fact:
         """Return the fact with an id; raises ``UnknownName`` if there is none in the scopes."""

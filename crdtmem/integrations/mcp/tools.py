@@ -605,7 +605,7 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
         ),
         ToolSpec(
             "forget",
-            "Delete a memory with its repetitions and messages, for all agents; history still "
+            "Delete a memory and the messages that it came from, for all agents; history still "
             "shows it. Use remember with replaces for what has changed",
             _Id, _forget, destroys=True,
         ),
