@@ -20,8 +20,8 @@ from crdtmem.api.bridge_records import BRIDGES, is_record
 from crdtmem.api.files.records import file_of, is_file_key
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
-from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backends_of, tenant_of
+from crdtmem.api.space import Space
 from crdtmem.api.undo.files import ReturningFiles
 from crdtmem.api.undo.find import (
     NOTHING_UNDONE,
@@ -91,6 +91,9 @@ class UndoSession(Protocol):
 
     async def commit(self, transaction: Transaction) -> Committed:
         """Commit a transaction."""
+
+    def space(self, *labels: str) -> Space[Any]:
+        """Return a space."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,8 +313,7 @@ class _Run:
         given = by, memory.replica_id, memory.draw_number
         plan = await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
         if plan.ends_turn:
-            facts = Session(memory, self._session.options).space(*space).facts
-            await plan_learned(facts, key, by, plan)
+            await plan_learned(self._session.space(*space).facts, key, by, plan)
         return plan
 
     async def _is_decided_by_home(self, space: SpaceName, key: str) -> bool:
