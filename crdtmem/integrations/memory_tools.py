@@ -55,11 +55,12 @@ def parameters_of(tool: str) -> dict[str, Any]:
     return {"type": "object", **fields, "additionalProperties": False}
 
 
-async def remember(facts: Facts, text: str, kind: str | None) -> list[str]:
+async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> list[str]:
     """Store a fact, or give a ``kind`` to the facts that have this text; return their ids."""
     if kind is not None and (equal := await _with_text(facts, text)):
         return [(await facts.update(fact.id, kind=kind)).id for fact in equal]
-    return [(await facts.add(text, kind=kind)).id]
+    own = facts.of(session=conversation) if conversation else facts
+    return [(await own.add(text, kind=kind)).id]
 
 
 async def _with_text(facts: Facts, text: str) -> list[Fact]:
@@ -68,10 +69,10 @@ async def _with_text(facts: Facts, text: str) -> list[Fact]:
     return [fact async for fact in found if not fact.replaced_by]
 
 
-async def call_remember(facts: Facts, argument: str) -> str:
+async def call_remember(facts: Facts, argument: str, conversation: str = "") -> str:
     """Carry out the tool ``remember``, and return its answer."""
     if (mark := _MARK.match(argument)) is None:
-        return f"Remembered as {(await facts.add(argument)).id}."
+        return f"Remembered as {(await remember(facts, argument, None, conversation))[0]}."
     kind, text = _KINDS[mark[1].lower()], argument[mark.end() :].strip()
     if _ID.fullmatch(text):
         if (fact := await facts.get(text)) is None:
@@ -80,7 +81,7 @@ async def call_remember(facts: Facts, argument: str) -> str:
             return "That memory is a message, which has no mark; pass its fact as a sentence."
         ids = [(await facts.update(fact.id, kind=kind)).id]
     elif kind or await _with_text(facts, text):
-        ids = await remember(facts, text, kind)
+        ids = await remember(facts, text, kind, conversation)
     else:
         return "There is no memory with this id or text; recall shows the ids."
     return f"Remembered as {ids[0]}."

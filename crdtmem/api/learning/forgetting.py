@@ -81,9 +81,9 @@ async def _matching(facts: Facts, near: Fact, where: dict[str, object]) -> list[
 
 
 async def _with_repetitions(facts: Facts, first: Sequence[Fact]) -> list[Fact]:
-    """Return some facts, and those with the verdict ``same`` or, if learned, with an equal text.
+    """Return some facts, and those with the verdict ``same`` or with an equal text.
 
-    Two facts that a program has added with one text, such as for two days, are not repetitions.
+    Two facts that a program has added with one text for different days are not repetitions.
     """
     reached, seen = [*first], {fact.id for fact in first}
     by_text: dict[str, list[Fact]] = {}
@@ -93,7 +93,11 @@ async def _with_repetitions(facts: Facts, first: Sequence[Fact]) -> list[Fact]:
         if (text := fact.text) is not None:
             if text not in by_text:
                 by_text[text] = await _matching(facts, fact, {"text": {"eq": text}, **NO_TURNS})
-            found += [one for one in by_text[text] if cited_ids(one) or cited_ids(fact)]
+            found += [
+                one
+                for one in by_text[text]
+                if cited_ids(one) or cited_ids(fact) or one.valid_at_us == fact.valid_at_us
+            ]
         reached += {one.id: one for one in found if one.id not in seen}.values()
         seen.update([one.id for one in found])
     return reached
