@@ -18,6 +18,7 @@ its store has the default model again once the setting is removed."""
 def check_model(recall: RecallSettings) -> None:
     """Raise ``ConfigError`` for an unreadable key, an unknown model, or a missing package."""
     recall.key()
+    recall.headers()
     try:
         chosen = recall.choice()
         if chosen is not None and chosen.name not in _RELEASED:
@@ -40,7 +41,7 @@ def use_configured_model(indexer: RecallIndexer, recall: RecallSettings) -> str:
         named = ModelChoice(recall.model, recall.question_prefix, recall.text_prefix)
         question_prefix, text_prefix = named.prefixes()
         remote = RemoteEmbedder(
-            recall.url, recall.model, recall.dimensions, key=recall.key(),
+            recall.url, recall.model, recall.dimensions, key=recall.key(), headers=recall.headers(),
             question_prefix=question_prefix, text_prefix=text_prefix,
         )  # fmt: skip
         indexer.use(remote)

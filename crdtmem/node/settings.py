@@ -251,6 +251,9 @@ class RecallSettings(Section):
     key_file: str = ""
     """Path of a file that holds the service's key."""
 
+    headers_file: str = ""
+    """Path of a file with further headers for the service, one "Name: value" in each line."""
+
     cache_bytes: Annotated[int, Field(ge=0)] = 16 * _MIB
     """Memory for cached answers. A change of a space's facts invalidates all of its answers, so a
     larger cache helps where many questions come between two writes; 0 caches none."""
@@ -287,16 +290,34 @@ class RecallSettings(Section):
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
         return _service_key(self.key_file, "recall.key_file")
 
+    def headers(self) -> dict[str, str]:
+        """Return the further headers for the service. Raises ``ConfigError``."""
+        return service_headers(self.headers_file, "recall.headers_file")
 
-def _service_key(path: str, setting: str) -> str:
-    """Return the key in the file that a setting names; empty without. Raises ``ConfigError``."""
+
+def service_headers(path: str, setting: str) -> dict[str, str]:
+    """Return the headers in the file that a setting or option names. Raises ``ConfigError``."""
+    headers = {}
+    for line in filter(str.strip, _service_key(path, setting, "headers").splitlines()):
+        if not (found := re.fullmatch(r"([\w-]+):(.*)", line.strip(), re.ASCII)):
+            raise ConfigError(
+                f"{path} has a line that is no header",
+                hint='write one "Name: value" in each line',
+                settings=(setting,),
+            )
+        headers[found[1]] = found[2].strip()
+    return headers
+
+
+def _service_key(path: str, setting: str, content: str = "key") -> str:
+    """Return the text of the file that a setting names; empty without. Raises ``ConfigError``."""
     if not path:
         return ""
     try:
         return text_of(Path(path).read_bytes(), "the file").strip()
     except (OSError, InvalidValue) as error:
         raise ConfigError(
-            f"cannot read the key in {path}: {error}",
+            f"cannot read the {content} in {path}: {error}",
             hint=f"name a file that this process may read, or leave {setting} out",
             settings=(setting,),
         ) from error
@@ -314,6 +335,9 @@ class JudgeSettings(Section):
 
     key_file: str = ""
     """Path of a file that holds the service's key."""
+
+    headers_file: str = ""
+    """Path of a file with further headers for the service, one "Name: value" in each line."""
 
     timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 30_000
     """How long to wait for one answer. Give all nodes the same value."""
@@ -343,6 +367,10 @@ class JudgeSettings(Section):
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
         return _service_key(self.key_file, "judge.key_file")
 
+    def headers(self) -> dict[str, str]:
+        """Return the further headers for the service. Raises ``ConfigError``."""
+        return service_headers(self.headers_file, "judge.headers_file")
+
 
 class LearnSettings(Section):
     """A language model that learns facts in the background from the turns that agents store."""
@@ -356,6 +384,9 @@ class LearnSettings(Section):
 
     key_file: str = ""
     """Path of a file that holds the service's key."""
+
+    headers_file: str = ""
+    """Path of a file with further headers for the service, one "Name: value" in each line."""
 
     timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 120_000
     """How long to wait for one answer."""
@@ -382,6 +413,10 @@ class LearnSettings(Section):
     def key(self) -> str:
         """Return the key of the service; empty if none is set. Raises ``ConfigError``."""
         return _service_key(self.key_file, "learn.key_file")
+
+    def headers(self) -> dict[str, str]:
+        """Return the further headers for the service. Raises ``ConfigError``."""
+        return service_headers(self.headers_file, "learn.headers_file")
 
 
 def _require_all_or_none(what: str, section: str, *values: object) -> None:

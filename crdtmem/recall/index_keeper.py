@@ -15,6 +15,7 @@ Every method blocks, and only one thread at a time may call any.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -46,6 +47,8 @@ from crdtmem.recall.space_index import Filter, Hit, SpaceIndex
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows, unpacked
+
+_log = logging.getLogger("crdtmem.models")
 
 _BATCH: Final = 256
 _RETRIED_TEXTS: Final = 1_000
@@ -92,7 +95,7 @@ def question_vector(
             vector, attempt = None, measured
         else:
             traits = measured
-    has_failed = health.note(embedder, attempt)
+    has_failed = health.note(embedder, attempt) or attempt.is_refusal
     return None if vector is None else vector[0], traits, has_failed
 
 
@@ -136,6 +139,7 @@ class IndexKeeper:
         self.folder = folder
         self._unsaved = 0
         self._refused: set[int] = set()
+        self._refusal = ""
         # Whether the file of vectors exists, and whether it may hold those of removed texts.
         self._has_saved = self._has_saved_removed = False
         # Saved vectors by dot, until their documents are added.
@@ -309,7 +313,7 @@ class IndexKeeper:
         self.is_away = False
         missing = self._to_embed()
         if missing:
-            self.failure = ""
+            self.failure = self._refusal if self._refused else ""
             texts = dict(self.index.texts_of(missing[:_RETRIED_TEXTS]))
             self._embed(list(texts.items()))
         return len(self._to_embed())
@@ -329,6 +333,13 @@ class IndexKeeper:
             self._put(rows, is_costly=not is_quick(self.embedder))
             if not attempt.is_away:
                 self._refused.update(dot for dot, vector in pairs if vector is None)
+                self._refusal = attempt.failure or self._refusal
+            if attempt.is_refusal:
+                _log.warning(
+                    "%s; texts that are found by their words only: %d (see crdtmem index status)",
+                    attempt.failure,
+                    len(self._refused),
+                )
 
     def _put(self, rows: Mapping[int, Rows], *, is_costly: bool = False) -> None:
         if rows:

@@ -21,14 +21,16 @@ class ModelHealth:
         """Take the outcome of a call, and return whether the model has failed.
 
         A model that gives no vector at all has failed, also if it was reached: its vectors may have
-        the wrong size. Only crdtmem's own models are known to refuse nothing but empty texts.
+        the wrong size. Only crdtmem's own models are known to refuse nothing but empty texts,
+        and a service that refuses a text has been checked with a plain word.
         """
-        has_failed = attempt.is_away or not (any(attempt.vectors) or is_quick(embedder))
+        works = any(attempt.vectors) or attempt.is_refusal or is_quick(embedder)
+        has_failed = attempt.is_away or not works
         self.failure = attempt.failure if has_failed else ""
         return has_failed
 
     def probe(self, embedder: Embedder) -> None:
         """Ask the model for the vector of a plain word, and note the outcome. Blocks."""
-        from crdtmem.recall.embedders.base import attempted
+        from crdtmem.recall.embedders.base import PLAIN_WORD, attempted
 
-        self.note(embedder, attempted(embedder, ["word"]))
+        self.note(embedder, attempted(embedder, [PLAIN_WORD]))

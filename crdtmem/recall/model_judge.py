@@ -6,8 +6,10 @@ and cannot form a special token of a chat template.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from crdtmem.errors import InvalidValue
@@ -83,7 +85,13 @@ class ModelJudge:
         these settings, and ``InvalidValue`` if this pair is refused or answered with nonsense.
         """
         answer = await self._model(_INSTRUCTIONS, _question(earlier, later))
-        # The answer may have no other words than those of a fenced object.
+        if answer.count('"relation"') == 1:
+            # Without a schema, models explain themselves: around the object, or in further fields.
+            with suppress(ValueError, KeyError, RecursionError):
+                answer = str(
+                    json.JSONDecoder().raw_decode(answer, answer.index("{"))[0]["relation"]
+                )
+        # Any further word may be a negation.
         match re.findall(r"[^\W_]+", answer.lower()):
             case [word] | ["json" | "relation", word] | ["json", "relation", word]:
                 if word in _RELATIONS:

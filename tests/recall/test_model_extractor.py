@@ -119,3 +119,46 @@ def test_llama_cpp_accepts_the_schema_and_its_answer_is_read(tmp_path):
         extractor = ModelExtractor(server.url, server.model, timeout_ms=600_000)
         found = asyncio.run(extractor.extract(small_talk, [REPLY], []))
     assert all(one.text and not one.replaces for one in found)
+
+
+ITEM = '{"quote": "Oslo", "text": "In Oslo, ]"}'
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "@",
+        "[@]",
+        '{"Facts": @}',
+        '{"facts": [@, {"quote": null, "text": "Other."}, 3]}',
+        '{"facts": [@,\n],}',
+        'Fact [1] of {known} stays, so []: {"facts": [@]} {"today": ',
+        '<thought>{"facts": []}</thought>{"facts": [@]}',
+    ],
+)
+def test_facts_are_read_in_the_forms_that_models_send(form):
+    assert extracted(form.replace("@", ITEM)) == [NewFact("In Oslo, ]")]
+
+
+def test_answer_that_is_cut_after_its_first_fact_is_unreadable():
+    with pytest.raises(InvalidValue, match="list of facts"):
+        extracted(f'{{"facts": [{ITEM}, {{"quote": "We')
+
+
+def test_long_reasoning_gets_more_tokens_and_its_parts_are_read():
+    def reply(asked):
+        parts = [{"type": "thinking", "text": '{"facts": []}'}, {"type": "text", "text": ITEM}]
+        content, end = (parts, "stop") if asked["max_tokens"] > 5_000 else (None, "length")
+        return 200, {"choices": [{"message": {"content": content}, "finish_reason": end}]}, {}
+
+    with ScriptedModel(reply) as server:
+        assert asyncio.run(ModelExtractor(server.url, "m")([TURN.text])) == ["In Oslo, ]"]
+
+
+@pytest.mark.parametrize(("word", "replaces"), [("4111", ("rome",)), ("Rome", ())])
+def test_filtered_earlier_message_or_known_fact_does_not_cost_the_turn(word, replaces):
+    answer = json.dumps([{"quote": "Oslo", "text": "In Oslo.", "replaces": [1]}])
+    refusal = 400, {"error": {"code": "content_filter"}}, {}
+    with ScriptedModel(lambda asked: refusal if word in str(asked) else answer) as server:
+        found = asyncio.run(ModelExtractor(server.url, "m").extract(TURN, [REPLY], KNOWN))
+    assert found == [NewFact("In Oslo.", replaces=replaces)]

@@ -98,6 +98,7 @@ def test_key_is_optional_and_stripped(key: str, header: str | None) -> None:
         " Conflicts.\n",
         "**CONFLICTS**",
         "Relation: conflicts",
+        'Here it is: {"relation": "conflicts", "reason": "not the same"} Anything else?',
         '```json\n{"relation": "conflicts"}\n```',
         "<think>\nThe same? It says </think> same.\n</think>\n\nconflicts",
         "The same? No.</think>\n\nconflicts",

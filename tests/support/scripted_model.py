@@ -52,6 +52,7 @@ class ScriptedModel(ThreadingHTTPServer):
         self.reply = reply or (lambda asked: homes_and_pets(asked["messages"][-1]["content"]))
         self.asked: list[Any] = []
         self.paths: list[str] = []
+        self.headers: list[Any] = []
         self.url = f"http://127.0.0.1:{self.server_port}/v1"
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
@@ -65,6 +66,7 @@ class _Handler(BaseHTTPRequestHandler):
         asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.asked.append(asked)
         self.server.paths.append(self.path)
+        self.server.headers.append(self.headers)
         reply = self.server.reply(asked)
         if isinstance(reply, str):
             message = {"role": "assistant", "content": reply}

@@ -9,13 +9,15 @@ Source: Nogueira & Cho, "Passage Re-ranking with BERT".
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.api.facts.hub_models import from_hub
 from crdtmem.errors import UnknownName
 
 EXAMPLE: Final = "cross-encoder/ms-marco-MiniLM-L6-v2"
@@ -55,9 +57,10 @@ def _logits(model: str, question: str, texts: list[str]) -> list[Any]:
     encoder = _loaded(model)
     distinct = sorted(set(texts), key=lambda text: (len(text), text))
     pairs = [(question[:_LETTERS], text[:_LETTERS]) for text in distinct]
-    logits = encoder.predict(
-        pairs, batch_size=_BATCH, show_progress_bar=False, activation_fn=lambda logit: logit
-    )
+    # The argument was renamed in sentence-transformers 4.
+    is_old = "activation_fct" in inspect.signature(encoder.predict).parameters
+    raw = {"activation_fct" if is_old else "activation_fn": lambda logit: logit}
+    logits = encoder.predict(pairs, batch_size=_BATCH, show_progress_bar=False, **raw)
     by_text = dict(zip(distinct, logits.tolist(), strict=True))
     return [by_text[text] for text in texts]
 
@@ -73,9 +76,11 @@ def _loaded(model: str) -> Any:
 
     try:
         folder = Path(model).expanduser()
-        encoder = CrossEncoder(
-            str(folder) if folder.is_dir() else model, device="cpu", max_length=_TOKENS
-        )
+        load = partial(CrossEncoder, device="cpu", max_length=_TOKENS)
+        if folder.is_dir():
+            encoder = load(str(folder))
+        else:
+            encoder = from_hub(model, "tokenizer.json", partial(load, model))
     except Exception as error:
         # Its packages raise errors of their own for wrong names and damaged files.
         cause = f"{type(error).__name__}: {error}".splitlines()[0]

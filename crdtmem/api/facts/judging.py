@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
@@ -34,6 +35,8 @@ from crdtmem.errors import (
 if TYPE_CHECKING:
     from crdtmem.api.backend import InternalBackend
 
+_log = logging.getLogger("crdtmem.judge")
+
 PairJudge = Callable[[Fact, Fact], Awaitable[str] | str]
 """Returns the relation of the second, later fact to the first."""
 
@@ -43,6 +46,8 @@ Ask = Callable[[Fact, Fact], Awaitable[object]]
 _UNANSWERED_KEPT: Final = 1_000
 """So many of the latest pairs that got no verdict are not asked about again in the same run."""
 
+_PLAIN_PAIR: Final = (Fact(id="red", text="It is red"), Fact(id="round", text="It is round"))
+_FAILURES_OF_PAIR: Final = 2
 
 _FACTS_LEARNED: Final = 2_000
 """A screen first learns from the verdicts of so many facts, the newest ones."""
@@ -97,7 +102,7 @@ class Judged:
     verdicts: Counter[str] = field(default_factory=_Counts)
     """The stored verdicts, by relation."""
     invalid: int = 0
-    """The answers that were no relation. Their pairs have no verdict."""
+    """The pairs that the judge refused, failed on or gave no relation. They have no verdict."""
     dropped: int = 0
     """The answers that were not stored, as a fact had changed or had no room for more verdicts."""
     spared: int = 0
@@ -186,8 +191,32 @@ class Judging:
                 yield space, fact
 
     async def call(self, earlier: Fact, later: Fact) -> object:
-        """Call the judge once; its ``InvalidValue`` counts as an answer that is no relation."""
+        """Ask about one pair; an ``InvalidValue`` counts as an answer that is no relation."""
         self.counts.calls += 1
+        try:
+            return await self._answer_or_set_aside(earlier, later)
+        except Unreachable as error:
+            if "retry_after_ms" in error.details:
+                self.counts.calls -= 1
+            raise
+
+    async def _answer_or_set_aside(self, earlier: Fact, later: Fact) -> object:
+        """Return the answer; or the error, if this pair keeps failing while a plain pair works."""
+        answer: object = None
+        for _ in range(_FAILURES_OF_PAIR):
+            try:
+                answer = await self._answer(earlier, later)
+                break
+            except Unreachable as error:
+                if not error.details.get("may_be_text"):
+                    raise
+                answer = error
+            await self._answer(*_PLAIN_PAIR)
+        if isinstance(answer, InvalidValue | Unreachable):
+            _log.warning("the claims %s and %s get no verdict: %s", earlier.dot, later.dot, answer)
+        return answer
+
+    async def _answer(self, earlier: Fact, later: Fact) -> object:
         try:
             # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
             answer = (
@@ -198,10 +227,6 @@ class Judging:
             return await answer if inspect.isawaitable(answer) else answer
         except InvalidValue as error:
             return error
-        except Unreachable as error:
-            if "retry_after_ms" in error.details:
-                self.counts.calls -= 1
-            raise
 
     async def judge_fact(self, space: SpaceName, fact_id: str, ask: Ask) -> None:
         """Ask about each pair of a fact and one of its nearest that has no verdict yet."""

@@ -26,6 +26,9 @@ from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.recall.vectors import Rows, Vectors, quantised
 
+PLAIN_WORD: Final = "word"
+"""A text that every working model embeds."""
+
 TEXT_BYTES: Final = 64 * 1024
 """The longest text to embed, in bytes of UTF-8; a vector of more would say little."""
 
@@ -107,12 +110,13 @@ class Attempt:
     """The outcome for some texts: a row with its scale for each, or ``None``.
 
     ``failure`` explains a ``None``. ``is_away`` means that the model could not be asked, so another
-    attempt may succeed.
+    attempt may succeed. ``is_refusal`` means that the model refused a text and embeds others.
     """
 
     vectors: list[tuple[Rows, float] | None] = field(default_factory=list)
     failure: str = ""
     is_away: bool = False
+    is_refusal: bool = False
 
 
 def attempted(embedder: Embedder, texts: Sequence[str], is_question: bool = False) -> Attempt:
@@ -133,11 +137,11 @@ def attempted(embedder: Embedder, texts: Sequence[str], is_question: bool = Fals
     made = _attempt_all(embedder, [texts[at] for at in usable]) if usable else Attempt()
     for at, vector in zip(usable, made.vectors, strict=True):
         result.vectors[at] = vector
-    return Attempt(result.vectors, made.failure or result.failure, made.is_away)
+    return Attempt(result.vectors, made.failure or result.failure, made.is_away, made.is_refusal)
 
 
 def _attempt_all(embedder: Embedder, texts: list[str]) -> Attempt:
-    """Embed texts that have passed ``checked``; after an ``InvalidValue``, one by one."""
+    """Embed texts that have passed ``checked``; after a refusal, one by one."""
     # ``isinstance`` with a protocol would take longer than embedding a question.
     if getattr(embedder, "embed_some", None) is not None:
         return _attempt_some(cast("PartialEmbedder", embedder), texts)
@@ -159,12 +163,19 @@ def _attempt_all(embedder: Embedder, texts: list[str]) -> Attempt:
             return Attempt([None], error.message)
     except Exception as error:  # noqa: BLE001 (a model is foreign code)
         words = error.message if isinstance(error, CrdtmemError) else repr(error)[:500]
-        return Attempt([None] * len(texts), words, is_away=True)
+        # A function or a tokenizer rejects a text with a ValueError.
+        may_be_text = isinstance(error, ValueError) and texts != [PLAIN_WORD]
+        if not (may_be_text and any(_attempt_all(embedder, [PLAIN_WORD]).vectors)):
+            return Attempt([None] * len(texts), words, is_away=True)
+        if len(texts) == 1:
+            words = f"{embedder.name} refuses a text with {type(error).__name__}"
+            return Attempt([None], words, is_refusal=True)
     each = [_attempt_all(embedder, [text]) for text in texts]
     return Attempt(
         [one.vectors[0] for one in each],
         next((one.failure for one in each if one.failure), ""),
         any(one.is_away for one in each),
+        any(one.is_refusal for one in each),
     )
 
 
@@ -173,6 +184,7 @@ def _attempt_some(embedder: PartialEmbedder, texts: list[str]) -> Attempt:
     found, error = embedder.embed_some(texts)
     attempt = Attempt(failure="" if error is None else error.message)
     attempt.is_away = error is not None and not isinstance(error, InvalidValue)
+    attempt.is_refusal = isinstance(error, InvalidValue)
     for numbers in found:
         vector = None
         if numbers is not None:

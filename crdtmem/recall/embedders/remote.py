@@ -34,7 +34,7 @@ import aiohttp
 
 from crdtmem.backoff import Backoff
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
-from crdtmem.recall.embedders.base import FunctionEmbedder, versioned
+from crdtmem.recall.embedders.base import PLAIN_WORD, FunctionEmbedder, versioned
 from crdtmem.recall.model_errors import Response
 from crdtmem.recall.model_service import ModelService
 
@@ -49,7 +49,6 @@ _LONGEST_PAUSE_S: Final = 5.0
 _SHORT: Final = 200
 """No model refuses a text of so many characters for its length."""
 _LONG_TEXT: Final = 1_000
-_PLAIN_WORD: Final = "word"
 
 
 class _Refused(Exception):
@@ -173,7 +172,7 @@ class RemoteEmbedder(FunctionEmbedder):
     async def _check(self, session: aiohttp.ClientSession, refusal: _Refused) -> None:
         """Raise ``ConfigError`` if the service refuses even a plain word."""
         try:
-            await self._embed_part(session, [_PLAIN_WORD])
+            await self._embed_part(session, [PLAIN_WORD])
         except _Refused:
             raise self._config_error(str(refusal)) from refusal
 
@@ -204,7 +203,7 @@ class RemoteEmbedder(FunctionEmbedder):
                 return await self._ask(session, texts)
             except Unreachable as error:
                 if error.details.get("may_be_text") and (is_dividing or not left):
-                    plain = await self._post(session, [_PLAIN_WORD])
+                    plain = await self._post(session, [PLAIN_WORD])
                     if plain.status == HTTPStatus.OK:
                         raise _Failed(error.details["summary"]) from None
                 pause_s = max(pauses.take_s(), error.details.get("retry_after_ms", 0) / 1_000)

@@ -30,6 +30,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from crdtmem.api.facts.hub_models import from_hub
 from crdtmem.errors import UnknownName
 from crdtmem.recall.embedders.base import FunctionEmbedder, versioned
 from crdtmem.recall.embedders.choice import TRANSFORMERS, ModelChoice
@@ -163,11 +164,10 @@ def _onnx_model(repository: str, tokens: int) -> _Model:
 def _download(repository: str, name: str) -> str:
     """Return the path of one of a model's files, downloaded if it is not cached."""
     from huggingface_hub import hf_hub_download
-    from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
 
     try:
-        return str(hf_hub_download(repository, name))
-    except (HfHubHTTPError, LocalEntryNotFoundError, OSError) as error:
+        return str(from_hub(repository, name, partial(hf_hub_download, repository, name)))
+    except OSError as error:
         hint = f"if the hub lacks only its ONNX files, {_INSTALL.format('semantic')}"
         raise _unreachable(repository, error, hint) from error
 
@@ -181,8 +181,9 @@ def _sentence_transformers_model(choice: ModelChoice) -> _Model:
         )
     from sentence_transformers import SentenceTransformer
 
+    load = partial(SentenceTransformer, name, device="cpu")
     try:
-        model: Any = SentenceTransformer(name, device="cpu", local_files_only=folder is not None)
+        model: Any = load(local_files_only=True) if folder else from_hub(name, "modules.json", load)
     except OSError as error:
         if folder:
             raise

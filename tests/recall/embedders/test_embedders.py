@@ -74,7 +74,7 @@ def test_transformer_is_downloaded_and_ranks_paraphrase_above_other_text() -> No
 def test_failed_download_of_model_names_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     needs("sentences")
 
-    def fail(repository: str, name: str) -> None:
+    def fail(repository: str, name: str, **_: object) -> None:
         raise ConnectionError(f"no route to {name} of {repository}")
 
     monkeypatch.setattr("huggingface_hub.hf_hub_download", fail)
@@ -90,6 +90,13 @@ def test_function_embedder_refuses_invalid_results() -> None:
     ):
         with pytest.raises(InvalidValue, match=complaint):
             FunctionEmbedder(function, "wrong", 3).embed(["text"])
+
+
+def test_function_that_rejects_one_text_embeds_the_others() -> None:
+    model = FunctionEmbedder(lambda texts: [[len(one.encode("ascii")), 1] for one in texts], "m", 2)
+    attempt = attempted(model, ["a", "Jörg", "b"])
+    assert [vector is None for vector in attempt.vectors] == [False, True, False]
+    assert (attempt.is_away, attempt.failure) == (False, "m refuses a text with UnicodeEncodeError")
 
 
 def test_missing_model_names_package_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
