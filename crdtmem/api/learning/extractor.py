@@ -48,6 +48,7 @@ class Extractor(Protocol):
 
         ``before`` are the turns that precede it, the oldest first. ``known`` are the nearest facts
         and those of the kind ``always``, the most important first. A second call for a turn has
-        further facts, which are close to those of the first answer.
+        further facts, which are close to those of the first answer. A later call has the facts
+        that were learned concurrently, and only the relations of its answer are stored.
         Raise ``InvalidValue`` if this turn cannot be read; after any other error it is asked again.
         """

@@ -29,6 +29,7 @@ from crdtmem.api.learning.extractor import NEAREST_FIRST, TURNS_BEFORE, Extracto
 from crdtmem.api.learning.turns import learned_from
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACES, SAME
@@ -172,8 +173,10 @@ class TurnFacts:
 
     async def _before(self, turn: Fact) -> list[Fact]:
         """Return the turns that precede a turn in its conversation, the oldest first."""
+        # An agent's scope also has the turns of all its users.
+        absent = {name: None for name in SCOPES if name not in turn.scopes}
         page = await self._facts(self._session, turn.scopes).get_all(
-            where={"source": {"in": [*SPEAKERS]}}, after=turn.order, limit=TURNS_BEFORE
+            where={"source": {"in": [*SPEAKERS]}, **absent}, after=turn.order, limit=TURNS_BEFORE
         )
         return page.facts[::-1]
 
@@ -182,7 +185,9 @@ class TurnFacts:
     ) -> None:
         """Commit the facts of a turn with its mark. Raises ``UnknownName`` if the turn has gone."""
         now = await self._facts(writer, turn.scopes).get(turn.id)
-        if now is None or MARK in now.metadata:
+        # ``relearning`` adds facts to a turn that has a mark already.
+        earlier = turn.metadata.get(MARK, {})
+        if now is None or now.metadata.get(MARK, {}) != earlier:
             return
         said: dict[str, Any] = {
             "evidence": [f"fact:{turn.id}"],
@@ -193,19 +198,22 @@ class TurnFacts:
         if turn.expires_at_us is not None:
             said["ttl_ms"] = max(1, (turn.expires_at_us - writer._backend.now_us()) // 1_000)
         kinds = [await self._kind_of(writer, new, known) for new in found[:_MOST_FACTS]]
-        ids: list[str] = []
+        ids: list[str] = [*earlier.get("facts", ())]
         verdicts: list[_Verdict] = []
         async with writer.transaction() as together:
             facts = together.space(*self._space).facts.of(**turn.scopes)
             for number, new in enumerate(found[:_MOST_FACTS]):
                 said["kind"] = kinds[number]
-                ids.append((await facts.add(new.text, key=f"{turn.id} {number}", **said)).id)
-                verdicts += _verdicts_of(ids[-1], new, turn, known)
-            digests = [text_digest(new.text) for new in found[:_MOST_FACTS]]
-            mark = {"facts": ids, "verdicts": verdicts, "digests": digests}
+                ids.append((await facts.add(new.text, key=f"{turn.id} {len(ids)}", **said)).id)
+                verdicts += verdicts_of(ids[-1], new, turn, known)
+            digests = [*earlier.get("digests", ())]
+            digests += [text_digest(new.text) for new in found[:_MOST_FACTS]]
+            mark: dict[str, Any] = {"facts": ids, "verdicts": verdicts, "digests": digests}
+            if ids:
+                mark |= {"read": str(turn.context), "at_us": began_us(turn)}
             await facts.update(turn.id, metadata={MARK: mark})
         self.counts.turns += 1
-        self.counts.facts += len(ids)
+        self.counts.facts += len(kinds)
 
     async def _kind_of(self, writer: Session, new: NewFact, known: Sequence[Fact]) -> str | None:
         """Return the kind to store with a new fact, ``None`` for no mark.
@@ -263,7 +271,7 @@ class TurnFacts:
             self.counts.verdicts += 1
 
 
-def _verdicts_of(fact_id: str, new: NewFact, turn: Fact, known: Sequence[Fact]) -> list[_Verdict]:
+def verdicts_of(fact_id: str, new: NewFact, turn: Fact, known: Sequence[Fact]) -> list[_Verdict]:
     """Return one verdict for each known fact that a new one names: the one that hides least."""
     verdicts = []
     for other in known:

@@ -1,0 +1,85 @@
+"""Reads the mark of a learned turn, and keeps one answer if a turn was learned twice.
+
+Two regions that learn one turn while apart write the same keys, but a model words and orders its
+facts differently each time. The answer with the most facts stays, and the other's claims are
+removed. Invariant: all regions rank marks alike and write no claim, so regions that merge at once
+never remove the best answer, and never bring a deleted fact back.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.fact import Claim
+from crdtmem.crdt.turns import LEARNED, text_digest
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidToken
+from crdtmem.replica.transaction import Options
+
+_MOST_VERSIONS: Final = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """The record of an extractor's answer. Older learners store neither ``read`` nor ``at_us``."""
+
+    digests: dict[str, str]
+    """The digest of each learned text, by the id of its fact."""
+    read: Context | None = None
+    """The context from before the known facts were read."""
+    at_us: int | None = None
+    """The ``valid_at`` of the facts, which differs if two regions have each stored the turn."""
+
+    @classmethod
+    def of(cls, value: Any) -> Self:
+        """Return the mark of a stored value; any client may have written that."""
+        match value:
+            case {"facts": [*ids], "digests": [*texts]}:
+                digests = dict(zip(map(str, ids), map(str, texts), strict=False))
+                with suppress(InvalidToken):
+                    return cls(digests, Context.of(value.get("read")), value.get("at_us"))
+                return cls(digests)
+        return cls({})
+
+    def lists(self, fact_id: str, claim: Claim) -> bool:
+        """Return whether a claim is part of this answer, and no later correction."""
+        has_text = self.digests.get(fact_id) == text_digest(str(claim))
+        return has_text and self.at_us in (None, claim.valid_at_us)
+
+
+def _rank(value: Any) -> tuple[int, bool, str]:
+    mark = Mark.of(value)
+    return len(mark.digests), mark.read is not None, f"{mark.digests} {mark.at_us} {mark.read}"
+
+
+async def keep_one_answer(facts: Facts, turn: Fact) -> None:
+    """Leave the best of a turn's concurrent marks with its claims, by one commit at most."""
+    history = await facts.history(turn.id, limit=_MOST_VERSIONS)
+    versions = [one for one in history.versions if one.field == f"metadata:{LEARNED}"]
+    ended = {dot for one in versions for dot in one.superseded or ()}
+    values = [one.value for one in versions if not one.removed and one.dot not in ended]
+    if len(values) < 2 or history.cursor is not None:
+        return
+    *others, best = map(Mark.of, sorted(values, key=_rank))
+    steps = []
+    for fact_id in dict.fromkeys([name for mark in others for name in mark.digests]):
+        fact = await facts.get(fact_id)
+        if fact is None or f"fact:{turn.id}" not in fact.evidence:
+            continue
+        doubled = [
+            claim.order[1]
+            for claim in fact.claims or (fact,)
+            if claim.trust <= facts._trust
+            and not best.lists(fact_id, claim)
+            and any(mark.lists(fact_id, claim) for mark in others)
+        ]
+        if doubled:
+            steps.append(facts._operation(fact_id, "delete", options=Options(frozenset(doubled))))
+    if Mark.of(turn.metadata.get(LEARNED)) != best:
+        changes = {"metadata": {LEARNED: max(values, key=_rank)}}
+        steps.append(facts._operation(turn.id, "write", changes, options=Options()))
+    if steps:
+        await facts._apply_all(steps)
