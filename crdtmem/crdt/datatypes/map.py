@@ -109,7 +109,7 @@ class MapType(NestedType):
     ) -> tuple[Any, ...]:
         """Return the arguments with paths in the Unicode form of the existing members."""
         if operation == "update" and arguments and type(arguments[0]) is dict:
-            above = self._held_path(view, _prefix(arguments[1]) if len(arguments) > 1 else ())
+            above = self._held_path(view, _prefix(*arguments[1:2]), typed=True)
             values = {
                 name
                 if type(name) is str and name.isascii()
