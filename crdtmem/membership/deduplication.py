@@ -329,7 +329,10 @@ def _compensations(copy: _Copy, state: State) -> Iterator[Operation]:
         if place.datatype == CounterType.code:
             yield from _opposite(place, ("decrement", "increment"), totals)
         elif place.datatype == BoundedCounterType.code:
-            yield from _opposite(place, ("burn", "mint", "release", "consume"), totals)
+            # Net amounts, and gains of rights first, or a step could be refused for lack of them.
+            minted, consumed = totals[0] - totals[1], totals[2] - totals[3]
+            amounts = [-minted, consumed, minted, -consumed]
+            yield from _opposite(place, ("mint", "release", "burn", "consume"), amounts)
         elif latest is not None and totals[0]:
             yield from _recount(place, totals[0], latest)
     for place, dots in copy.appended.items():
