@@ -62,7 +62,7 @@ class Grant:
         self.trust = trust
         # Whether the key was revoked or has expired by now; the gate sets it.
         self.has_ended: Callable[[], bool] = lambda: False
-        named = repr((author, self.spaces)).encode("utf-8", "surrogatepass")
+        named = repr((author, self.spaces)).encode()
         self.salt = hashlib.blake2b(named, digest_size=_SALT_BYTES).digest()
         # Cache of covered spaces: most requests name the same few.
         self.seen: set[Any] = set()
