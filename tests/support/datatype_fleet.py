@@ -89,6 +89,7 @@ class HarnessView:
         self.joined = replica.vector
         self.key = key
         self.author = stamp.author
+        self.trust = stamp.trust
         self.now_us = stamp.physical_us
         self.observed = None if observed is None else frozenset(observed)
         self.deltas: list[tuple[Field | None, Any, tuple[int, ...]]] = []

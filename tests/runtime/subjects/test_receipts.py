@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem.api.shards.answers import merged_receipt
 from crdtmem.crdt.datatypes import SHAPES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
@@ -19,16 +20,20 @@ from crdtmem.runtime.subjects.receipts import (
     acknowledgement,
     faults_of,
     fingerprint,
+    is_erasure_report,
     keys_in,
     receipt_of,
     statement_of,
 )
+from crdtmem.runtime.subjects.waits import SILENT_MEMBER_REASON
 from crdtmem.store import open_store
 
 _MEMBERS = (1, 2, 3)
 
 
-def _receipt(signed: tuple[int, ...] = _MEMBERS) -> dict[str, Any]:
+def _receipt(
+    signed: tuple[int, ...] = _MEMBERS, joined_since: tuple[int, ...] = (), **fields: Any
+) -> dict[str, Any]:
     """Return a receipt of three members, of which some have signed."""
     value = record_value(b"secret", "alice", (), "asked", "dpo", 5)
     erasure = erasure_of(ERASURE + "one", 1 << 64 | 7, value)
@@ -42,7 +47,9 @@ def _receipt(signed: tuple[int, ...] = _MEMBERS) -> dict[str, Any]:
         said = {"at_us": 6, "key": key, "members": names, "signature": signature}
         erased.done.setdefault("one", {})[replica] = said
     epoch = SimpleNamespace(
-        members=set(_MEMBERS), records=dict.fromkeys((*_MEMBERS, 4)), name_of=lambda one: f"n{one}"
+        members={*_MEMBERS, *joined_since},
+        records=dict.fromkeys((*_MEMBERS, 4)),
+        name_of=lambda one: f"n{one}",
     )
     state = State(SHAPES)
     engine: Any = SimpleNamespace(
@@ -53,7 +60,7 @@ def _receipt(signed: tuple[int, ...] = _MEMBERS) -> dict[str, Any]:
         replica_id=1,
     )
     receipt = receipt_of(engine, "one")
-    return _sealed(receipt, signers[1])
+    return _sealed(receipt | fields, signers[1])
 
 
 def _sealed(receipt: dict[str, Any], sign: Callable[[bytes], tuple[bytes, bytes]]) -> Any:
@@ -100,3 +107,44 @@ def test_foreign_keys_are_recognised() -> None:
 @pytest.mark.parametrize("given", [None, [], {}, {"receipt": 2}, {"receipt": 1}])
 def test_anything_else_is_no_receipt(given: Any) -> None:
     assert faults_of(given)
+
+
+def test_member_that_joined_after_all_acknowledgements_is_still_awaited() -> None:
+    receipt = _receipt(joined_since=(4,))
+    assert faults_of(receipt) == [f"the member {4:016x} has not acknowledged"]
+    assert receipt["waits"] == {f"{4:016x}": SILENT_MEMBER_REASON}
+
+
+@pytest.mark.parametrize(
+    ("changed", "words"),
+    [
+        ({}, "a key that is not that of"),
+        ({"reason": "other"}, "n2 did not sign this"),
+        ({"cluster": f"{8:016x}"}, "n2 did not sign this"),
+        ({"acknowledgements": []}, "no member has acknowledged"),
+        ({"waits": {"copies": "of tasks"}}, "may be left: of tasks"),
+    ],
+)
+def test_new_signature_hides_no_fault(changed: dict[str, Any], words: str) -> None:
+    forged = _sealed(_receipt() | changed, signer_of(open_store("memory:")))
+    assert words in "\n".join(faults_of(forged))
+
+
+def test_receipt_of_shards_needs_every_part_unchanged() -> None:
+    parts = [_receipt(shard=number, shards=[0, 1]) for number in (0, 1)]
+    whole = merged_receipt(parts)
+    assert faults_of(whole, None, fingerprint(keys_in(whole))) == []
+    for arguments, words in (
+        ((parts[0],), "only the part of shard 0"),
+        ((merged_receipt(parts[:1]),), "shard 1 has not got"),
+        ((whole | {"reason": "other"},), "was changed"),
+        ((whole, None, "other"), "not other"),
+        ((whole, keys_in(parts[0])), "shard 1: the key of"),
+    ):
+        assert words in faults_of(*arguments)[0]
+
+
+def test_report_needs_all_its_parts() -> None:
+    report = {"at_us": 1, "members": [], "key": b"", "signature": b""}
+    assert is_erasure_report(report)
+    assert not any(map(is_erasure_report, [None, *[report | {name: None} for name in report]]))

@@ -1,0 +1,93 @@
+"""Tests edges that several datatypes share: expiry, slices, observed guards and refusals."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.slices import SLICE
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
+from tests.membership.text_updates import UPDATES
+from tests.support.datatype_fleet import Fleet
+from tests.support.kernel_node import NOW_US, KernelNode, operation
+
+
+@pytest.mark.parametrize(
+    ("datatype", "step", "left"),
+    [
+        ("map", ("set", "a", 1), {}), ("map", ("set", ["a", "b"], 1), {}),
+        ("map", ("apply", "a", "set", "add", 1), {}), ("set", ("add", 1), []),
+        ("log", ("append", 1), []), ("multi_value", ("set", 1), []), ("flag", ("enable",), False),
+    ],
+)  # fmt: skip
+def test_entry_is_hidden_from_its_expiry_on(datatype, step, left):
+    node = KernelNode()
+    node.commit(operation(datatype, "k", *step, expires_at_us=NOW_US + 1))
+    assert node.value("k", datatype)
+    node.now_us += 1
+    assert (node.value("k", datatype), node.read("k", datatype).exists) == (left, False)
+
+
+@pytest.mark.parametrize(
+    ("datatype", "step"), [("document", ("update", UPDATES[0])), ("counter", ("increment", 1))]
+)
+def test_guard_of_a_delete_is_addressed_only_if_it_was_observed(datatype, step):
+    fleet, kind = Fleet(1), DATATYPES[datatype]
+    fleet.act(0, datatype, *step)
+    fleet.act(0, datatype, "delete")
+    for seen, count in (None, 0), (fleet[0].dots(kind), 1):
+        touched = fleet.write(0, kind, lambda view: kind.touches(view, "delete", ()), observed=seen)
+        assert len(touched) == count
+
+
+@pytest.mark.parametrize(
+    ("datatype", "pair"),
+    [("counter", ("increment", "decrement")), ("bounded_counter", ("mint", "burn")),
+     ("bounded_counter", ("consume", "release"))],
+)  # fmt: skip
+def test_negative_amount_points_to_the_opposite_operation(datatype, pair):
+    for name, opposite in pair, pair[::-1]:
+        with pytest.raises(InvalidValue, match=f"cannot {name} by -1") as raised:
+            Fleet(1).act(0, datatype, name, -1)
+        assert raised.value.hint == f"use {opposite}"
+
+
+@pytest.mark.parametrize(
+    ("datatype", "name"),
+    [("counter", "increment"), ("counter", "decrement"), ("bounded_counter", "mint")],
+)
+def test_total_ends_at_63_bits(datatype, name):
+    fleet = Fleet(1)
+    fleet.act(0, datatype, name, (1 << 63) - 1)
+    with pytest.raises(LimitExceeded, match=f"a {datatype} would"):
+        fleet.act(0, datatype, name, 1)
+
+
+@pytest.mark.parametrize(("last", "beyond"), [(0, -1), ((1 << 62) - 1, 1 << 62), (1, True)])
+def test_prolongation_takes_a_time_of_62_bits(last, beyond):
+    node = KernelNode()
+    node.commit(operation("register", "k", "prolong", last))
+    with pytest.raises(InvalidValue):
+        node.commit(operation("register", "k", "prolong", beyond))
+
+
+def test_member_of_more_than_a_slice_is_read_whole():
+    node, values = KernelNode(), list(range(SLICE + 1))
+    node.commit(operation("map", "k", "apply", ["a", "b", "c"], "set", "update", values))
+    assert node.value("k", "map") == {"a": {"b": {"c": values}}}
+
+
+def test_pop_takes_no_entry_of_higher_trust():
+    fleet = Fleet(1, trust_ordered=True)
+    fleet.act(0, "log", "append", [1], trust=1)
+    with pytest.raises(ConditionFailed):
+        fleet.act(0, "log", "pop")
+    assert [fleet.act(0, "log", "pop", trust=1) for _ in range(2)] == [[[1]], []]
+
+
+def test_budget_keeps_a_total_for_each_trust():
+    fleet = Fleet(1, trust_ordered=True)
+    for name, amount, trust in ("mint", 5, 1), ("consume", 1, 0), ("consume", 1, 0):
+        fleet.act(0, "bounded_counter", name, amount, trust=trust)
+    held = fleet[0].place(DATATYPES["bounded_counter"], "k")
+    assert [(value, stamp.trust) for _, value, stamp in held] == [((0, 5), 1), ((1, 0, 0, 2), 0)]

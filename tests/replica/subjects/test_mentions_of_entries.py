@@ -1,0 +1,127 @@
+"""Tests what a search finds and shows, equally in packed and unpacked tables."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
+from crdtmem.crdt.slices import finish
+from crdtmem.replica.subjects.mentions import MentionQuery, mentions
+from tests.support.kernel_node import NOW_US, KernelNode, operation
+
+
+def pack_all(state):
+    for table in state.tables.values():
+        pack_table(table)
+    assert state.table(("notes",), 1).packed is not None
+
+
+@pytest.fixture(scope="module", params=["unpacked", "packed"])
+def state(request):
+    node = KernelNode()
+    node.put(
+        "note",
+        {"text": "Hello", "age": 47, "more": [{"deep": b"bytes"}, None, True]},
+        author="ann",
+        metadata={"s": ("bo",), "v": ("fact:f",)},
+    )
+    node.now_us += 5
+    claim = {"subject": "Cy", "predicate": "likes", "object": ["tea"]}
+    node.commit(
+        operation("fact", "f", "write", {"claim": claim, "tags": {"urgent": True}}),
+        operation("set", "s", "add", 815),
+        operation("multi_value", "v", "set", ["listed"]),
+        operation("map", "m", "update", {"0": b"Zanz", "1": b"ibar"}, "parts"),
+        operation("stream", "e", "set", "owner", "Dora"),
+    )
+    if request.param == "packed":
+        pack_all(node.replica.state)
+    return node.replica.state
+
+
+def found(state, **query):
+    return [one for part in mentions(state, MentionQuery(**query)) for one in part]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        *[
+            ({"words": one}, (None, "Hello", "value"))
+            for one in ("hello", "age", "47", "deep", "bytes")
+        ],
+        ({"words": "note"}, (None, "Hello", "key")),
+        ({"words": "ann"}, (None, "Hello", "author")),
+        ({"words": "ann", "author": "ann", "about": "bo"}, (None, "Hello", "about", "author")),
+        ({"sources": frozenset({"fact:f"})}, (None, "Hello", "evidence")),
+        ({"about": "bo", "since_us": NOW_US}, (None, "Hello", "about")),
+        ({"words": "tea"}, ("claim", "Cy likes tea", "value")),
+        ({"words": "urgent"}, ("tag:urgent", "", "field")),
+        ({"words": "815"}, (815, "", "field")),
+        ({"words": "listed"}, (None, "listed", "value")),
+        ({"words": "zanzibar"}, (["parts", "0"], "Zanzibar", "value")),
+        ({"words": "dora"}, ("owner", "Dora", "value")),
+        ({"about": "bo", "since_us": NOW_US + 1}, None),
+        ({"about": "bo", "author": "cy"}, None),
+        *[({"words": one}, None) for one in ("true", "none", "hell")],
+    ],
+)
+def test_mention_says_where_and_why_it_matched(state, query, expected):
+    shown = [(one.field, one.text, *one.matched) for one in found(state, **query)]
+    assert shown == ([expected] if expected else [])
+
+
+def test_mention_has_the_provenance_of_its_entry(state):
+    assert found(state, about="bo")[0].as_value() == {
+        "space": ["notes"], "datatype": "register", "key": "note", "field": None, "text": "Hello",
+        "author": "ann", "region": "eu", "time_us": NOW_US, "dot": f"{1:016x}:1", "about": ["bo"],
+        "matched": ["about"],
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(("persons", "marks"), [(3, 3), (4, 0), (200, 0)])
+def test_index_finds_a_subject_in_a_packed_table_however_crowded(persons, marks):
+    node = KernelNode()
+    names = map(str, range(persons))
+    node.commit(*[operation("register", one, "set", 1, metadata={"s": (one,)}) for one in names])
+    index = node.replica.subjects
+    assert (len(list(finish(index.about("0")).entries())), len(index)) == (1, persons)
+    pack_all(node.replica.state)
+    assert [key for _, key, *_ in finish(index.about("1", "absent")).entries()] == ["1"]
+    assert len(index) == marks
+    node.put("unpacks", 1)
+    for _ in range(2):
+        finish(index.about("1"))
+    assert len(index) == persons
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_index_finds_a_subject_among_shelved_entries_without_marks(is_forgotten):
+    node, space = KernelNode(), ("team", "tasks")
+    node.replica.state.packing.allowance_bytes = 1 << 30
+    node.commit(
+        *[
+            operation(
+                "register",
+                f"task/{one}",
+                "set",
+                {"state": "done"},
+                space=space,
+                metadata={"s": (str(one),)},
+            )
+            for one in range(2 * BLOCK_ENTRIES)
+        ]
+    )
+    assert len(blocks_in(node.replica.state.table(space, 1).slots.values())) == 2
+    index = node.replica.subjects
+    if is_forgotten:
+        index.forget()
+    for _ in range(2):
+        assert [key for _, key, *_ in finish(index.about("99")).entries()] == ["task/99"]
+
+
+def test_only_bytes_are_searched_across_the_parts_of_a_map():
+    node = KernelNode()
+    node.commit(operation("map", "m", "update", {"0": "Zanz", "1": b"ibar", "name": b"Zanz"}))
+    assert found(node.replica.state, words="zanzibar") == []

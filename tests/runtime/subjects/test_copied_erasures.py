@@ -1,0 +1,64 @@
+"""Tests an erasure that a memory takes from the record of another shard."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crdtmem.crdt.subjects import ERASURE, MANY_SUBJECTS, erasure_of, record_value
+from crdtmem.runtime.subjects.copied_erasures import copy_erasures, offered_value
+from tests.membership.text_updates import UPDATES
+from tests.support.away import between
+from tests.support.memories import fresh_url, with_memory
+
+
+def erasure(name, at_us, places=()):
+    value = record_value(b"secret", name, places, "asked", "dpo", at_us)
+    return erasure_of(ERASURE + name, 1, value)
+
+
+def test_offered_record_has_the_first_time_and_no_places():
+    held = replace(erasure("ann", 5, [bytes(16)]), authors={b"a" * 32, b"b" * 32}, first_us=3)
+    offered = erasure_of(ERASURE + "ann", 1, offered_value(held))
+    assert offered == replace(held, places=frozenset(), at_us=3, first_us=0)
+
+
+@pytest.mark.parametrize("is_wider", [False, True])
+def test_copy_takes_marked_entries_and_older_ones_of_many_persons(is_wider):
+    async def body(memory):
+        ann, bo, many = (
+            memory.session(about=one).space("s") for one in ("ann", "bo", MANY_SUBJECTS)
+        )
+        await ann.put("ann", 1)
+        await ann.document("draft").update(UPDATES[0])
+        await bo.put("bo", 1)
+        await many.put("older", 1)
+        given = replace(erasure("ann", between(memory)), is_wider=is_wider)
+        await many.put("newer", 1)
+        held = memory.engine.replica.erased.erasures
+        assert await copy_erasures(memory.runtime, memory.turns, [given]) == set()
+        assert set(await bo.all_keys()) == {"bo", "newer"}
+        assert held["ann"].at_us > held["ann"].first_us == given.at_us
+        assert len(held["ann"].places) == 2
+        receipt, (listed,) = await memory.receipt("ann"), await memory.erasures()
+        assert "from another one" in receipt["not_covered"]["unmarked"]
+        assert ("copies" in receipt["waits"]) is bool(listed["copies_wait"]) is is_wider
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("is_event", [False, True])
+@pytest.mark.parametrize(("earlier_us", "returned"), [(0, set()), (1, {"ann"})])
+def test_newer_data_holds_back_only_the_erasure_of_its_person(is_event, earlier_us, returned):
+    async def body(memory):
+        space = memory.session(about="ann").space("s")
+        await (space.stream("e").publish(1) if is_event else space.put("k", 1))
+        await memory.space("s").stream("e").publish(2)
+        (written,) = await memory.mentions(about="ann")
+        given = [erasure(name, written.time_us - earlier_us) for name in ("ann", "bo")]
+        assert await copy_erasures(memory.runtime, memory.turns, given) == returned
+        assert {one["id"] for one in await memory.erasures()} == {"ann", "bo"} - returned
+        assert len(await memory.mentions(about="ann")) == len(returned)
+
+    with_memory(fresh_url(), body)

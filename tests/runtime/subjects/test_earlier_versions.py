@@ -1,0 +1,65 @@
+"""Tests which writes count as those of earlier versions, and the check of their erasures."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from crdtmem.crdt.features import MARKED_COPIES
+from crdtmem.crdt.policy import ERASURES_SPACE
+from crdtmem.membership.members import announcement_operation
+from crdtmem.replica.tasks import TASK_PREFIX
+from crdtmem.runtime.subjects import earlier_versions, unmarked_search
+from crdtmem.runtime.subjects.earlier_versions import (
+    CHECKED,
+    UNTRACEABLE,
+    why_copies_remain,
+    written_by_earlier_versions,
+)
+from crdtmem.runtime.subjects.requests import MISSED_COPIES_REASON, finish_earlier_erasures
+from tests.api.erasures import is_erasure_complete
+from tests.support.kernel_node import operation
+from tests.support.memories import fresh_url, with_memory
+from tests.support.stepped_cluster import Cluster, act
+from tests.support.waiting import eventually_answered
+
+
+def test_writes_are_earlier_until_an_upgrade_and_each_upgraded_member_checks():
+    cluster = Cluster("abc")
+    a, b, c = cluster.nodes.values()
+    engine = SimpleNamespace(state=a.replica.state, epoch=a.epoch, replica_id=a.id)
+    b.write(announcement_operation(b.id, [MARKED_COPIES]))
+    for node in b, c:
+        node.write(act("register", "k", "set", 1))
+    cluster.sync()
+    assert written_by_earlier_versions(engine) == {a.id: 3, b.id: 1, c.id: 1}
+    for node in a, b:
+        assert why_copies_remain(engine, "e", bool).startswith(f"region-{node.name}/")
+        key = f"{CHECKED}e {node.id:016x}"
+        a.write(operation("register", key, "set", [node.name], space=ERASURES_SPACE))
+    assert why_copies_remain(engine, "e", "a".__eq__) == "the erasure b removes them"
+    assert why_copies_remain(engine, "e", bool) == ""
+
+
+def test_follow_up_and_new_erasures_take_unmarked_copies(monkeypatch, prompt_passes):
+    async def body(memory):
+        tasks = memory.space("s", "tasks")
+        for name in "ann", "bo":
+            await memory.session(about=name).space("s", "tasks").put(TASK_PREFIX + name, 1)
+            await tasks.put(TASK_PREFIX + name, "unmarked")
+        await memory.erase("ann", reason="asked")
+        await eventually_answered(lambda: is_erasure_complete(memory), "the first erasure")
+        earlier = memory.engine.state.vector.copy()
+        for module in earlier_versions, unmarked_search:
+            monkeypatch.setattr(module, "written_by_earlier_versions", lambda _: earlier)
+        (first,) = await memory.erasures()
+        assert (first["complete"], first["unmarked"]) == (False, UNTRACEABLE)
+        assert (await memory.receipt(first["id"]))["waits"] == {"copies": first["copies_wait"]}
+        await finish_earlier_erasures(memory.runtime)
+        await eventually_answered(lambda: is_erasure_complete(memory), "the follow-up")
+        further, _ = await memory.erasures()
+        assert (further["reason"], further["requested_by"]) == (MISSED_COPIES_REASON, "crdtmem")
+        assert list(await tasks.all_keys()) == [TASK_PREFIX + "bo"]
+        await memory.erase("bo", reason="asked")
+        assert not await tasks.all_keys()
+
+    with_memory(fresh_url(), body)

@@ -1,0 +1,116 @@
+"""Tests what a search or an erasure reaches beyond the entries that it is given."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import NotCaughtUp
+from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.replica.subjects.mentions import MentionQuery
+from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, find_events
+from tests.api.erasures import is_erasure_complete
+from tests.support.away import send_snapshot, two_memories
+from tests.support.inside import run
+from tests.support.memories import fresh_url, store_of, with_memory
+from tests.support.waiting import eventually, eventually_answered
+
+
+def test_missing_events_hold_back_only_searches_and_exports_of_their_space():
+    async def body():
+        async with two_memories() as (source, memory):
+            for value in 1, 2:
+                await source.space("s").stream("e").publish(value)
+            await send_snapshot(source, memory)
+            await eventually(lambda: len(memory.engine.sync.events), "the gap")
+            asked = memory.runtime, MentionQuery(words="ann")
+            with pytest.raises(NotCaughtUp):
+                await find_events(*asked, None, None)
+            with pytest.raises(NotCaughtUp):
+                await anext(memory.export(about="ann"))
+            assert await find_events(*asked, ("t",), None) == []
+            assert await find_events(*asked, None, ("t",).__eq__) == []
+            assert [one async for one in memory.export("t", about="ann")] == []
+
+    run(body)
+
+
+def test_sources_name_marked_found_and_derived_facts():
+    async def body(memory):
+        facts = memory.space("s").facts
+        marked = await memory.session(about="ann").space("s").facts.add("marked")
+        gone = [marked, await facts.add("found")]
+        gone += [await facts.add(one, evidence=[one]) for one in (f"fact:{marked.id}", "abroad")]
+        await facts.add("other")
+        given = "ann", await memory.mentions("found"), frozenset({"abroad"})
+        names = await erasure_sources(memory.runtime, memory.turns, *given)
+        assert {one for one in names if "fact:" in one} == {f"fact:{one.id}" for one in gone}
+
+    with_memory(fresh_url(), body)
+
+
+def test_repeated_request_spares_a_person_who_has_returned():
+    async def body(memory):
+        space, identity = memory.session(about="ann").space("s"), "1-0123abcd"
+        for left in None, 1:
+            await space.put("k", 1)
+            asked = {"reason": "", "requested_by": "", "identity": identity, "derived": True}
+            assert await erase_subject(memory.runtime, memory.turns, "ann", **asked) == identity
+            assert await space.get("k") == left
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_name_is_replaced_behind_other_keys_and_as_the_author_of_events(is_packed):
+    async def body(memory):
+        space = memory.session(author="ann").space("s")
+        for key in "aaron", "ann":
+            await space.put(key, 1)
+            await space.log(key).append(2)
+            await space.set("set").add(key)
+        await space.stream("e").publish(3)
+        for table in memory.engine.state.tables.values() if is_packed else ():
+            pack_table(table)
+        await memory.erase("ann", reason="asked", replace=["ann"])
+        name = memory.engine.replica.erased.pseudonym("ann")
+        assert (await space.get(name), await space.log(name).get()) == (1, [2])
+        assert set(await space.set("set").get()) == {"aaron", name}
+        assert {one.key for one in await memory.mentions(author=name)} == {
+            "aaron",
+            name,
+            "set",
+            "e",
+        }
+        assert await memory.mentions("ann") == []
+
+    with_memory(fresh_url(), body)
+
+
+def test_found_task_and_event_take_their_result_and_summary_along(prompt_passes):
+    async def body(memory):
+        space = memory.space("s")
+        for name in "ann", "bo":
+            await space.tasks.add(name)
+            await space.tasks.done(await space.tasks.claim(timeout_ms=50_000), f"copy{name}")
+            await space.stream(f"of{name}").publish(name)
+            summary = {"summary": f"copy{name}", "covers": "", "events": 1, "marked": True}
+            await space.put(f"summary/of{name}/1", summary)
+        spared = await memory.mentions("copybo")
+        await memory.erase("ann", reason="asked", places=await memory.mentions("ann"))
+        assert (await memory.mentions("copyann"), await memory.mentions("copybo")) == ([], spared)
+        await eventually_answered(lambda: is_erasure_complete(memory), "the erasure")
+        log = await memory.runtime.in_store(lambda: list(store_of(memory).replay(after_ordinal=0)))
+        assert not any(b"copyann" in record.data for record in log)
+
+    with_memory(fresh_url(), body)
+
+
+def test_found_part_takes_its_whole_blob_along():
+    async def body(memory):
+        space = memory.space("s")
+        await space.blob("scan").write(b"of ann")
+        await space.put("other", 1)
+        await memory.erase("ann", reason="asked", places=await memory.mentions("ann"))
+        assert list(await space.all_keys()) == ["other"]
+
+    with_memory(fresh_url(), body)

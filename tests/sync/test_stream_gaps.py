@@ -1,0 +1,67 @@
+"""Tests from which peer, and when, the missing events of a stream are requested."""
+
+from __future__ import annotations
+
+from crdtmem.crdt.streams.event import EventGap
+from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.replica.effects import FillGap
+from crdtmem.sync.messages import EventsPart, EventsRequest
+from crdtmem.sync.session import SyncConfig
+from crdtmem.sync.stream_gaps import EventGaps
+from tests.sync.sessions import SECOND, hello_of, sent, session_to
+
+PLACE = ("notes",), "events", VersionVector({9: 1}), VersionVector({9: 5})
+GAP = EventGap(1, *PLACE)
+
+
+def gaps_with(*sessions):
+    gaps = EventGaps(SyncConfig(), {one.replica: one for one in sessions})
+    gaps.note([GAP])
+    assert gaps.next_us == 0
+    return gaps
+
+
+def peers(effects):
+    return [one.peer for one in effects]
+
+
+def test_gap_waits_for_a_peer_that_has_streams_and_all_its_events():
+    gaps = gaps_with(session_to(2, {9: 4}), session_to(3, {9: 5}, hello=hello_of(3, features=())))
+    assert (gaps.plan(1), gaps.next_us) == ([], 2 * SECOND + 1)
+
+
+def test_request_moves_on_after_silence_and_after_a_closed_connection():
+    second = session_to(3, {9: 5})
+    gaps = gaps_with(second, session_to(2, {9: 5}))
+    assert (sent(gaps.plan(0)), gaps.next_us) == ([EventsRequest(1, *PLACE)], 10 * SECOND)
+    gaps.closed(second)
+    assert (gaps.plan(10 * SECOND - 1), gaps.next_us) == ([], 10 * SECOND)
+    assert peers(gaps.plan(10 * SECOND)) == [3]
+    gaps.closed(second)
+    assert peers(gaps.plan(10 * SECOND)) == [2]
+
+
+def test_peer_that_lacks_the_events_is_left_alone_for_a_while():
+    peer = session_to(2, {9: 5})
+    gaps = gaps_with(peer)
+    gaps.plan(0)
+    assert gaps.received(peer, EventsPart(1, (), False, True), 1) == []
+    assert [peers(gaps.plan(10 * SECOND + late)) for late in (0, 1)] == [[], [2]]
+
+
+def test_page_is_taken_once_and_the_next_is_requested_when_it_is_stored():
+    peer, page = session_to(2, {9: 5}), EventsPart(1, (), False, False)
+    gaps = gaps_with(peer)
+    gaps.plan(0)
+    assert gaps.received(session_to(3), page, 0) == []
+    assert gaps.received(peer, page, 0) == [FillGap(GAP, [], False)]
+    assert gaps.received(peer, page, 0) == gaps.plan(99 * SECOND) == []
+    assert peers(gaps.filled(1, GAP, 0)) == [2]
+    assert gaps.filled(1, None, 0) == gaps.filled(1, None, 0) == []
+    assert (len(gaps), gaps.next_us) == (0, None)
+
+
+def test_at_most_eight_gaps_are_filled_at_a_time():
+    gaps = gaps_with(session_to(2, {9: 5}))
+    gaps.note(EventGap(position, *PLACE) for position in range(1, 12))
+    assert [len(gaps.plan(0)), len(gaps.plan(0)), len(gaps.filled(1, None, 0))] == [8, 0, 1]
