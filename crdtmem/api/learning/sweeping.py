@@ -22,7 +22,7 @@ from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap
-from crdtmem.replica.changes import Part
+from crdtmem.replica.changes import Change, Part
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -68,17 +68,22 @@ async def _follow(session: Session, space: SpaceName, author: PreferredAuthor) -
                 while True:
                     is_live, part = began <= feed.cursor, await feed.next()
                     changes = part.changes if isinstance(part, Part) else []
-                    # Either the deletion or the learner's mark arrives last at a turn's key.
-                    keys = [
-                        one.key
-                        for one in changes
-                        if one.datatype == "fact" and (is_live or one.removed)
-                    ]
-                    for key in dict.fromkeys(keys):
+                    for key in _keys_to_visit(changes, backend.replica_id, is_live=is_live):
                         if orphans := await orphans_of(facts, key):
                             await author.write(session, partial(_delete, space, orphans))
         except HistoryGap as gap:
             after = gap.details.get("resume") or await backend.joined()
+
+
+def _keys_to_visit(changes: list[Change], replica_id: int, *, is_live: bool) -> list[str]:
+    """Return the keys that may have got a turn's deletion, or another replica's mark after it."""
+    own = f"{replica_id:016x}:"
+    keys = [
+        one.key
+        for one in changes
+        if one.datatype == "fact" and (one.removed or (is_live and not one.dot.startswith(own)))
+    ]
+    return [*dict.fromkeys(keys)]
 
 
 async def _delete(space: SpaceName, orphans: list[Fact], writer: Session) -> None:

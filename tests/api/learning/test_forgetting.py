@@ -196,7 +196,7 @@ def test_fact_expires_with_its_turn(is_set_later):
     async def scene(regions, memory):
         names = await talk(memory, **{} if is_set_later else {"ttl_ms": 60_000})
         if is_set_later:
-            await facts_of(memory).update(names[TURN], ttl_ms=60_000)
+            await facts_of(memory.session(author="bot")).update(names[TURN], ttl_ms=60_000)
         assert FACT in await prompt(memory)
         await regions.advance(61_000)
         assert FACT not in await prompt(memory)
