@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -21,6 +21,8 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap
 from crdtmem.replica.changes import Change, Part
 
@@ -34,10 +36,10 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 60.0
 
 @asynccontextmanager
 async def sweeping(
-    session: Session, space: SpaceName, author: PreferredAuthor
+    session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor
 ) -> AsyncIterator[None]:
-    """Delete the orphans of a space in the background, until the block ends."""
-    sweeper = asyncio.create_task(_sweep(session, space, author))
+    """Delete the orphans of some spaces in the background, until the block ends."""
+    sweeper = asyncio.create_task(_sweep(session, spaces, author))
     try:
         yield
     finally:
@@ -45,45 +47,47 @@ async def sweeping(
         await asyncio.wait([sweeper])
 
 
-async def _sweep(session: Session, space: SpaceName, author: PreferredAuthor) -> None:
+async def _sweep(session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor) -> None:
     pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
     while True:
         try:
-            await _follow(session, space, author)
+            await _follow(session, spaces, author)
         except Closed:
             return
         except CrdtmemError as error:
-            _log.info("deleting orphaned facts in %s pauses: %s", space_text(space), error)
+            _log.info("deleting orphaned facts in %s pauses: %s", space_text(spaces[0]), error)
             await asyncio.sleep(pauses.take_s())
 
 
-async def _follow(session: Session, space: SpaceName, author: PreferredAuthor) -> None:
-    backend, facts = await backend_of(session._backend, space), session.space(*space).facts
+async def _follow(session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor) -> None:
+    # The groups of a space share one feed, since they would take all feeds of a connection.
+    followed = spaces[0] if len(spaces) == 1 else None
+    backend = await backend_of(session._backend, followed) if followed else session._backend
+    names = {tuple(map(composed, space)) for space in spaces}
     after = began = await backend.joined()
     with suppress(HistoryGap):  # Older deletions have left no trace to visit.
         after = await backend.moment(at_us=max(backend.now_us() - _LOOK_BACK_US, 0))
     while True:
         try:
-            async with await backend.changes(space, after=after, redacted=True) as feed:
+            async with await backend.changes(followed, after=after, redacted=True) as feed:
                 while True:
                     is_live, part = began <= feed.cursor, await feed.next()
                     changes = part.changes if isinstance(part, Part) else []
-                    for key in _keys_to_visit(changes, backend.replica_id, is_live=is_live):
-                        if orphans := await orphans_of(facts, key):
-                            await author.write(session, partial(_delete, space, orphans))
+                    of_facts = [one for one in changes if one.datatype == "fact"]
+                    for one in {(c.space, c.key, c.removed): c for c in of_facts}.values():
+                        if (is_live or one.removed) and tuple(map(composed, one.space)) in names:
+                            await _visit(session, one, author)
         except HistoryGap as gap:
-            after = gap.details.get("resume") or await backend.joined()
+            after = Context.of(gap.details.get("resume") or await backend.joined())
 
 
-def _keys_to_visit(changes: list[Change], replica_id: int, *, is_live: bool) -> list[str]:
-    """Return the keys that may have got a turn's deletion, or another replica's mark after it."""
-    own = f"{replica_id:016x}:"
-    keys = [
-        one.key
-        for one in changes
-        if one.datatype == "fact" and (one.removed or (is_live and not one.dot.startswith(own)))
-    ]
-    return [*dict.fromkeys(keys)]
+async def _visit(session: Session, change: Change, author: PreferredAuthor) -> None:
+    """Delete the orphans of a key that may have got a deletion, or another replica's late mark."""
+    backend = await backend_of(session._backend, change.space)
+    if not change.removed and change.dot.startswith(f"{backend.replica_id:016x}:"):
+        return
+    if orphans := await orphans_of(session.space(*change.space).facts, change.key):
+        await author.write(session, partial(_delete, change.space, orphans))
 
 
 async def _delete(space: SpaceName, orphans: list[Fact], writer: Session) -> None:

@@ -181,7 +181,9 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
                 assert "Lima" not in await prompt(memory)
                 assert "lives in Oslo" in await prompt(memory)
                 assert "Lima" not in str(await memory_tools.find(facts_of(memory), "Lima", None))
-        async with sweeping(us if sweeper == "us" else eu, SPACE, PreferredAuthor("x")):
+        async with sweeping(
+            us if sweeper == "us" else eu, [SPACE, ("other",)], PreferredAuthor("x")
+        ):
             await regions.advance(1_000)
             regions.heal()
             await regions.converge()
