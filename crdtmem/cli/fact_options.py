@@ -99,6 +99,22 @@ def model_options(sent: str, key_variable: str, timeout: str) -> Callable[[F], F
     return lambda command: url(model(wait(command)))
 
 
+def model_headers_option(command: F) -> F:
+    """Add ``--model-headers``, whose value is the headers in the file that it names."""
+
+    def read(_: click.Context, __: click.Parameter, path: str | None) -> dict[str, str]:
+        from crdtmem.node.settings import service_headers
+
+        return service_headers(path or "", "--model-headers")
+
+    return click.option(
+        "--model-headers",
+        metavar="FILE",
+        callback=read,
+        help='A file with further headers for the service, one "Name: value" in each line.',
+    )(command)
+
+
 def filter_of(text: str | None) -> dict[str, Any]:
     """Parse a filter from JSON; raises ``click.BadParameter``."""
     if text is None:

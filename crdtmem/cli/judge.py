@@ -11,7 +11,13 @@ from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.cli.base import given_key, node_options, write_options
 from crdtmem.cli.exit_codes import json_text, print_result
-from crdtmem.cli.fact_options import ask_facts, everybody_option, model_options, scopes
+from crdtmem.cli.fact_options import (
+    ask_facts,
+    everybody_option,
+    model_headers_option,
+    model_options,
+    scopes,
+)
 from crdtmem.cli.progress import Watching
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.verdicts import RELATIONS
@@ -26,6 +32,7 @@ KEY_VARIABLE: Final = "JUDGE_API_KEY"
 @click.command("judge")
 @click.argument("space")
 @model_options("the facts", KEY_VARIABLE, "30s")
+@model_headers_option
 @click.option(
     "--nearest",
     type=click.IntRange(1, MOST_NEAREST),
@@ -65,7 +72,8 @@ def judge_command(
     crdtmem facts conflicts team --everybody
     """
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
-    judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms)
+    headers = given.pop("model_headers")
+    judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms, headers=headers)
     chosen = {name: given.pop(name) for name in ("nearest", "below", "everybody")}
     if given.pop("screen"):
         from crdtmem.recall.pair_screen import PairScreen
