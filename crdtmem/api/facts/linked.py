@@ -65,7 +65,9 @@ async def replies_to(facts: FactsRead, turn: Fact) -> list[Fact]:
             continue
         if later.source == ASSISTANT_TURN:
             replies = [later] if is_before_question else [later, *replies]
-        is_before_question = later.source == USER_TURN
+            is_before_question = False
+        elif later.recorded_at_us != turn.recorded_at_us:  # Else it is a part of the same message.
+            is_before_question = True
     return [] if is_before_question and not (turn.session or turn.run) else replies
 
 

@@ -23,10 +23,10 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.kinds import ALWAYS, KINDS, of_kind, stored_kind, without_kind
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.orphans import orphans_of
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.counts import Learned
 from crdtmem.api.learning.extractor import NEAREST_FIRST, TURNS_BEFORE, Extractor, NewFact
-from crdtmem.api.learning.turns import learned_from
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
@@ -238,10 +238,10 @@ class TurnFacts:
         return next((kind for kind in KINDS if kind in candidates), None)
 
     async def _finish(self, facts: Facts, turn_id: str, owner: Mapping[str, str]) -> list[str]:
-        """Store the verdicts that a turn's mark lists; without the turn, delete its facts."""
+        """Store the verdicts that a turn's mark lists; without the turn, delete its orphans."""
         turn = await facts.get(turn_id)
         if turn is None:
-            orphans = {**learned_from(turn_id), "trust": {"lte": 0}}
+            orphans = {"id": {"in": [one.id for one in await orphans_of(facts, turn_id)]}}
             await self._author.write(
                 self._session, lambda writer: self._facts(writer, owner).delete_all(where=orphans)
             )
