@@ -1017,6 +1017,9 @@ class SyncFacts(SyncFactsRead):
     ) -> Remembered:
         """Delete the fact with an id, or the one that was added with a ``key``.
 
+        A turn goes with the facts that were learned from it, a learned fact with its turn, and both
+        with the replies to that turn. Deleting one of these afterwards is a ``"noop"``.
+
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
 
@@ -1037,7 +1040,8 @@ class SyncFacts(SyncFactsRead):
 
         ``where`` is a filter as in ``get_all``. ``limit`` is the most facts that one call visits;
         pass the result's ``after`` to continue. Facts that are added meanwhile survive, and so do
-        claims of higher trust. The history keeps deleted claims until it expires.
+        claims of higher trust. The history keeps deleted claims until it expires. Turns and learned
+        facts go together as in ``delete``, and all of them are counted.
         """
 
     def resolve(
