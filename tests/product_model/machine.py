@@ -22,6 +22,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     learning,
     links,
     prompts,
+    refusals,
     scheduling,
     sessions,
     settling,

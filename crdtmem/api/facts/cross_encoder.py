@@ -13,6 +13,7 @@ import inspect
 import os
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, lru_cache, partial
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
@@ -59,7 +60,7 @@ def _logits(model: str, question: str, texts: list[str]) -> list[Any]:
     pairs = [(question[:_LETTERS], text[:_LETTERS]) for text in distinct]
     # The argument was renamed in sentence-transformers 4.
     is_old = "activation_fct" in inspect.signature(encoder.predict).parameters
-    raw = {"activation_fct" if is_old else "activation_fn": lambda logit: logit}
+    raw = {"activation_fct" if is_old else "activation_fn": import_module("torch.nn").Identity()}
     logits = encoder.predict(pairs, batch_size=_BATCH, show_progress_bar=False, **raw)
     by_text = dict(zip(distinct, logits.tolist(), strict=True))
     return [by_text[text] for text in texts]
