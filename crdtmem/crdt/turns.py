@@ -22,6 +22,9 @@ NO_TURNS: Final[Mapping[str, Any]] = {"NOT": {"source": {"in": [*SPEAKERS]}}}
 ANSWER: Final = "answer"
 """The kind of the event whose value names an assistant's turn, as ``{"turn": id}``."""
 
+MESSAGE: Final = "_message"
+"""The metadata of a turn with the digest of the id of the user's message that it is or answers."""
+
 LEARNED: Final = "_learned"
 """The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""
 

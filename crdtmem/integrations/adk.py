@@ -26,6 +26,7 @@ from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
 from crdtmem.integrations.memories import Memories, Place, placed, tagged
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
@@ -67,6 +68,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         """The tools remember, recall and forget, which work for the user of the session."""
         self._recalled = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
         self._running = BoundedDict[str, None](_OPEN_ANSWERS)
+        self._first_requests = BoundedDict[tuple[str, str], tuple[list[str], Any]](_OPEN_ANSWERS)
 
     def _conversation(self, session: Any) -> Conversation:
         return self.memory.of(session.user_id, session.id, agent=session.app_name)
@@ -99,35 +101,55 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         """Add the memories to the request, but not to the session."""
         run = callback_context
-        # The messages of other agents have the user's role too, so the question is named last.
-        said = [
-            Message(USER if one.role == USER else ASSISTANT, _text(one))
-            for one in llm_request.contents
-        ]
-        said = ending_with(said, [Message(USER, _text(run.user_content))])
-        said += [TURN_GOES_ON] if run.invocation_id in self._running else []
+        chat, is_first = self._conversation(run.session), run.invocation_id not in self._running
         self._running.put(run.invocation_id, None)
-        memories = await self._conversation(run.session).abefore(said, store=False)
+        asked = _questions(run)
+        if is_first and _is_users(run):
+            await chat._withdraw_messages(_rewound(run.session.events))
+            given = user_texts(_said(llm_request))
+            if asked and asked[-1].text not in given and _follows_user(run):
+                given[-1:] = [asked[-1].text]  # An earlier plugin has rewritten it.
+            self._first_requests.put((run.invocation_id, run.agent_name), (given, llm_request))
+        # The messages of other agents have the user's role too, so the question is named last.
+        question = Message(USER, _text(run.user_content), asked[-1].id if asked else "")
+        said = ending_with(_said(llm_request), [question]) + ([] if is_first else [TURN_GOES_ON])
+        memories = await chat.abefore(said, store=False)
         if memories.text:
             _add_memories(llm_request, placed(memories, self._place), _text(run.user_content))
         if _is_users(run):
             self._recalled.put((run.invocation_id, run.agent_name), memories)
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
-        """Store the user's message, now that no callback has kept it from the model."""
-        run = callback_context
-        if _is_users(run) and not llm_response.partial:
-            events = [one for one in run.session.events if one.invocation_id == run.invocation_id]
-            await self._conversation(run.session).astore(
-                [one for one in _turns(events) if one.role == USER]
+        """Store the user's message in the form that the model has accepted."""
+        run, name = callback_context, (callback_context.invocation_id, callback_context.agent_name)
+        if llm_response.partial or (llm_response.error_code and not llm_response.content):
+            return
+        if first := self._first_requests.pop(name, None):
+            given, request = first
+            asked = as_sent(_questions(run), given, user_texts(_said(request)))
+            await self._conversation(run.session)._store_outcome(
+                asked, "", self._recalled.get(name)
             )
 
     async def on_event_callback(self, *, invocation_context: Any, event: Event) -> None:
-        """Store an agent's final response, with the memories that its model was given."""
+        """Store a final response that no later plugin can change: the caller may stop reading."""
+        plugins = invocation_context.plugin_manager.plugins
+        later = plugins[plugins.index(self) + 1 :]
+        if all(type(one).on_event_callback is BasePlugin.on_event_callback for one in later):
+            await self._store_answer(invocation_context.session, event)
+
+    async def after_run_callback(self, *, invocation_context: Any) -> None:
+        """Store the remaining final responses, as other plugins have left them in the session."""
+        for event in reversed(invocation_context.session.events):
+            if event.invocation_id == invocation_context.invocation_id:
+                self._first_requests.pop((event.invocation_id, event.author), None)
+                await self._store_answer(invocation_context.session, event)
+
+    async def _store_answer(self, session: Any, event: Event) -> None:
         if event.is_final_response() and event.content:
             memories = self._recalled.pop((event.invocation_id, event.author), None)
             for answer in _turns([event] if memories else []):
-                await self._conversation(invocation_context.session).aafter(answer, memories)
+                await self._conversation(session).aafter(answer, memories)
 
 
 class _Tool(BaseTool):
@@ -164,7 +186,30 @@ def _add_memories(request: Any, memories: Memories, question: str) -> None:
 
 def _is_users(run: Any) -> bool:
     """Return whether the user has started a run; in that of an ``AgentTool``, a model asks."""
-    return run.get_invocation_context()._parent_invocation_id is None
+    return run.get_invocation_context()._parent_invocation_id is None and not is_in_tool()
+
+
+def _said(request: Any) -> list[Message]:
+    return [
+        Message(USER if one.role == USER else ASSISTANT, _text(one)) for one in request.contents
+    ]
+
+
+def _questions(run: Any) -> list[Message]:
+    events = [one for one in run.session.events if one.invocation_id == run.invocation_id]
+    return [one for one in _turns(events) if one.role == USER]
+
+
+def _follows_user(run: Any) -> bool:
+    """Return whether an agent's input is the user's message, and not that of a node or agent."""
+    last = [one for one in run.session.events if one.content][-1:]
+    return [(one.role, one.text) for one in _turns(last)] == [(USER, _text(run.user_content))]
+
+
+def _rewound(events: list[Event]) -> list[str]:
+    """Return the ids of the user's messages that a rewind has taken back."""
+    active = {one.id for one in get_active_events(events)}
+    return [one.id for one in events if one.author == USER and one.content and one.id not in active]
 
 
 def _turns(events: Iterable[Event]) -> Iterator[Message]:

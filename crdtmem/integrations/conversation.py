@@ -22,11 +22,13 @@ from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.learning.authors import PreferredAuthor
-from crdtmem.api.learning.turns import parts_of, store_turn
+from crdtmem.api.learning.edits import identified, withdraw_edited, withdraw_resent
+from crdtmem.api.learning.turns import check_length, parts_of, store_turns
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.turns import MESSAGE
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -36,12 +38,15 @@ from crdtmem.errors import (
 from crdtmem.integrations import memory_tools
 from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, Place, without_memories
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.open_turns import OpenTurn, OpenTurns, earliest, part_of_turn
+from crdtmem.integrations.open_turns import OpenTurn, OpenTurns, earliest, mark_of, part_of_turn
 from crdtmem.integrations.reach import sync_method
 
 T = TypeVar("T")
 
 _log = logging.getLogger("crdtmem.agent")
+
+_FACT: Final = "fact"
+"""The role with which ``store_filter`` gets the text of ``remember``."""
 
 TURN_GOES_ON: Final = Message("tool", "")
 """Ends the messages of an adapter that repeats the user's question for a later call of a turn."""
@@ -57,10 +62,11 @@ class _Owner(Protocol):
     _budget_tokens: int
     _rerank: Reranker | None
     _place: Place | None
+    _store_filter: Callable[[str, str], str | None] | None
     _turns: OpenTurns
     _tasks: deque[tuple[SpaceName, str]]
 
-    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T: ...
+    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T, user: str) -> T: ...
 
     def _warn_of_left_out(self, count: int) -> None: ...
 
@@ -73,6 +79,10 @@ class Conversation:
     ``id``. A message with an id is stored once, however often it is passed. If it was deleted, then
     ``before`` and ``store`` leave it deleted, as long as the history has it. A message with
     ``created_at`` or ``timestamp`` keeps that time, and is not stored if its user was erased since.
+
+    In a named conversation, a user's message with a known id and another text is an edit, which
+    deletes the earlier text with its facts and answers. A message is stored whole or not at all;
+    above 1,000,000 characters it raises ``LimitExceeded``.
     """
 
     def __init__(self, memory: _Owner, scopes: dict[str, str]) -> None:
@@ -80,10 +90,33 @@ class Conversation:
         self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
         self._scopes = scopes
 
+    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
+        return await self._memory._ask(call, instead, self._scopes["user"])
+
     def _facts(self, session: Session) -> Facts:
         return session.space(*self._space).facts.of(
             user=self._scopes["user"], agent=self._scopes.get("agent")
         )
+
+    def _own_facts(self, session: Session) -> Facts:
+        return session.space(*self._space).facts.of(**self._scopes)
+
+    def _filtered(self, role: str, text: str) -> str:
+        """Return a text as the program's ``store_filter`` leaves it; empty to store nothing."""
+        keep = self._memory._store_filter
+        kept = keep(role, text) if keep and text else text
+        if keep and not isinstance(kept, str | None):
+            raise InvalidValue(
+                f"store_filter has returned a {type(kept).__name__}",
+                hint="pass a plain function that returns the text to store, or None",
+            )
+        return kept or ""
+
+    def _storable(self, said: Iterable[Message]) -> list[Message]:
+        kept = [one._replace(text=self._filtered(one.role, one.text)) for one in said]
+        for message in kept:
+            check_length(message)
+        return kept
 
     async def abefore(self, messages: Iterable[Any] | str, *, store: bool = True) -> Memories:
         """Return the memories for a model's call, and store the user's messages that end the list.
@@ -92,14 +125,23 @@ class Conversation:
         question is the user's last message. Turns that are among the messages are not recalled.
 
         After the result of a tool the memories are those of the turn's first call, unless one of
-        them has been deleted or rewritten since.
+        them has been deleted or rewritten since. If the list ends with a message whose id has been
+        answered, that answer is being regenerated, and is deleted.
         """
-        said = _said(messages)
-        new = unanswered(said) if store else []
+        return await self._before(_said(messages), is_users=store, store=store)
+
+    async def _recall_for_run(self, messages: Iterable[Any], *, is_users: bool) -> Memories:
+        """Do as ``abefore``, for an adapter that leaves the storing to ``_store_outcome``."""
+        return await self._before(_said(messages), is_users=is_users, store=False)
+
+    async def _before(self, said: list[Message], *, is_users: bool, store: bool) -> Memories:
+        asked = self._storable(unanswered(said)) if is_users else []
+        new, ids = asked if store else [], {one.id for one in identified(said)}
 
         async def recall_and_store(session: Session) -> Memories:
             turn = self._memory._turns.continued(self._scopes, said)
             turn = turn or await self._begin_turn(session, said)
+            await self._withdraw(session, [one for one in asked if one.id in ids])
             recalling = asyncio.create_task(self._memories(session, said, turn))
             try:
                 await self._store(self._made_from(session, turn.began), new)
@@ -109,7 +151,20 @@ class Conversation:
                 raise
             return await recalling
 
-        return await self._memory._ask(recall_and_store, Memories())
+        return await self._ask(recall_and_store, Memories())
+
+    async def _withdraw(self, session: Session, resent: Sequence[Message]) -> None:
+        edited = await self._memory._author.write(
+            session, lambda writer: withdraw_resent(self._own_facts(writer), resent)
+        )
+        for message in edited:
+            if message.text:
+                self._memory._turns.note_edit(self._scopes, message)
+
+    async def _withdraw_messages(self, ids: Iterable[str]) -> None:
+        """Delete some messages of the user with their facts and answers, for adapters."""
+        if emptied := [Message(USER, "", name) for name in ids]:
+            await self._ask(lambda session: self._withdraw(session, emptied), None)
 
     async def _begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
         context = await joined_at(session._backend, self._space)
@@ -151,44 +206,55 @@ class Conversation:
             memory._warn_of_left_out(prompt.standing_left_out)
         memory._turns.keep_prompt(turn, prompt)
         text = prompt.text and f"{HEADING}\n{prompt.text}"
-        return Memories(text, prompt, turn.began, memory._place)
+        return Memories(text, prompt, turn.began, memory._place, turn.mark)
 
-    async def _store(self, session: Session, said: Iterable[Message], basis: Any = None) -> None:
+    async def _store(
+        self, session: Session, said: Iterable[Message], basis: Any = None, mark: str = ""
+    ) -> None:
+        """Store messages. An answer gets the ``basis``, and the ``mark`` of its question."""
         for message in said:
-            for key, turn in parts_of(message, session._backend.draw_number()):
-                await self._store_turn(session, key, turn, basis)
-                basis = None
+            if message.role == USER:
+                again = self._memory._turns.take_edit(self._scopes, message)
+                await self._store_message(session, message, mark_of([message]), again=again)
+            else:
+                await self._store_message(session, message, mark, basis=basis)
 
-    async def _store_turn(self, session: Session, key: str, turn: Message, basis: Any) -> None:
-        """Store a turn, unless its user was erased after the turn began or after its own time."""
-        if turn.at_us is None:
-            erased_us = await self._write_turn(session, key, turn, basis)
+    async def _store_message(
+        self, session: Session, message: Message, mark: str, **options: Any
+    ) -> None:
+        """Store a message, unless its user was erased after the turn began or after its time."""
+        if not (parts := [*parts_of(message, session._backend.draw_number())]):
+            return
+        if mark and "session" in self._scopes:
+            options["metadata"] = {MESSAGE: mark}
+        if message.at_us is None:
+            erased_us = await self._write_turns(session, parts, options)
         else:
             # The empty context lacks every erasure, so the refusal has the time of the latest.
-            erased_us = await self._write_turn(session.made_from(Context()), key, turn, basis)
-            if erased_us is not None and erased_us <= turn.at_us:
-                erased_us = await self._write_turn(session, key, turn, basis)
+            erased_us = await self._write_turns(session.made_from(Context()), parts, options)
+            if erased_us is not None and erased_us <= message.at_us:
+                erased_us = await self._write_turns(session, parts, options)
         if erased_us is not None:
             _log.info("a message is not stored, because its user has been erased since")
 
-    async def _write_turn(
-        self, session: Session, key: str, turn: Message, basis: Any
+    async def _write_turns(
+        self, session: Session, parts: Sequence[tuple[str, Message]], options: dict[str, Any]
     ) -> int | None:
-        """Write a turn; if an erasure refuses it, return the time of that erasure."""
+        """Write the turns of a message; if an erasure refuses them, return its time."""
         memory = self._memory
         try:
             stored = await memory._author.write(
                 session,
-                lambda writer: store_turn(
-                    writer, self._space, self._scopes, key, turn, learn=memory._learns, basis=basis
+                lambda writer: store_turns(
+                    writer, self._space, self._scopes, parts, learn=memory._learns, **options
                 ),
             )
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 raise
             return int(error.details["erased_us"])
-        if stored.task is not None:
-            memory._tasks.append((self._space, stored.task.id))
+        for task in [one.task for one in stored if one.task is not None]:
+            memory._tasks.append((self._space, task.id))
         return None
 
     async def aafter(self, answer: Any, memories: Memories | None = None) -> None:
@@ -197,13 +263,24 @@ class Conversation:
         ``crdtmem audit CONVERSATION`` then shows what the agent knew. An answer without text, such
         as the call of a tool, is not stored. Nor is it if the user was erased during the turn.
         """
-        message = message_of(answer)._replace(role=ASSISTANT)
-        basis = None if memories is None else memories.prompt
-        if message.text.strip():
-            await self._memory._ask(
-                lambda session: self._store(self._in_turn(session, memories), [message], basis),
-                None,
-            )
+        await self._store_outcome((), answer, memories)
+
+    async def _store_outcome(
+        self, questions: Iterable[Message], answer: Any, memories: Memories | None
+    ) -> None:
+        """Store the messages that have passed a run's guards, as part of the memories' turn."""
+        said = self._storable([*questions, message_of(answer)._replace(role=ASSISTANT)])
+
+        async def store(session: Session) -> None:
+            if memories is None:
+                latest = self._memory._turns.latest(self._scopes)
+                basis, mark = None, latest.mark if latest else ""
+            else:
+                basis, mark = memories.prompt, memories._mark
+            await self._store(self._in_turn(session, memories), said, basis, mark)
+
+        if any(one.text.strip() for one in said):
+            await self._ask(store, None)
 
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
@@ -213,28 +290,36 @@ class Conversation:
         said = [one for one in _said(messages) if one.role in (USER, ASSISTANT)]
         turn = self._memory._turns.latest(self._scopes)
         first_new = 0 if turn is None else turn.end_in(said)
+        said = self._storable(said)
+
+        async def withdraw(session: Session) -> None:
+            await self._memory._author.write(
+                session, lambda writer: withdraw_edited(self._own_facts(writer), said)
+            )
 
         async def store(index: int, session: Session) -> None:
             nonlocal turn
             if turn is None or index == first_new:
                 turn = await self._begin_turn(session, ())
-            await self._store_unless_known(said[index], self._made_from(session, turn.began))
+            if not await self._is_held(session, said[index]):
+                writer = self._made_from(session, turn.began)
+                await self._store(writer, [said[index]], mark=mark_of(said[:index]))
 
+        if identified(said):
+            await self._ask(withdraw, None)
         for index in range(len(said)):
-            await self._memory._ask(partial(store, index), None)
+            await self._ask(partial(store, index), None)
 
-    async def _store_unless_known(self, message: Message, session: Session) -> None:
-        facts = session.space(*self._space).facts.of(**self._scopes)
-        for key, turn in parts_of(message, session._backend.draw_number()):
-            # Most of these turns are held, which a read shows sooner than the history.
-            if not (message.id and await facts.get(key=key)):
-                await self._store_turn(session, key, turn, None)
+    async def _is_held(self, session: Session, message: Message) -> bool:
+        """Return whether a message is stored, which a read shows sooner than the history."""
+        first = next(parts_of(message, 0), None)
+        return bool(message.id and first and await self._own_facts(session).get(key=first[0]))
 
     async def afind(self, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` would list, the best first."""
         if not question.strip():
             return []
-        return await self._memory._ask(lambda session: self._find(session, question), [])
+        return await self._ask(lambda session: self._find(session, question), [])
 
     async def aremember(self, text: str, *, kind: str | None = None) -> None:
         """Store a fact, as the tool ``remember`` does. Raises ``InvalidValue`` without a text.
@@ -243,8 +328,11 @@ class Conversation:
         it. If the user has a fact with this text, also a learned one, that fact gets the mark.
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
         """
-        write = partial(memory_tools.remember, text=text, kind=kind)
-        await self._memory._ask(lambda session: self._write(session, write), list[str]())
+        kept = self._filtered(_FACT, text)
+        if text and not kept:
+            return
+        write = partial(memory_tools.remember, text=kept, kind=kind)
+        await self._ask(lambda session: self._write(session, write), list[str]())
 
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out the tool ``remember``, ``recall`` or ``forget``; return text for the model."""
@@ -252,10 +340,13 @@ class Conversation:
             raise InvalidValue(f"there is no tool {name!r:.40}", hint=f"use {', '.join(TOOLS)}")
         if not (isinstance(argument, str) and argument.strip()):
             return f"That failed: pass a text as {TOOLS[name][0]}."
+        text = self._filtered(_FACT, argument) if name == "remember" else argument
+        if not text:
+            return "That was not stored: the program keeps such text out of the memory."
         tool = {"remember": self._remember, "recall": self._search, "forget": self._forget}[name]
         try:
-            return await self._memory._ask(
-                lambda session: tool(session, argument),
+            return await self._ask(
+                lambda session: tool(session, text),
                 "The memory cannot be reached, so this may not have been done.",
             )
         except InvalidValue as error:

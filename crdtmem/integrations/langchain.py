@@ -8,7 +8,7 @@ from typing import Any
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
 from langchain_core.language_models import BaseChatModel
-from langchain_core.messages import AIMessage, BaseMessage, SystemMessage
+from langchain_core.messages import BaseMessage, SystemMessage
 from langchain_core.tools import StructuredTool
 from langgraph.config import get_config
 from langgraph.runtime import get_runtime
@@ -17,6 +17,7 @@ from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import Conversation
+from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun
 from crdtmem.integrations.memories import (
     Memories,
     Place,
@@ -27,6 +28,7 @@ from crdtmem.integrations.memories import (
     tagged,
 )
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.outcome import running_tool
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
 
@@ -93,12 +95,12 @@ class CrdtMemory(AgentMiddleware):
 
     def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
         """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""
-        with self._turn_of(request):
+        with self._turn_of(request), running_tool():
             return handler(request)
 
     async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
         """Do the same as ``wrap_tool_call`` on an event loop."""
-        with self._turn_of(request):
+        with self._turn_of(request), running_tool():
             return await handler(request)
 
     def _turn_of(self, request: Any) -> AbstractContextManager[None]:
@@ -107,22 +109,20 @@ class CrdtMemory(AgentMiddleware):
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
     ) -> ModelResponse:
-        """Call the model with the memories, and store the turns."""
-        chat = self._conversation()
-        memories = chat.before(_spoken(request))
-        response = handler(_with_memories(request, placed(memories, self._place)))
-        chat.after(_answer(response), memories)
-        return response
+        """Call the model with the memories. The turn is stored when the run ends."""
+        run, spoken = BlockingRun.current(self._conversation()), _spoken(request)
+        memories = run.recall(spoken)
+        with run.calling_model(spoken, memories):
+            return handler(_with_memories(request, placed(memories, self._place)))
 
     async def awrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
     ) -> ModelResponse:
         """Do the same as ``wrap_model_call`` on an event loop."""
-        chat = self._conversation()
-        memories = await chat.abefore(_spoken(request))
-        response = await handler(_with_memories(request, placed(memories, self._place)))
-        await chat.aafter(_answer(response), memories)
-        return response
+        run, spoken = AsyncRun.current(self._conversation()), _spoken(request)
+        memories = await run.arecall(spoken)
+        with run.calling_model(spoken, memories):
+            return await handler(_with_memories(request, placed(memories, self._place)))
 
 
 def _extractor_of(model: BaseChatModel) -> ModelExtractor:
@@ -153,7 +153,3 @@ def _with_memories(request: ModelRequest, memories: Memories) -> ModelRequest:
     system = request.system_message or SystemMessage("")
     content = appended(system.content, memories.text)
     return request.override(system_message=system.model_copy(update={"content": content}))
-
-
-def _answer(response: ModelResponse) -> AIMessage | str:
-    return next((one for one in response.result if isinstance(one, AIMessage)), "")

@@ -46,6 +46,7 @@ class Memories:
     """The context at which the turn began: pass it to ``made_from`` for writes of your own."""
     place: Place | None = None
     """The ``place`` of the ``AgentMemory``."""
+    _mark: str = field(default="", compare=False, repr=False)
 
     def __str__(self) -> str:
         return self.text

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.bounded_dict import BoundedDict
+from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 
 _MOST_TURNS: Final = 10_000
@@ -32,6 +33,8 @@ class OpenTurn(NamedTuple):
     question: bytes
     """The digest of the message's text."""
     number: int
+    mark: str = ""
+    """The ``mark_of`` the message."""
 
     def end_in(self, said: Sequence[Message]) -> int:
         """Return the index of the first message that the user has sent after this turn's."""
@@ -47,12 +50,14 @@ class OpenTurns:
         self._by_question = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
         self._by_conversation = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
         self._prompts = BoundedDict[int, Assembled](_MOST_PROMPTS)
+        self._edited = BoundedDict[bytes, bool](_MOST_TURNS)
         self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
         """Note that the last message of the user begins a turn."""
         asked = _of_user(said)
-        turn = OpenTurn(at, _digest([one.text for one in asked[-1:]]), next(self._numbers))
+        question = _digest([one.text for one in asked[-1:]])
+        turn = OpenTurn(at, question, next(self._numbers), mark_of(asked))
         self._by_question.put(_digest((scopes, asked[-1:])), turn)
         self._by_conversation.put(_digest(scopes), turn)
         return turn
@@ -66,6 +71,14 @@ class OpenTurns:
     def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
         """Return the turn of a conversation that began last."""
         return self._by_conversation.get(_digest(scopes))
+
+    def note_edit(self, scopes: Mapping[str, str], message: Message) -> None:
+        """Note that a message was edited, perhaps back to a text that an earlier edit deleted."""
+        self._edited.put(_digest((scopes, message.id)), True)
+
+    def take_edit(self, scopes: Mapping[str, str], message: Message) -> bool:
+        """Return whether an edit of a message waits to be stored, and drop the note."""
+        return self._edited.pop(_digest((scopes, message.id)), False)
 
     def keep_prompt(self, turn: OpenTurn, prompt: Assembled) -> None:
         """Keep a prompt for the further calls of a turn."""
@@ -101,6 +114,12 @@ def earliest(user: str, context: Context) -> Context:
     common = began.vector.meet(context.vector)
     is_same_memory = bool(common) or not began.vector
     return Context(common) if is_same_memory and outer_user == user else context
+
+
+def mark_of(said: Sequence[Message]) -> str:
+    """Return the digest of the id of the user's last message; empty if that has no id."""
+    name = next((one.id for one in reversed(said) if one.role == USER), "")
+    return name and text_digest(name)
 
 
 def _of_user(said: Sequence[Message]) -> list[Message]:

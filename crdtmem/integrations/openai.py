@@ -34,7 +34,7 @@ from agents.memory import (
 )
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
-from crdtmem.api.facts.messages import USER, message_of
+from crdtmem.api.facts.messages import USER, Message, message_of
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
@@ -43,6 +43,8 @@ from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
 from crdtmem.integrations.memories import Memories, Place, message_index, placed, tagged
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.openai_guardrails import WatchedGuardrails
+from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
@@ -95,12 +97,19 @@ class CrdtMemory:
         *,
         run_config: RunConfig | None = None,
         hooks: RunHooks[Any] | None = None,
+        message_id: str = "",
     ) -> dict[str, Any]:
-        """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given."""
+        """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given.
+
+        ``message_id`` names the user's message. A later run of the conversation with the same id is
+        an edit or a regeneration, and replaces the turn.
+        """
         config = run_config or RunConfig()
         chat = self.memory.of(user, conversation or config.group_id or "")
-        run = _Run(chat, config.call_model_input_filter, hooks or RunHooks(), self._place)
-        return {"run_config": replace(config, call_model_input_filter=run), "hooks": run}
+        run = _Run(chat, config, hooks or RunHooks(), self._place, message_id)
+        config = replace(config, call_model_input_filter=run)
+        config.input_guardrails, config.output_guardrails = run.input_guards, run.output_guards
+        return {"run_config": config, "hooks": run}
 
 
 class _Run(RunHooks):
@@ -111,11 +120,25 @@ class _Run(RunHooks):
     """
 
     def __init__(
-        self, chat: Conversation, given_filter: Any, hooks: RunHooks[Any], place: Place | None
+        self,
+        chat: Conversation,
+        config: RunConfig,
+        hooks: RunHooks[Any],
+        place: Place | None,
+        message_id: str,
     ) -> None:
         self._place = place
         self.chat = chat
-        self._filter = given_filter
+        self._filter = config.call_model_input_filter
+        self._message_id = message_id
+        span = get_current_span()
+        self._stores = not (is_in_tool() or (span and span.span_data.type == "function"))
+        self.input_guards = WatchedGuardrails(config.input_guardrails, self._store, is_input=True)
+        self.output_guards = WatchedGuardrails(
+            config.output_guardrails, self._store, is_input=False
+        )
+        self._filtered: tuple[list[str], list[str]] = [], []
+        self._outcome: tuple[list[Message], str] | None = None
         self._hooks = hooks
         self._usage: object = None
         self._input: list[Any] = []
@@ -126,12 +149,16 @@ class _Run(RunHooks):
                 setattr(self, name, getattr(hooks, name))
 
     async def __call__(self, call: Any) -> Any:
+        given = user_texts(call.model_data.input)
         data = self._filter(call) if self._filter else call.model_data
         data = await data if inspect.isawaitable(data) else data
+        if not any(one.text in self._filtered[0] for one in unanswered(self._input)):
+            self._filtered = given, user_texts(data.input)
         # If the server keeps the conversation, a call after a tool lacks the user's message.
-        said = ending_with(data.input, unanswered(self._input))
+        said = ending_with(data.input, self._questions())
         said += [] if self._memories.began is None else [TURN_GOES_ON]
-        self._memories = placed(await self.chat.abefore(said, store=False), self._place)
+        memories = await self.chat._recall_for_run(said, is_users=self._stores)
+        self._memories = placed(memories, self._place)
         if self._memories.text and (at := message_index(self._memories, data.input)) is not None:
             # An item of its own, since the SDK tracks the user's item by its identity.
             item = {"role": USER, "content": tagged(self._memories)}
@@ -139,13 +166,31 @@ class _Run(RunHooks):
         instructions = "\n\n".join(filter(None, (data.instructions, self._memories.text)))
         return replace(data, instructions=instructions or None)
 
+    def _questions(self) -> list[Message]:
+        """Return the user's new messages, as the program's filter has left them."""
+        asked = unanswered(self._input)
+        if asked and self._message_id:
+            asked[-1] = asked[-1]._replace(id=self._message_id)
+        # A session keeps a message that a guardrail has blocked, directly before the next message.
+        return as_sent(asked[-1:] if self.input_guards.are_expected else asked, *self._filtered)
+
+    async def _store(self) -> None:
+        """Store the outcome once the agent has ended and all guardrails have passed."""
+        if self._outcome and self.input_guards.have_passed and self.output_guards.have_passed:
+            outcome, self._outcome = self._outcome, None
+            await self.chat._store_outcome(*outcome, self._memories)
+
     def _note_input(self, context: Any, *, is_new: bool = False) -> None:
         """Keep the first input of a run, whose agents share ``usage``; a handoff may rewrite it."""
         if context.usage is not self._usage:
             self._usage, self._input, self._answer = context.usage, context.turn_input, ""
-            self._memories = Memories() if is_new else self._memories
+            self._outcome = None
+            if is_new:
+                self._memories, self._filtered = Memories(), ([], [])
 
     async def on_agent_start(self, context: Any, agent: Any) -> None:
+        if context.usage is not self._usage:
+            self.input_guards.expect(agent.input_guardrails)
         self._note_input(context, is_new=True)
         await self._hooks.on_agent_start(context, agent)
 
@@ -153,7 +198,7 @@ class _Run(RunHooks):
         if self._memories.began is None:
             # After an approval the tool runs first, and it may erase the user.
             self._note_input(context)
-            said = [*unanswered(self._input), TURN_GOES_ON]
+            said = [*self._questions(), TURN_GOES_ON]
             self._memories = await self.chat.abefore(said, store=False)
         await self._hooks.on_tool_start(context, agent, tool)
 
@@ -164,10 +209,10 @@ class _Run(RunHooks):
 
     async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
         self._note_input(context)
-        with self.chat._during(self._memories):
-            await self.chat.astore(unanswered(self._input))
+        self.output_guards.expect(agent.output_guardrails)
         # ``output`` may be that of a tool.
-        await self.chat.aafter(self._answer, self._memories)
+        self._outcome = (self._questions(), self._answer) if self._stores else None
+        await self._store()
         await self._hooks.on_agent_end(context, agent, output)
 
 

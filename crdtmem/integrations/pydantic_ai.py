@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
-from contextvars import ContextVar
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pydantic_ai import FunctionToolset, RunContext, Tool
-from pydantic_ai.capabilities import AbstractCapability
+from pydantic import TypeAdapter
+from pydantic_ai import DeferredToolRequests, FunctionToolset, RunContext, Tool
+from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.direct import model_request
 from pydantic_ai.messages import (
+    BinaryContent,
     CapabilitySource,
     DataCapabilityPart,
     ModelRequest,
@@ -25,15 +26,15 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
 from crdtmem.integrations.agent_memory import AgentMemory
-from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation
+from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, unanswered
 from crdtmem.integrations.memories import Memories, Place, placed
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.outcome import as_sent, is_in_tool, running_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_extractor import ModelExtractor
 
-_IN_TOOL: ContextVar[bool] = ContextVar("crdtmem_in_tool", default=False)
-"""Whether a tool is running. The prompt of a run that it starts is a model's, not the user's."""
+_JSON: TypeAdapter[Any] = TypeAdapter(Any, config={"ser_json_bytes": "base64"})
 
 
 @dataclass(kw_only=True)
@@ -80,6 +81,7 @@ class CrdtMemory(AbstractCapability[Any]):
         self._stores = True
         self._memories: Memories | None = None
         self._said: list[Message] = []
+        self._questions: list[Message] | None = None
 
     def _conversation(self, ctx: RunContext[Any]) -> Conversation:
         if not (user := ctx.user_id or self._user):
@@ -101,30 +103,36 @@ class CrdtMemory(AbstractCapability[Any]):
         """Return the tools remember, recall and forget."""
         return self._toolset
 
+    def get_ordering(self) -> CapabilityOrdering:
+        """Wrap the other capabilities, so that a run's result has passed their guards."""
+        return CapabilityOrdering(position="outermost")
+
     async def for_run(self, ctx: RunContext[Any]) -> CrdtMemory:
         """Return the copy that keeps the memories of one run."""
         run = copy.copy(self)
-        run._stores = not _IN_TOOL.get()
+        run._stores = not is_in_tool()
         return run
 
     async def wrap_tool_execute(self, ctx: Any, *, args: Any, handler: Any, **_: Any) -> Any:
         """Run a tool, and mark the runs that it starts."""
-        token = _IN_TOOL.set(True)
-        try:
-            with self._conversation(ctx)._during(self._memories):
-                return await handler(args)
-        finally:
-            _IN_TOOL.reset(token)
+        with self._conversation(ctx)._during(self._memories), running_tool():
+            return await handler(args)
+
+    async def wrap_output_process(self, ctx: Any, *, output: Any, handler: Any, **_: Any) -> Any:
+        """Run an output function like a tool, since it may hand off to another agent."""
+        return await self.wrap_tool_execute(ctx, args=output, handler=handler)
 
     async def prepare_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
         """Put the memories at their place, in this request but not in the history."""
         if self._memories is None:
-            said = self._said = [*_said(ctx)]
+            said = self._said = [*_said(ctx.messages, ctx.prompt)]
+            if unanswered(said) and (name := (ctx.metadata or {}).get("message_id")):
+                said[-1] = said[-1]._replace(id=str(name))
         else:
             said = [*self._said, TURN_GOES_ON]
-        memories = await self._conversation(ctx).abefore(said, store=self._stores)
+        memories = await self._conversation(ctx)._recall_for_run(said, is_users=self._stores)
         self._memories = placed(memories, self._place)
         messages = [*request_context.messages]
         places = [
@@ -145,24 +153,43 @@ class CrdtMemory(AbstractCapability[Any]):
             messages[at] = replace(messages[at], parts=parts)
         return replace(request_context, messages=messages)
 
-    async def after_run(self, ctx: RunContext[Any], *, result: Any) -> Any:
-        """Store the model's last response: its text, or the arguments of a structured output."""
+    async def after_model_request(
+        self, ctx: RunContext[Any], *, request_context: ModelRequestContext, response: ModelResponse
+    ) -> ModelResponse:
+        """Note the user's messages in the form that the model has accepted."""
+        if self._questions is None:
+            sent = user_texts(_said(request_context.messages, ctx.prompt))
+            self._questions = as_sent(unanswered(self._said), user_texts(self._said), sent)
+        return response
+
+    async def wrap_run(self, ctx: RunContext[Any], *, handler: Any) -> Any:
+        """Store the user's message and the output that the caller gets."""
+        result = await handler()
         if self._stores and self._memories is not None:
-            calls = [one for one in result.response.tool_calls if one.tool_name in ctx.output_tools]
-            answer = calls[0].args_as_json_str() if calls else result.response.text
-            await self._conversation(ctx).aafter(answer or "", self._memories)
+            chat = self._conversation(ctx)
+            await chat._store_outcome(self._questions or (), _answer(result), self._memories)
         return result
 
 
-def _said(ctx: RunContext[Any]) -> Iterator[Message]:
+def _answer(result: Any) -> str:
+    """Return a run's output as text or JSON; empty if the run has paused or made only a file."""
+    output = result.output
+    if isinstance(output, str):
+        return output
+    if isinstance(output, DeferredToolRequests | BinaryContent | None):
+        return ""
+    return _JSON.dump_json(output, fallback=str).decode()
+
+
+def _said(messages: Iterable[Any], prompt: Any) -> Iterator[Message]:
     """Yield the messages of the history. Content that comes with a tool's result is the tool's."""
-    for message in ctx.messages:
+    for message in messages:
         if isinstance(message, ModelResponse):
             yield Message(ASSISTANT, message.text or "")
             continue
         has_results = any(getattr(part, "tool_name", None) for part in message.parts)
         for part in message.parts:
-            if isinstance(part, UserPromptPart) and (part.content == ctx.prompt or not has_results):
+            if isinstance(part, UserPromptPart) and (part.content == prompt or not has_results):
                 items = [part.content] if isinstance(part.content, str) else part.content
                 texts = [getattr(one, "content", one) for one in items]
                 sent = part.timestamp

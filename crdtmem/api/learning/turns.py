@@ -1,14 +1,14 @@
 """Stores the turns of a conversation as facts.
 
-Invariant: a user's turn and the task to learn from it are one transaction, so no crash leaves a
-turn that nothing will learn from.
+Invariant: the turns of a message and the tasks to learn from them are one transaction, so no crash
+leaves a part of a message, or a turn that nothing will learn from.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +19,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
-from crdtmem.errors import UnknownName
+from crdtmem.errors import LimitExceeded, UnknownName
 
 LEARNING: Final = "learning"
 """The subspace with the tasks, where no worker of the program takes them."""
@@ -29,6 +29,9 @@ ANSWERS: Final = "answers"
 
 PART_CHARACTERS: Final = 4_000
 """A longer message becomes several turns, so that a model reads each of them whole."""
+
+MESSAGE_CHARACTERS: Final = 1_000_000
+"""The limit of a message: about 400 pages."""
 
 _MOST_CLAIMS: Final = 1_000
 
@@ -42,6 +45,15 @@ class StoredTurn(NamedTuple):
 
 class _StoredBefore(Exception):
     """Discards the transaction of a turn that was stored before."""
+
+
+def check_length(message: Message) -> None:
+    """Raise ``LimitExceeded`` for a message that is too long to store."""
+    if len(message.text) > MESSAGE_CHARACTERS:
+        raise LimitExceeded(
+            f"a message has {len(message.text):,} characters; the limit is {MESSAGE_CHARACTERS:,}",
+            hint="store the document as a blob, or shorten the message by a store_filter",
+        )
 
 
 def parts_of(message: Message, drawn: int) -> Iterator[tuple[str, Message]]:
@@ -69,49 +81,72 @@ async def store_turn(
     scopes: Mapping[str, str],
     key: str,
     turn: Message,
+    **options: Any,
+) -> StoredTurn:
+    """Store a message of one turn, with the ``options`` of ``store_turns``."""
+    stored = await store_turns(session, space, scopes, [(key, turn)], **options)
+    facts = session.space(*space).facts.of(**scopes)
+    return stored[0] if stored else StoredTurn(turn_id(facts, key), None)
+
+
+async def store_turns(
+    session: Session,
+    space: SpaceName,
+    scopes: Mapping[str, str],
+    parts: Sequence[tuple[str, Message]],
     *,
     learn: bool,
     basis: Any = None,
+    again: bool = False,
     **said: Any,
-) -> StoredTurn:
-    """Store a turn, with its task if it is the user's and ``learn`` is set.
+) -> list[StoredTurn]:
+    """Store the ``parts_of`` a message, with tasks if it is the user's and ``learn`` is set.
 
-    With a ``basis``, an event says what the agent knew when it gave this answer. Any other turn
-    with an id is left out if it was stored before, also if it has been deleted since. ``said`` are
-    further fields of the fact; the turn's own time comes before their ``valid_at``.
+    With a ``basis``, an event says what the agent knew when it gave this answer. Any other message
+    with an id is left out if it was stored before, also if it has been deleted since, unless
+    ``again`` is set. ``said`` are further fields of the facts; the message's own time comes before
+    their ``valid_at``.
     """
-    about, is_users = [scopes["user"]] if "user" in scopes else [], turn.role == USER
-    said |= dated(turn.at_us, session._backend.now_us())
-    task = None
+    about = [scopes["user"]] if "user" in scopes else []
+    stored: list[StoredTurn] = []
     with suppress(_StoredBefore):
         async with session.transaction() as together:
             place = together.space(*space, about=about)
-            source = USER_TURN if is_users else ASSISTANT_TURN
-            adding = place.facts.of(**scopes).add(turn.text, key=key, source=source, **said)
-            if turn.id and basis is None:
-                # ``add`` reads too, so both reads share one round trip.
-                facts = session.space(*space).facts.of(**scopes)
-                added, is_in_history = await asyncio.gather(adding, _is_in_history(facts, key))
-                if is_in_history or added.action != "add":
-                    raise _StoredBefore
-            else:
-                added = await adding
-            if learn and is_users:
-                task = await together.space(*space, LEARNING, about=about).tasks.add(
-                    {"turn": added.id, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
-                )
-            if basis is not None:
+            for key, turn in parts:
+                said |= dated(turn.at_us, session._backend.now_us())
+                source = USER_TURN if turn.role == USER else ASSISTANT_TURN
+                adding = place.facts.of(**scopes).add(turn.text, key=key, source=source, **said)
+                if turn.id and basis is None and not stored:
+                    # ``add`` reads too, so both reads share one round trip.
+                    facts = session.space(*space).facts.of(**scopes)
+                    added, was_stored = await asyncio.gather(adding, is_in_history(facts, key))
+                    if (was_stored and not again) or added.action != "add":
+                        raise _StoredBefore
+                else:
+                    added = await adding
+                task = None
+                if learn and turn.role == USER:
+                    task = await together.space(*space, LEARNING, about=about).tasks.add(
+                        {"turn": added.id, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
+                    )
+                stored.append(StoredTurn(added.id, task))
+            if basis is not None and stored:
                 # The text stays in the fact alone, so that deleting the conversation removes it.
                 place.stream(ANSWERS).publish(
-                    {"turn": added.id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
+                    {"turn": stored[0].id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
                 )
-    return StoredTurn(added.id, task)
+    return stored
 
 
-async def _is_in_history(facts: Facts, key: str) -> bool:
+def turn_id(facts: Facts, key: str) -> str:
+    """Return the id of the turn that has a key in a conversation."""
+    return CheckedStatement({}, facts.scopes).identities(key)[0]
+
+
+async def is_in_history(facts: Facts, key: str) -> bool:
     """Return whether the history shows that a conversation has had the turn with a key."""
     try:
-        await facts.history(CheckedStatement({}, facts.scopes).identities(key)[0], limit=1)
+        await facts.history(turn_id(facts, key), limit=1)
     except UnknownName:
         return False
     return True

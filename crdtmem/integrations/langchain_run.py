@@ -1,0 +1,134 @@
+"""Watches a run of a LangChain agent, and stores its outcome after all middleware.
+
+No hook of middleware is the last in every order, and ``after_agent`` would add a step to the
+agent's streams. So a callback is added to the running graph. LangGraph has no public way to that:
+``_running_loop`` is the only place that finds it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+from langchain_core.callbacks import BaseCallbackHandler
+from langgraph.config import get_config
+from langgraph.errors import GraphBubbleUp
+
+from crdtmem.api.facts.messages import Message
+from crdtmem.errors import ConfigError
+from crdtmem.integrations.conversation import Conversation, unanswered
+from crdtmem.integrations.memories import Memories
+from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
+from crdtmem.integrations.reach import sync_method
+
+
+class _SentMessages(BaseCallbackHandler):
+    """Collects the messages that reach a model, after the innermost middleware."""
+
+    run_inline = True
+
+    def __init__(self) -> None:
+        self.messages: list[Any] = []
+
+    def on_chat_model_start(self, serialized: Any, messages: Any, **_: Any) -> None:
+        self.messages += messages[0]
+
+    def form_of(self, question: Message) -> list[Message]:
+        if same := [one for one in self.messages if one.id == question.id]:
+            return as_sent([question], [question.text], user_texts(same[-1:]))
+        return [question] if any(question.text in one for one in user_texts(self.messages)) else []
+
+
+class AsyncRun(BaseCallbackHandler):
+    """The turn of one run on an event loop."""
+
+    raise_error = True
+
+    def __init__(self, chat: Conversation, loop: Any) -> None:
+        self._chat = chat
+        self._loop = loop
+        self._first_texts = {one.id: one.text for one in self._messages()}
+        self._last_ids: set[str] = set()
+        self._questions: list[Message] = []
+        self._memories: Memories | None = None
+        callers = get_config()["configurable"].get("checkpoint_ns", "").split("|")
+        self._stores = not (is_in_tool() or any(one.startswith("tools:") for one in callers))
+
+    @classmethod
+    def current(cls, chat: Conversation) -> AsyncRun:
+        """Return the run that is calling a model; its first call begins the watch."""
+        loop = _running_loop()
+        for known in loop.manager.handlers:
+            if isinstance(known, cls) and known._chat._memory is chat._memory:
+                return known
+        run = cls(chat, loop)
+        loop.manager.handlers = [*loop.manager.handlers, run]
+        return run
+
+    def _messages(self) -> Any:
+        return self._loop.channels["messages"].get()
+
+    async def arecall(self, spoken: list[Any]) -> Memories:
+        """Return the memories for a call of the model."""
+        return await self._chat._recall_for_run(spoken, is_users=self._stores)
+
+    recall = sync_method(arecall)
+    """Do the same as ``arecall``, and block."""
+
+    @contextmanager
+    def calling_model(self, spoken: list[Any], memories: Memories) -> Iterator[None]:
+        """Note the user's messages in the form that the model accepts within a block."""
+        callbacks: Any = get_config()["callbacks"]
+        callbacks.add_handler(sent := _SentMessages())
+        try:
+            yield
+        finally:
+            callbacks.remove_handler(sent)
+        if self._memories is None:
+            self._questions = [form for one in unanswered(spoken) for form in sent.form_of(one)]
+        self._memories = replace(memories, began=(self._memories or memories).began)
+        self._last_ids = {one.id for one in self._messages()}
+
+    async def _store(self, *, is_answered: bool) -> None:
+        memories, self._memories = self._memories, None
+        if memories is None or not self._stores:
+            return
+        final = {one.id: one for one in self._messages()}
+        questions = []
+        for one in self._questions:
+            if one.id in final and final[one.id].text != self._first_texts.get(one.id):
+                questions += as_sent([one], [one.text], user_texts([final[one.id]]))
+            elif one.id in final or one.id not in self._last_ids:  # A summary may have replaced it.
+                questions.append(one)
+        new = [one for one in final.values() if one.type == "ai" and one.id not in self._last_ids]
+        await self._chat._store_outcome(questions, new[-1] if new and is_answered else "", memories)
+
+    async def on_chain_end(self, outputs: Any, **_: Any) -> None:
+        """Store the turn; after an interrupt, only the user's message."""
+        await self._store(is_answered=self._loop.status == "done")
+
+    async def on_chain_error(self, error: BaseException, **_: Any) -> None:
+        """Store the user's message if the run can go on from a later message, as in a hand-off."""
+        last = self._messages()[-1:]
+        has_tools = any(one.type == "tool" or getattr(one, "tool_calls", None) for one in last)
+        if isinstance(error, GraphBubbleUp) or (has_tools and isinstance(error, Exception)):
+            await self._store(is_answered=False)
+
+
+class BlockingRun(AsyncRun):
+    """The turn of one run of ``invoke`` or ``stream``."""
+
+    on_chain_end: Any = sync_method(AsyncRun.on_chain_end)
+    on_chain_error: Any = sync_method(AsyncRun.on_chain_error)
+
+
+def _running_loop() -> Any:
+    try:
+        return get_config()["configurable"]["__pregel_call"].keywords["schedule_task"].__self__
+    except (AttributeError, KeyError) as error:
+        raise ConfigError(
+            "this version of LangGraph does not show CrdtMemory the end of a run",
+            hint="upgrade crdtmem, or call AgentMemory's before and after around the run",
+        ) from error

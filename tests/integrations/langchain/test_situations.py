@@ -1,0 +1,91 @@
+"""Plays the table of situations with LangChain, in both orders of middleware."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+from langchain.agents import create_agent
+from langchain.agents.middleware import AgentMiddleware
+from langchain_core.language_models import GenericFakeChatModel
+from langchain_core.messages import AIMessage, HumanMessage
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import MessagesState, StateGraph
+from langgraph.types import Command, interrupt
+
+from crdtmem.integrations.langchain import CrdtMemory
+from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+
+
+class Model(GenericFakeChatModel):
+    refuses: bool = False
+    seen: list = []  # noqa: RUF012 - a field of pydantic
+
+    def bind_tools(self, tools, **_):
+        return self
+
+    def _generate(self, messages, *_, **__):
+        if self.refuses:
+            raise Refused
+        self.seen.append(messages)
+        return super()._generate(messages)
+
+
+def redacted(message):
+    return message.model_copy(update={"content": redact(message.text)})
+
+
+class Guard(AgentMiddleware):
+    def __init__(self, event):
+        self.event = event
+
+    def wrap_model_call(self, request, handler):
+        if self.event == "block input":
+            raise Refused
+        if self.event == "redact input":
+            request = request.override(messages=[*map(redacted, request.messages)])
+        return handler(request)
+
+    async def awrap_model_call(self, request, handler):
+        return await self.wrap_model_call(request, handler)
+
+    def after_agent(self, state, runtime):
+        if self.event == "block output":
+            raise Refused
+        if self.event == "redact output":
+            return {"messages": [redacted(state["messages"][-1])]}
+        return None
+
+
+def play(order, is_async, memory, run):
+    middleware = [CrdtMemory(memory, user="alice"), Guard(run.event)][::order]
+
+    def act():
+        """Do what the situation demands."""
+        if run.event == "sub-agent":
+            helper = create_agent(Model(messages=iter([RAW])), middleware=middleware)
+            return helper.invoke({"messages": RAW})["messages"][-1].text
+        if run.event == "hand-off":
+            return Command(goto="expert", graph=Command.PARENT)
+        return interrupt("May I?")
+
+    calls = [AIMessage("", tool_calls=[{"name": "act", "args": {}, "id": "1"}])]
+    replies = [*calls * (run.event in ("sub-agent", "hand-off", "interrupt")), run.answer]
+    model = Model(messages=iter(replies), refuses=run.event == "model refuses")
+    agent = create_agent(model, [act], middleware=middleware, checkpointer=InMemorySaver())
+    if run.event == "hand-off":
+        team = StateGraph(MessagesState).add_node("clerk", agent).add_node("expert", agent)
+        agent = team.set_entry_point("clerk").compile()
+    config = {"configurable": {"thread_id": "may"}}
+    resumes = [Command(resume="Yes.")] * (run.event == "interrupt")
+    for given in [{"messages": [HumanMessage(run.text, id="m1")]}, *resumes]:
+        asyncio.run(agent.ainvoke(given, config)) if is_async else agent.invoke(given, config)
+    return model.seen
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
+@pytest.mark.parametrize("order", [1, -1], ids=["memory first", "memory last"])
+@pytest.mark.parametrize("name", SITUATIONS)
+def test_memory_holds_only_the_outcome(name, order, is_async):
+    check_situation(name, partial(play, order, is_async))

@@ -1,0 +1,96 @@
+"""Plays the table of situations with the OpenAI Agents SDK."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from functools import partial
+
+import agents
+import pytest
+from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner
+from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+
+from crdtmem import Shared
+from crdtmem.integrations.openai import CrdtMemory
+from tests.integrations.remembered import stored
+from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+
+TRIPWIRES = (agents.InputGuardrailTripwireTriggered, agents.OutputGuardrailTripwireTriggered)
+
+
+@pytest.fixture(autouse=True)
+def _without_exported_traces():
+    agents.set_trace_processors([])
+
+
+def redacted(call):
+    return replace(call.model_data, input=json.loads(redact(json.dumps(call.model_data.input))))
+
+
+async def streamed(*given, **options):
+    result = Runner.run_streamed(*given, **options)
+    async for _ in result.stream_events():
+        pass
+    return result
+
+
+def play(start, memory, run):
+    adapter, has_answered = CrdtMemory(memory), asyncio.Event()
+
+    @agents.function_tool(needs_approval=run.event == "interrupt")
+    async def act() -> str:
+        helper = Agent("helper", model=ScriptedModel([[assistant_message(RAW)]]))
+        return (await Runner.run(helper, RAW, **adapter.for_run("alice", "may"))).final_output
+
+    def respond(_):
+        if run.event == "model refuses":
+            raise Refused
+        has_answered.set()
+        return [assistant_message(run.answer)]
+
+    async def guard(event, *_):
+        if run.event == event:
+            await has_answered.wait()
+        return GuardrailFunctionOutput(None, run.event == event)
+
+    tool = {"sub-agent": "act", "interrupt": "act", "hand-off": "transfer_to_expert"}.get(run.event)
+    calls = [[function_call(tool, {}, call_id="1")]] if tool else []
+    model = ScriptedModel([*calls, ModelStep.respond(respond)])
+    agent = Agent("clerk", model=model, tools=[act], handoffs=[Agent("expert", model=model)])
+    agent.input_guardrails = [agents.InputGuardrail(partial(guard, "block input"), "in")]
+    agent.output_guardrails = [agents.OutputGuardrail(partial(guard, "block output"), "out")]
+    config = RunConfig(call_model_input_filter=redacted if run.event == "redact input" else None)
+
+    def start_with(given):
+        options = adapter.for_run("alice", "may", run_config=config, message_id="m1")
+        try:
+            return asyncio.get_event_loop().run_until_complete(start(agent, given, **options))
+        except TRIPWIRES as error:
+            raise Refused from error
+
+    result = start_with(run.text)
+    if run.event == "interrupt":
+        state = result.to_state()
+        state.approve(result.interruptions[0])
+        start_with(state)
+    return model.last_call.system_instructions, model.last_call.input
+
+
+# The SDK has no means to redact an output; the row "store filter" stands for that.
+@pytest.mark.parametrize("name", [name for name in SITUATIONS if name != "output redaction"])
+@pytest.mark.parametrize("start", [Runner.run, streamed])
+def test_memory_holds_only_the_outcome(name, start):
+    check_situation(name, partial(play, start))
+
+
+def test_blocked_message_that_a_session_keeps_is_not_stored_by_the_next_run():
+    guard = agents.InputGuardrail(lambda *_: GuardrailFunctionOutput(None, False))
+    model = ScriptedModel([[assistant_message("Fine.")]])
+    history = [{"role": "user", "content": text} for text in (RAW, "Hi")]
+    with Shared("memory:") as shared:
+        agent = Agent("clerk", model=model, input_guardrails=[guard])
+        run = Runner.run(agent, history, **CrdtMemory(shared).for_run("alice"))
+        asyncio.get_event_loop().run_until_complete(run)
+        assert stored(shared) == ["Fine.", "Hi"]
