@@ -29,6 +29,7 @@ from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_errors import check_finish
 from crdtmem.recall.model_extractor import ModelExtractor
 
 _OPEN_ANSWERS: Final = 1_000
@@ -239,6 +240,8 @@ def _extractor_of(model: BaseLlm) -> ModelExtractor:
         request = LlmRequest(model=model.model, contents=[_content(question)])
         request.append_instructions([instructions])
         async with aclosing(own.generate_content_async(request)) as responses:
-            return "".join([_text(one.content) async for one in responses if not one.partial])
+            whole = [one async for one in responses if not one.partial]
+        check_finish(*[one.error_code or one.finish_reason for one in whole])
+        return "".join([_text(one.content) for one in whole])
 
     return ModelExtractor.using(complete, model.model)

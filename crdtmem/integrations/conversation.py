@@ -89,6 +89,7 @@ class Conversation:
         self._memory = memory
         self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
         self._scopes = scopes
+        self._name = scopes.get("session", "")
 
     async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         return await self._memory._ask(call, instead, self._scopes["user"])
@@ -198,7 +199,7 @@ class Conversation:
         if prompt is None or not await _is_still_stored(facts, prompt):
             prompt = await facts.prompt(
                 said,
-                conversation=self._scopes.get("session", ""),
+                conversation=self._name,
                 budget_tokens=memory._budget_tokens,
                 rerank=memory._rerank,
             )
@@ -225,7 +226,7 @@ class Conversation:
         """Store a message, unless its user was erased after the turn began or after its time."""
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
-        if mark and "session" in self._scopes:
+        if mark and self._name:
             options["metadata"] = {MESSAGE: mark}
         if message.at_us is None:
             erased_us = await self._write_turns(session, parts, options)
@@ -331,7 +332,7 @@ class Conversation:
         kept = self._filtered(_FACT, text)
         if text and not kept:
             return
-        write = partial(memory_tools.remember, text=kept, kind=kind)
+        write = partial(memory_tools.remember, text=kept, kind=kind, conversation=self._name)
         await self._ask(lambda session: self._write(session, write), list[str]())
 
     async def acall_tool(self, name: str, argument: object) -> str:
@@ -357,7 +358,7 @@ class Conversation:
         return await self._memory._author.write(session, lambda writer: write(self._facts(writer)))
 
     async def _remember(self, session: Session, text: str) -> str:
-        write = partial(memory_tools.call_remember, argument=text)
+        write = partial(memory_tools.call_remember, argument=text, conversation=self._name)
         try:
             return await self._write(self._in_turn(session), write)
         except ConditionFailed as error:

@@ -30,6 +30,7 @@ from crdtmem.integrations.memories import (
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.outcome import running_tool
 from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_errors import check_finish
 from crdtmem.recall.model_extractor import ModelExtractor
 
 
@@ -128,12 +129,16 @@ class CrdtMemory(AgentMiddleware):
 def _extractor_of(model: BaseChatModel) -> ModelExtractor:
     """Return an extractor that calls a model in a thread: its async client belongs to one loop."""
     name = getattr(model, "model_name", None) or getattr(model, "model", None) or model.get_name()
-    return ModelExtractor.using(
-        lambda instructions, question: str(
-            model.invoke([("system", instructions), ("user", question)]).text
-        ),
-        str(name),
-    )
+
+    def complete(instructions: str, question: str) -> str:
+        answer = model.invoke([("system", instructions), ("user", question)])
+        check_finish(
+            *map(answer.response_metadata.get, ("finish_reason", "stop_reason")),
+            answer.additional_kwargs.get("refusal") and "refusal",
+        )
+        return str(answer.text)
+
+    return ModelExtractor.using(complete, str(name))
 
 
 def _spoken(request: ModelRequest) -> list[BaseMessage]:

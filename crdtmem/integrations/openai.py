@@ -49,6 +49,7 @@ from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
+from crdtmem.recall.model_errors import check_finish
 from crdtmem.recall.model_extractor import ModelExtractor
 from crdtmem.synchronous import Shared
 
@@ -238,6 +239,8 @@ def _extractor_of(model: Model) -> ModelExtractor:
             instructions, question, ModelSettings(), [], None, [], ModelTracing.DISABLED,
             previous_response_id=None, conversation_id=None, prompt=None,
         )  # fmt: skip
+        parts = [part for one in response.output if one.type == "message" for part in one.content]
+        check_finish(*[part.type for part in parts])
         return "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
 
     return ModelExtractor.using(complete, str(getattr(model, "model", type(model).__name__)))

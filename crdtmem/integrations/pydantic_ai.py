@@ -32,6 +32,7 @@ from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.outcome import as_sent, is_in_tool, running_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
+from crdtmem.recall.model_errors import check_finish
 from crdtmem.recall.model_extractor import ModelExtractor
 
 _JSON: TypeAdapter[Any] = TypeAdapter(Any, config={"ser_json_bytes": "base64"})
@@ -201,6 +202,8 @@ def _extractor_of(model: Model) -> ModelExtractor:
 
     async def complete(instructions: str, question: str) -> str:
         asked = ModelRequest.user_text_prompt(question, instructions=instructions)
-        return (await model_request(own, [asked])).text or ""
+        response = await model_request(own, [asked])
+        check_finish(response.finish_reason)
+        return response.text or ""
 
     return ModelExtractor.using(complete, model.model_name)

@@ -61,7 +61,10 @@ def check_situation(
     runs, expected = SITUATIONS[name]
     extractor = ModelExtractor.using(lambda _, question: homes_and_pets(question), "rule")
     keep = (lambda _, text: redact(text)) if runs[0].event == "store filter" else None
-    with Shared("memory:") as shared, AgentMemory(shared, extractor, store_filter=keep) as memory:
+    with (
+        Shared("memory:") as shared,
+        AgentMemory(shared, extractor, store_filter=keep, timeout_ms=60_000) as memory,
+    ):
         for run in runs:
             with nullcontext() if expected else pytest.raises(Refused):
                 requests = play(memory, run)

@@ -89,3 +89,13 @@ def test_failure_at_a_later_part_leaves_no_part(memory, shared, monkeypatch):
     with pytest.raises(Unreachable):
         memory.of("alice").store(["a" * 9_000 + "b"])
     assert stored(shared) == []
+
+
+def test_deleted_conversation_takes_its_remembered_facts_along(memory, shared):
+    memory.of("alice", "may").call_tool("remember", "[always] Has diabetes.")
+    for name in ("may", "june"):
+        memory.of("alice", name).remember("Likes tea.")
+    shared.run(
+        lambda held: held.space("memories").facts.of(user="alice", session="may").delete_all()
+    )
+    assert stored(shared) == ["Likes tea."]

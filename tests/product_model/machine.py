@@ -17,6 +17,7 @@ from tests.product_model.product import Product, Record
 from tests.product_model.rules import (  # noqa: F401 - they import the rest
     comparing,
     console,
+    editing,
     forgetting,
     keeping,
     learning,

@@ -64,7 +64,9 @@ async def play(order, sessions, memory, run):
     helper, expert = Agent(name="helper", model=Model(replies=[RAW])), Agent(name="expert")
     tools = [AgentTool(helper), LongRunningFunctionTool(approve)]
     agent = Agent(name="clerk", model=model, tools=tools, sub_agents=[expert])
-    app = App(name="shop", root_agent=agent, plugins=[CrdtMemory(memory), Guard(run.event)][::order])
+    app = App(
+        name="shop", root_agent=agent, plugins=[CrdtMemory(memory), Guard(run.event)][::order]
+    )
     runner = Runner(app=app, session_service=sessions, auto_create_session=True)
 
     async def send(part):
@@ -79,7 +81,9 @@ async def play(order, sessions, memory, run):
     events = await send(run.text)
     if run.event == "interrupt":
         (call,) = events[0].get_function_calls()
-        await send(Part(function_response=FunctionResponse(id=call.id, name=call.name, response={})))
+        await send(
+            Part(function_response=FunctionResponse(id=call.id, name=call.name, response={}))
+        )
     return model.seen
 
 

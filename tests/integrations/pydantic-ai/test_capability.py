@@ -154,7 +154,7 @@ def test_prompt_at_the_end_of_the_history_is_stored_once(shared):
     for _ in range(2):
         agent = Agent(scripted(), capabilities=[CrdtMemory(shared)])
         agent.run_sync(message_history=history, user_id="alice", conversation_id="may")
-    assert stored(shared) == ["All right.", "All right.", "Hi"]
+    assert stored(shared) == ["All right.", "Hi"]
 
 
 def test_run_that_waits_for_an_approval_stores_no_output_of_its_tool(shared):

@@ -45,7 +45,9 @@ def play(order, memory, run):
         if run.event == "model refuses":
             raise Refused
         seen.append(messages)
-        return ModelResponse([ToolCallPart(tool) if tool and not seen[1:] else TextPart(run.answer)])
+        return ModelResponse(
+            [ToolCallPart(tool) if tool and not seen[1:] else TextPart(run.answer)]
+        )
 
     async def act() -> str:
         answer = run.answer if run.event == "hand-off" else RAW
