@@ -26,7 +26,7 @@ from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
 from crdtmem.integrations.memories import Memories, Place, placed, tagged
 from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
+from crdtmem.integrations.outcome import as_sent, is_broken_off, is_in_tool, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
@@ -123,7 +123,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
         """Store the user's message in the form that the model has accepted."""
         run, name = callback_context, (callback_context.invocation_id, callback_context.agent_name)
-        if llm_response.partial or (llm_response.error_code and not llm_response.content):
+        if llm_response.partial or is_broken_off(llm_response.error_code):
             return
         if first := self._first_requests.pop(name, None):
             given, request = first

@@ -20,7 +20,7 @@ from crdtmem.api.facts.messages import Message
 from crdtmem.errors import ConfigError
 from crdtmem.integrations.conversation import Conversation, unanswered
 from crdtmem.integrations.memories import Memories
-from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
+from crdtmem.integrations.outcome import as_sent, is_broken_off, is_in_tool, user_texts
 from crdtmem.integrations.reach import sync_method
 
 
@@ -103,6 +103,9 @@ class AsyncRun(BaseCallbackHandler):
             elif one.id in final or one.id not in self._last_ids:  # A summary may have replaced it.
                 questions.append(one)
         new = [one for one in final.values() if one.type == "ai" and one.id not in self._last_ids]
+        ending = new[-1].response_metadata if new else {}
+        if is_broken_off(ending.get("finish_reason"), ending.get("stop_reason")):
+            return
         await self._chat._store_outcome(questions, new[-1] if new and is_answered else "", memories)
 
     async def on_chain_end(self, outputs: Any, **_: Any) -> None:

@@ -8,7 +8,9 @@ from contextvars import ContextVar
 from typing import Any
 
 from crdtmem.api.facts.messages import USER, Message, message_of
+from crdtmem.errors import InvalidValue, Unreachable
 from crdtmem.integrations.memories import without_memories
+from crdtmem.recall.model_errors import check_finish
 
 _in_tool: ContextVar[bool] = ContextVar("crdtmem_in_tool", default=False)
 
@@ -26,6 +28,15 @@ def running_tool() -> Iterator[None]:
 def is_in_tool() -> bool:
     """Return whether the caller runs within ``running_tool``."""
     return _in_tool.get()
+
+
+def is_broken_off(*finish_reasons: object) -> bool:
+    """Return whether a content filter or a failure has ended a response that raised no error."""
+    try:
+        check_finish(*finish_reasons)
+    except (InvalidValue, Unreachable):
+        return True
+    return False
 
 
 def user_texts(messages: Iterable[Any]) -> list[str]:

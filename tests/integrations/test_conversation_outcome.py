@@ -70,7 +70,7 @@ def test_message_above_the_limit_is_refused_before_any_write(memory, shared, met
     assert stored(shared) == []
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_message_at_the_limit_is_stored_whole(memory, shared):
     memory.of("alice").store(["\N{CAT}" * MESSAGE_CHARACTERS])
     turns = shared.run(lambda held: held.space("memories").facts.of(user="alice").count())

@@ -14,7 +14,9 @@ from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
+from crdtmem import Shared
 from crdtmem.integrations.langchain import CrdtMemory
+from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
 
 
@@ -89,3 +91,11 @@ def play(order, is_async, memory, run):
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order, is_async):
     check_situation(name, partial(play, order, is_async))
+
+
+def test_message_whose_response_a_content_filter_ends_is_not_stored():
+    reply = AIMessage("", response_metadata={"finish_reason": "content_filter"})
+    with Shared("memory:") as shared:
+        middleware = [CrdtMemory(shared, user="alice")]
+        create_agent(Model(messages=iter([reply])), middleware=middleware).invoke({"messages": RAW})
+        assert stored(shared) == []
