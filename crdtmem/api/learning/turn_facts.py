@@ -31,7 +31,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN, text_digest
+from crdtmem.crdt.turns import LEARNED, MESSAGE, NO_TURNS, SPEAKERS, USER_TURN, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACES, SAME
 from crdtmem.errors import (
     ConditionFailed,
@@ -193,7 +193,9 @@ class TurnFacts:
             "evidence": [f"fact:{turn.id}"],
             "valid_at": began_us(turn),
             "tags": turn.tags,
-            "metadata": without_kind(turn.metadata),
+            "metadata": {
+                name: one for name, one in without_kind(turn.metadata).items() if name != MESSAGE
+            },
         }
         if turn.expires_at_us is not None:
             said["ttl_ms"] = max(1, (turn.expires_at_us - writer._backend.now_us()) // 1_000)
