@@ -29,7 +29,9 @@ api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
 api.facts.spread SpreadFacts
+api.learning.counts Learned
 api.learning.extractor Extractor NewFact
+api.learning.failed_turns FailedTurn
 api.moved_facts MovedFacts
 api.select Item Selected
 api.session MemoryProtocol OpenTransaction Session

@@ -72,6 +72,7 @@ _GROUPS: Final = {
     "Facts": {
         "facts": CommandEntry("crdtmem.cli.facts", "Add and find facts, and settle conflicts."),
         "learn": CommandEntry("crdtmem.cli.learn", "Let a model learn facts from agents' turns."),
+        "relearn": CommandEntry("crdtmem.cli.relearn", "List failed turns, or learn turns again."),
         "prompt": CommandEntry("crdtmem.cli.recall", "Show the memories that an agent gets."),
         "recall": CommandEntry("crdtmem.cli.recall", "Search facts by a question, with scores."),
         "conflicts": CommandEntry("crdtmem.cli.conflicts", "List values that compete."),

@@ -16,6 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from crdtmem.api.history_text import history_notes
+from crdtmem.api.learning.backlog import QueuedTurn
+from crdtmem.api.learning.failed_turns import failed_summary
+from crdtmem.api.learning.turns import LEARNING
 from crdtmem.api.recall_notes import language_notes, ranking_notes
 from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
@@ -23,6 +26,7 @@ from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.status import host_text
 from crdtmem.cli.terminal import one_line
 from crdtmem.crdt.counted import counted, receiving_text
+from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import (
     ConfigError,
     Forbidden,
@@ -74,6 +78,9 @@ HOST_CHECKS: Final = MappingProxyType(
 KEY_CHECKS: Final = MappingProxyType({"readiness": CHECKS["readiness"]})
 """The checks for an API key without the role admin, which learns neither alarms nor members."""
 
+_BACKLOG_MS: Final = 600_000
+"""A turn that has waited longer for a learner is a problem."""
+
 _TRIAL_MS: Final = 60_000
 """More than the longest trial of a link."""
 
@@ -121,6 +128,7 @@ def _examine(
         health: dict[str, Any] = await client.call("health", ())
         notes[:] = await _old_erasure_warnings(client)
         notes.extend(await _language_notes(client, has_node="host" not in health))
+        health = {**health, "alarms": [*health["alarms"], *await _learning_problems(client, notes)]}
         if "host" in health:
             return health, []  # A store without a node has no members.
         try:
@@ -182,6 +190,28 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
         return []  # The check of the shards names the one that is away.
     said = f"{counted(len(earlier), 'erasure')} of an earlier version may have missed copies"
     return [f"{said}: {one['unmarked']}" for one in earlier[:1]]
+
+
+async def _learning_problems(client: Client, notes: list[str]) -> list[dict[str, Any]]:
+    """Return the failed and the stuck turns of all learners, in the form of alarms."""
+    found = []
+    try:
+        queues = {
+            one[: one.index(LEARNING, 1)] for one in await client.spaces() if LEARNING in one[1:]
+        }
+        for space in sorted(queues):
+            name, tasks = space_text(space), client.space(*space, LEARNING).tasks
+            if failed := await failed_summary(client, [space]):
+                found.append((f"{failed} in {name}", f"see `crdtmem relearn {name} --list`"))
+            for task in await tasks.list("waiting", limit=1):
+                counts = await tasks.counts()
+                if QueuedTurn.of(task.value).id and (task.error or counts.oldest_ms > _BACKLOG_MS):
+                    cause = task.error or "no learner runs, or calls_per_hour is used up"
+                    waiting = f"{name} has {counted(counts.waiting, 'waiting turn')}: {cause}"
+                    found.append((waiting, "see the learner's log"))
+    except (Forbidden, NotCaughtUp, Unreachable) as error:
+        notes.append(f"the turns of agents were not checked: {error.message}")
+    return [{"name": "learning", "message": words, "remedy": how} for words, how in found]
 
 
 async def _language_notes(client: Client, *, has_node: bool) -> list[str]:

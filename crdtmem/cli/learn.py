@@ -73,5 +73,6 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
 
 def _summary(counts: Learned) -> str:
     found = f"{counted(counts.facts, 'fact')}, {counted(counts.verdicts, 'verdict')}"
-    invalid = f"; {counted(counts.invalid, 'invalid answer')}" if counts.invalid else ""
-    return f"{counted(counts.turns, 'turn')} learned: {found}{invalid}"
+    invalid = f"{counted(counts.invalid, 'turn')} set aside" if counts.invalid else ""
+    learned = f"{counted(counts.turns, 'turn')} learned: {found}"
+    return "; ".join(filter(None, (learned, invalid, counts.backlog_text())))

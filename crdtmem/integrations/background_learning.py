@@ -10,17 +10,23 @@ import os
 import threading
 from collections import deque
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final
 
 from crdtmem.api.facts.model_calls import CallBudget
+from crdtmem.api.learning.backlog import open_tasks
+from crdtmem.api.learning.counts import Learned
 from crdtmem.api.learning.extractor import Extractor
+from crdtmem.api.learning.failed_turns import FailedTurn, failed_turns
 from crdtmem.api.learning.learner import Learner
+from crdtmem.api.learning.relearning import relearn
 from crdtmem.api.learning.turns import LEARNING
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.user_groups import groups_of
 from crdtmem.errors import (
     Closed,
+    ConditionFailed,
     CrdtmemError,
 )
 from crdtmem.integrations.reach import AdapterMemory, can_block, sync_method
@@ -48,9 +54,12 @@ class BackgroundLearning:
         self._memory = memory
         self._space = space
         self._groups = groups_of(space) if spread else []
+        self._spaces = self._groups or [space]
+        self._counts = Learned()
         self._extractor = extractor
         self._calls_per_hour = calls_per_hour
         self._learning: asyncio.Task[None] | None = None
+        self._learner_memory: object = None
         self._has_stopped = threading.Event()
         self._is_closed = False
         self._tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
@@ -58,7 +67,7 @@ class BackgroundLearning:
     async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
         """Wait until the turns that are stored so far are learned; return whether they are.
 
-        These are the last 1,000 that were stored here, and 1,000 that wait from other programs.
+        That includes the turns of other programs. It is false while ``failed_turns`` lists a turn.
         """
         return await self._memory.ask(partial(self._wait, timeout_ms, of_others=True))
 
@@ -66,32 +75,65 @@ class BackgroundLearning:
         self._start_learner(memory)
         clock = asyncio.get_running_loop()
         ends_s, names = clock.time() + timeout_ms / 1_000, [*self._tasks]
-        # A task that a learner gives back meanwhile is in one of the three lists.
-        for space in (self._groups or [self._space]) if of_others else ():
-            for state in ("waiting", "claimed", "waiting"):
-                listed = await memory.space(*space, LEARNING).tasks.list(
-                    state, limit=_AWAITED_TASKS
-                )
-                names += [(space, task.id) for task in listed]
+        spaces = self._spaces if of_others else []
+        for space in spaces:
+            tasks = memory.space(*space, LEARNING).tasks
+            names += [(space, task.id) async for task in open_tasks(tasks)]
         for space, name in dict.fromkeys(names):
             tasks = memory.space(*space, LEARNING).tasks
             left_ms = max(1, int((ends_s - clock.time()) * 1_000))
             # A task is missing if its user was erased, or a week after it was done.
-            if await tasks.get(name):
+            with suppress(ConditionFailed):
                 if (await tasks.wait(name, timeout_ms=left_ms)).state != "done":
                     return False
-        return True
+        return not await failed_turns(memory, spaces, 1)
 
     wait_for_learning = sync_method(await_learning)
     """Do the same as ``await_learning``, and block."""
+
+    async def afailed_turns(self, *, limit: int = 1_000) -> list[FailedTurn]:
+        """Return at most ``limit`` turns that any learner has set aside, with the reasons."""
+        return await self._memory.ask(lambda memory: failed_turns(memory, self._spaces, limit))
+
+    failed_turns = sync_method(afailed_turns)
+    """Do the same as ``afailed_turns``, and block."""
+
+    async def arelearn(self, *, user: str | None = None, all_turns: bool = False) -> int:
+        """Queue the failed turns of a ``user`` or of everybody again; return their number.
+
+        With ``all_turns`` the other turns are read again too, and get the facts that an earlier
+        model has missed. A turn is left alone if one of its facts was deleted, undone or corrected.
+        """
+
+        async def queue(memory: Any) -> int:
+            self._start_learner(memory)
+            session = self._memory.writer(memory)
+            return await relearn(session, self._spaces, user=user, all_turns=all_turns)
+
+        return await self._memory.ask(queue)
+
+    relearn = sync_method(arelearn)
+    """Do the same as ``arelearn``, and block."""
+
+    @property
+    def learned(self) -> Learned:
+        """The counts of this program's learner, with its present failure and backlog."""
+        return replace(self._counts)
 
     def _start_learner(self, memory: Any) -> None:
         """Start the learner on the loop of the memory, unless it runs."""
         if self._extractor is None or self._is_closed:
             return
+        if self._learning is not None and memory is not self._learner_memory:
+            # After a failover to a standby client, the former learner has no node.
+            self._learning.remove_done_callback(self._note_end)
+            self._learning.cancel()
+            self._learning = None
         if self._learning is None or self._learning.done():
+            self._learner_memory = memory
             session, calls = self._memory.writer(memory), self._calls_per_hour
             learner = Learner(session, self._space, self._extractor, calls_per_hour=calls)
+            self._counts = learner.counts
             self._has_stopped.clear()
             # With the agent's context, a framework would stream the extractor's answer to the user.
             self._learning = asyncio.create_task(

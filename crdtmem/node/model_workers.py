@@ -16,12 +16,14 @@ from crdtmem.recall.model_judge import ModelJudge
 
 if TYPE_CHECKING:
     from crdtmem.api.facts.judging import Judged, Screen
+    from crdtmem.api.learning.counts import Learned
     from crdtmem.memory import Memory
 
 AUTHOR: Final = "judge"
 """The author of a node's verdicts, by which ``undo`` takes them back."""
 
 _CHECK_S: Final = 1.0
+_COUNT_S: Final = 5.0
 
 
 class _SpaceWorkers(ABC):
@@ -136,6 +138,8 @@ class NodeLearners(_SpaceWorkers):
 
     def __init__(self, memory: Memory, settings: LearnSettings) -> None:
         super().__init__(memory, set(map(parse_space, settings.spaces)))
+        self._counts: dict[SpaceName, Learned] = {}
+        self._set_aside: dict[SpaceName, str] = {}
         self._settings = settings
         self._key = settings.key()
 
@@ -152,12 +156,13 @@ class NodeLearners(_SpaceWorkers):
 
     async def _work(self, space: SpaceName) -> None:
         # Imported late, so that a node is ready sooner.
+        from crdtmem.api.learning.failed_turns import failed_summary
         from crdtmem.api.learning.learner import Learner
         from crdtmem.recall.model_extractor import ModelExtractor
 
         settings = self._settings
         self._failures.pop(space, None)
-        await Learner(
+        learner = Learner(
             self._memory.session(trust=settings.trust),
             space,
             ModelExtractor(
@@ -165,15 +170,32 @@ class NodeLearners(_SpaceWorkers):
             ),
             calls_per_hour=settings.calls_per_hour,
             progress=lambda counts: self._failures.update({space: counts.failure}),
-        ).run(stop=asyncio.Event(), groups=self._own_groups(space) if settings.spread else ())
+        )
+        groups = self._own_groups(space) if settings.spread else []
+        self._counts[space] = learner.counts
+        running = asyncio.create_task(learner.run(stop=asyncio.Event(), groups=groups))
+        try:
+            while not running.done():
+                self._set_aside[space] = await failed_summary(self._memory, groups or [space])
+                await asyncio.wait([running], timeout=_COUNT_S)
+        finally:
+            del self._counts[space]
+            self._set_aside.pop(space, None)
+            running.cancel()
+            await asyncio.wait([running])
+        running.result()
 
     def findings(self) -> Iterator[Finding]:
-        """Yield a finding if a learner fails."""
+        """Yield the most urgent finding: a learner fails, lacks calls, or has set turns aside."""
         if failure := self._failure():
             yield Finding(
                 "learning", WARNING, f"no facts are learned from new turns: {failure}",
                 "see the settings learn.* and the model's server; the turns are learned afterwards",
             )  # fmt: skip
+        elif backlog := max((one.backlog_text() for one in self._counts.values()), default=""):
+            yield Finding("learning", WARNING, backlog, "raise learn.calls_per_hour, or wait")
+        elif set_aside := max(self._set_aside.values(), default=""):
+            yield Finding("learning", WARNING, set_aside, "see `crdtmem relearn SPACE --list`")
 
 
 def _new_screen() -> Screen:

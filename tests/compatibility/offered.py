@@ -84,6 +84,11 @@ Assembled: standing_left_out
 Memories: added_to place standing_left_out
 Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
 Fact NewFact Said: kind
+AgentMemory: afailed_turns arelearn failed_turns learned relearn
+FailedTurn
+FailedTurn: error turn
+Learned
+Learned: as_value backlog_text calls facts failure held_back invalid turns verdicts
 Facts SyncFacts Space SyncSpace: settle
 Facts SyncFacts: prompt
 Memories: began

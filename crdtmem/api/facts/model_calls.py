@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 _log = logging.getLogger("crdtmem.models")
 
-_HOUR_S: Final = 3_600
+HOUR_S: Final = 3_600
 _FIRST_PAUSE_S: Final = 1.0
 _RATE_LIMITS: Final = 8
 """So many refusals in a row are waited out; without a named pause that takes four minutes."""
@@ -30,13 +30,14 @@ class CallBudget:
                 f"calls_per_hour must be a whole number above 0, not {calls_per_hour!r:.20}",
                 hint="pass a number such as 1000",
             )
+        self.calls_per_hour = calls_per_hour
         self._calls_s: deque[float] = deque(maxlen=calls_per_hour)
 
     def wait_s(self) -> float:
         """Return the time until the next call is allowed; 0 if it is now."""
         if len(self._calls_s) != self._calls_s.maxlen:
             return 0
-        return max(0, self._calls_s[0] + _HOUR_S - asyncio.get_running_loop().time())
+        return max(0, self._calls_s[0] + HOUR_S - asyncio.get_running_loop().time())
 
     def spend(self) -> None:
         """Count a call."""

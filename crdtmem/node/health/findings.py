@@ -72,7 +72,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "shard_behind": "the node lacks erasures, API keys or policies of other shards, or cannot ask",
     "split_unfinished": "a split has closed its tenants over two minutes ago, and is not finished",
     "judge": "the model of judge.url does not answer, or its verdicts cannot be stored",
-    "learning": "the model of learn.url does not answer, or its facts cannot be stored",
+    "learning": "the model of learn.url fails, turns were set aside, or they wait for calls",
     "embedding": "the model of recall.model gives no vectors, so recall goes by words alone",
     "disk": "the disk of the store is nearly full",
     "shelf": "the disk for packed tables is full or fails, so they stay in memory",

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem import Memory, ModelExtractor, NewFact, Policy, Unreachable
 from crdtmem.api.facts.messages import Message
-from crdtmem.api.learning import learner
+from crdtmem.api.learning import learner, turn_facts
 from crdtmem.api.learning.learner import Learner
 from crdtmem.api.learning.turn_facts import TurnFacts
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of, store_turn
@@ -171,8 +171,7 @@ def test_turn_that_is_learned_late_replaces_no_newer_fact():
 
 
 @pytest.mark.parametrize("error", [Unreachable("down"), RuntimeError("a key: sk-1")])
-def test_model_that_fails_for_long_loses_no_turn(monkeypatch, error):
-    monkeypatch.setattr(learner, "_HOLD_S", 0)
+def test_model_that_fails_for_long_loses_no_turn(error):
     failures = []
 
     async def fail():
@@ -323,7 +322,7 @@ def test_parts_of_a_message_have_all_its_letters(text):
     [("far", 2, 1), ("shown", 1, 1), ("no budget", 1, 0), ("invalid", 2, 0), ("empty", 2, 0)],
 )
 def test_extractor_is_asked_again_if_a_close_fact_was_not_shown(monkeypatch, case, calls, verdicts):
-    monkeypatch.setattr(learner, "_KNOWN_FACTS", 60 if case == "shown" else 3)
+    monkeypatch.setattr(turn_facts, "_KNOWN_FACTS", 60 if case == "shown" else 3)
 
     def model(_, question):
         old = [number for number, text in json.loads(question)["known"].items() if "Leeds" in text]

@@ -1,0 +1,161 @@
+"""Claims the tasks of turns: users take turns, and each user's turns keep their order.
+
+A claim cannot name a task, only its person. So a claim serves as the lock of a user among all
+learners: the holder of the user's only claim learns that user's oldest turn at the same home, which
+is usually the claimed turn. A turn that has to wait stays in the queue, and holds no slot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from crdtmem.api.learning.backlog import Backlog, QueuedTurn, user_of
+from crdtmem.api.learning.pacing import Pacing
+from crdtmem.api.learning.turn_facts import AUTHOR
+from crdtmem.api.tasks.tasks import Task, Tasks
+from crdtmem.api.tasks.worker import TaskWorker
+from crdtmem.backoff import Backoff
+from crdtmem.crdt.datatypes.bounded import parse_replica
+from crdtmem.crdt.features import FOR_PERSON
+from crdtmem.errors import ConditionFailed
+from crdtmem.replica.tasks import person_hash
+
+_LEASE_MS, _GRACE_MS = 30_000, 5_000
+_FIRST_LOOK_S, _SLOWEST_LOOK_S = 0.02, 1.0
+_NEAR_MS, _FAR_MS = 250, 3_000
+"""The wait for a listed task of this node and of another node; a rival may have taken the task."""
+
+_SILENT_S: Final = 10.0
+"""The tasks of a home that has not answered are passed over for so long."""
+
+_RIVAL_LOOKS: Final = 5
+
+
+class Postponed(NamedTuple):
+    """The outcome of a turn that stays in the queue; an ``error`` is noted in the task."""
+
+    error: str = ""
+
+
+Outcome = dict[str, Any] | Postponed
+
+
+class TurnWorker(TaskWorker):
+    """Calls ``learn`` for the tasks of a queue, and tells ``held_back`` how many lack calls."""
+
+    def __init__(
+        self,
+        tasks: Tasks[Any],
+        learn: Callable[[Task], Awaitable[Outcome]],
+        pacing: Pacing,
+        concurrency: int,
+        held_back: Callable[[int], None],
+    ) -> None:
+        super().__init__(tasks, self._learn_oldest, (), concurrency, _LEASE_MS, AUTHOR, _GRACE_MS)
+        self._queue = tasks
+        self._learn = learn
+        self._pacing = pacing
+        self._held_back = held_back
+        self._backlog = Backlog(tasks)
+        self._choosing = asyncio.Lock()
+        self._has_finished = asyncio.Event()
+        self._claiming: set[str] = set()
+        self._silent_until_s: dict[str, float] = {}
+
+    async def _claim(self) -> Any:
+        async with self._choosing:
+            wanted = await self._choose()
+            if wanted is None:
+                return await super()._claim()
+        self._claiming.add(user := user_of(wanted))
+        try:
+            return await self._claim_like(wanted)
+        finally:
+            self._claiming.discard(user)
+
+    async def _choose(self) -> Task | None:
+        """Wait for a turn that may be learned; return ``None`` as soon as no task waits at all."""
+        backlog, pacing = self._backlog, self._pacing
+        looks = Backoff(_FIRST_LOOK_S, _SLOWEST_LOOK_S)
+        while True:
+            self._has_finished.clear()
+            busy = set(self._claiming)
+            claimed = await self._live_claims()
+            busy.update(map(user_of, claimed))
+            now_s = asyncio.get_running_loop().time()
+            silent = {home for home, end_s in self._silent_until_s.items() if end_s > now_s}
+            idle = [user for user in backlog.by_user if user not in busy]
+            held = sum(len(backlog.by_user[user]) for user in idle if pacing.lacks_calls(user))
+            # Other learners may have finished some of these tasks.
+            self._held_back(held and min(held, (await self._queue.counts()).waiting))
+            for user in filter(pacing.allows, sorted(idle, key=pacing.served_s)):
+                if task := await backlog.oldest(user, avoided=silent):
+                    return task
+            if backlog.size <= len(claimed):
+                return None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(looks.take_s()):
+                    await self._has_finished.wait()
+
+    async def _live_claims(self) -> list[Task]:
+        """Return the claims whose lease runs; a home that is away cannot end its leases."""
+        claimed, own = await self._backlog.refresh(), await self._queue._replica_id()
+        now_us = self._queue._backend.now_us()
+        return [one for one in claimed if one.until_us > now_us or parse_replica(one.home) == own]
+
+    async def _claim_like(self, wanted: Task) -> Task | None:
+        """Claim a task of the same user; where that is impossible, the next task of the queue."""
+        queue, home, clock = self._queue, wanted.home, asyncio.get_running_loop().time
+        is_near = parse_replica(home) == await queue._replica_id()
+        if home in self._silent_until_s:
+            self._silent_until_s[home] = clock() + _SILENT_S  # One slot tries it, not all slots.
+        user, task = QueuedTurn.of(wanted.value).scopes.get("user"), None
+        for whose in ({FOR_PERSON: person_hash(user)}, {}) if user else ({},):
+            with suppress(ConditionFailed):  # Members before 0.5.0 know no claims for a person.
+                wait_ms = _NEAR_MS if is_near else _FAR_MS
+                task = await queue._claim(
+                    wait_ms, kinds=(), for_ms=_LEASE_MS, worker=AUTHOR, **whose
+                )
+            if (task and task.home == home) or await queue.get(wanted.id) != wanted:
+                self._silent_until_s.pop(home, None)
+                return task
+            if task:
+                break
+        if not (is_near or (task and user_of(task) == user_of(wanted))):
+            self._silent_until_s[home] = clock() + _SILENT_S
+        return task
+
+    async def _learn_oldest(self, claim: Task) -> tuple[Task, Outcome]:
+        user = user_of(claim)
+        if self._pacing.allows(user) and await self._is_only_claim(claim):
+            task = await self._backlog.oldest(user, home=claim.home) or claim
+            return task, await self._learn(task)
+        await asyncio.sleep(_FIRST_LOOK_S)
+        return claim, Postponed()
+
+    async def _is_only_claim(self, claim: Task) -> bool:
+        """Return whether the user has no other claim. Of two claims, the later task's gives way."""
+        looks, user = Backoff(_FIRST_LOOK_S, _SLOWEST_LOOK_S), user_of(claim)
+        for _ in range(_RIVAL_LOOKS):
+            claimed = await self._live_claims()
+            rivals = [one.id for one in claimed if one.id != claim.id and user_of(one) == user]
+            if not rivals or min(rivals) < claim.id:
+                return not rivals
+            await looks.wait()
+        return False
+
+    async def _finish(self, task: Any, result: tuple[Task, Outcome], _and_claim: bool) -> None:
+        learned, outcome = result
+        if isinstance(outcome, Postponed):
+            await self._queue.release(task, outcome.error or None)
+        elif learned.id == task.id:
+            await self._queue.done(task, outcome)
+            self._backlog.discard(user_of(task), task.id)
+        else:
+            with suppress(ConditionFailed):  # Another learner or an erasure has ended that task.
+                await self._queue.done(learned.id, outcome)
+            await self._queue.release(task)
+        self._has_finished.set()
