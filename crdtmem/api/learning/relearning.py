@@ -95,7 +95,7 @@ class FurtherFacts(TurnFacts):
     """Asks about a learned turn again, and adds the facts that the earlier answer lacked."""
 
     async def learn(self, turn_id: str, owner: Mapping[str, str]) -> list[str]:
-        """Store the further facts of a turn with their verdicts; return the ids of all its facts."""
+        """Store the further facts of a turn and their verdicts; return the ids of all its facts."""
         facts = self._facts(self._session, owner)
         if (turn := await facts.get(turn_id)) is None:
             return []
