@@ -10,7 +10,7 @@ import click
 from crdtmem.api.learning.learner import Learned, Learner
 from crdtmem.cli.base import ask, find_space, node_options, write_options
 from crdtmem.cli.exit_codes import json_text
-from crdtmem.cli.fact_options import model_options
+from crdtmem.cli.fact_options import model_headers_option, model_options
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.user_groups import groups_of
 from crdtmem.recall.model_extractor import ModelExtractor
@@ -24,6 +24,7 @@ KEY_VARIABLE: Final = "LEARN_API_KEY"
 @click.command("learn")
 @click.argument("space", default="memories")
 @model_options("the turns and their nearest facts", KEY_VARIABLE, "2min")
+@model_headers_option
 @click.option(
     "--calls",
     type=click.IntRange(1),
@@ -55,7 +56,8 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
     crdtmem learn --url http://127.0.0.1:11434/v1 --model llama3.2
     """
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
-    extractor = ModelExtractor(url, model, key=key, timeout_ms=timeout_ms)
+    headers = given.pop("model_headers")
+    extractor = ModelExtractor(url, model, key=key, timeout_ms=timeout_ms, headers=headers)
     writer = {name: given.pop(name) for name in ("author", "trust", "durability")}
     calls, concurrency, spread = map(given.pop, ("calls", "concurrency", "spread"))
 

@@ -92,7 +92,7 @@ class NodeJudges(_SpaceWorkers):
         tops = [one for one in spaces if not any(one[:end] in spaces for end in range(len(one)))]
         super().__init__(memory, tops)
         self._settings = settings
-        self._key = settings.key()
+        self._key, self._headers = settings.key(), settings.headers()
 
     def _holds(self, space: SpaceName) -> bool:
         if (shard := self._memory.engine.replica.shard) is None:
@@ -114,7 +114,13 @@ class NodeJudges(_SpaceWorkers):
         self._failures.pop(space, None)
         session = self._memory.session(author=AUTHOR, trust=settings.trust)
         await session.space(*space).facts.keep_judging(
-            ModelJudge(settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms),
+            ModelJudge(
+                settings.url,
+                settings.model,
+                key=self._key,
+                timeout_ms=settings.timeout_ms,
+                headers=self._headers,
+            ),
             takeover_ms=takeover_after(settings.timeout_ms),
             nearest=settings.nearest_facts,
             calls_per_hour=settings.calls_per_hour,
@@ -141,7 +147,7 @@ class NodeLearners(_SpaceWorkers):
         self._counts: dict[SpaceName, Learned] = {}
         self._set_aside: dict[SpaceName, str] = {}
         self._settings = settings
-        self._key = settings.key()
+        self._key, self._headers = settings.key(), settings.headers()
 
     def _holds(self, space: SpaceName) -> bool:
         shard = self._memory.engine.replica.shard
@@ -166,7 +172,11 @@ class NodeLearners(_SpaceWorkers):
             self._memory.session(trust=settings.trust),
             space,
             ModelExtractor(
-                settings.url, settings.model, key=self._key, timeout_ms=settings.timeout_ms
+                settings.url,
+                settings.model,
+                key=self._key,
+                timeout_ms=settings.timeout_ms,
+                headers=self._headers,
             ),
             calls_per_hour=settings.calls_per_hour,
             progress=lambda counts: self._failures.update({space: counts.failure}),

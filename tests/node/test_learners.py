@@ -57,6 +57,26 @@ def test_node_raises_an_alarm_while_its_model_fails_and_learns_afterwards(tmp_pa
         wait_until(lambda: "learning" not in str(memory.call("health", ())["alarms"]), "its end")
 
 
+@pytest.mark.deep
+def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
+    def command(*words):
+        line = [sys.executable, "-m", "crdtmem", *words, "--node", node.url]
+        return subprocess.run(line, capture_output=True, text=True, check=False).stdout
+
+    refusal = 400, {}, {"error": {"code": "content_filter", "message": "The prompt was filtered."}}
+    working, model.reply = model.reply, lambda _: refusal
+    node = NodeProcess(tmp_path, *learn_settings(model.url))
+    with node, AgentMemory(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+        agent.of("alice").before("I have a cat.")
+        assert not agent.wait_for_learning()
+        assert "1 turn could not be learned in memories" in command("doctor")
+        assert "of alice: " in command("relearn", "--list")
+        wait_until(lambda: "not be learned" in str(memory.call("health", ())), "the alarm")
+        model.reply = working
+        assert command("relearn") == "1 turn queued\n"
+        assert agent.wait_for_learning()
+
+
 @pytest.mark.slow
 def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model):
     store = f"sqlite:///{tmp_path}/agents.db"

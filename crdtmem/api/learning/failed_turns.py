@@ -14,13 +14,11 @@ from typing import Any, Final
 from crdtmem.api.facts import Fact
 from crdtmem.api.learning.backlog import QueuedTurn, tasks_in
 from crdtmem.api.learning.turns import LEARNING
-from crdtmem.api.listing import keys_of
 from crdtmem.api.places import page_size
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.counted import counted
-from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.turns import LEARNED
 
 RECORD_PREFIX: Final = "failed:"
@@ -48,21 +46,14 @@ async def set_aside(session: Session, space: SpaceName, task: Task) -> None:
     """Record that the turn of a task could not be learned."""
     if (turn := await _unlearned(session, space, task.value)) is not None:
         writer = session if turn.context is None else session.made_from(turn.context)
-        record = writer.space(*space, LEARNING, about=turn.about).register(RECORD_PREFIX + turn.id)
-        await record.set({**task.value, "task": task.id})
+        queue = writer.session(about=turn.about).space(*space, LEARNING)
+        await queue.put(RECORD_PREFIX + turn.id, {**task.value, "task": task.id})
 
 
 async def failed_in(session: Session, space: SpaceName) -> AsyncIterator[FailedTurn]:
     """Yield the turns of a space that were set aside, or whose task has used up its claims."""
     queue, after = session.space(*space, LEARNING), RECORD_PREFIX
-    while keys := await keys_of(
-        session._backend,
-        (*space, LEARNING),
-        REGISTER,
-        prefix=RECORD_PREFIX,
-        after=after,
-        limit=_PAGE,
-    ):
+    while keys := await queue.keys(prefix=RECORD_PREFIX, after=after, limit=_PAGE):
         for key in keys:
             for record in (await queue.register(key).read()).siblings[:1]:
                 if turn := await _unlearned(session, space, record.value):
