@@ -63,7 +63,7 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
         line = [sys.executable, "-m", "crdtmem", *words, "--node", node.url]
         return subprocess.run(line, capture_output=True, text=True, check=False).stdout
 
-    refusal = 400, {}, {"error": {"code": "content_filter", "message": "The prompt was filtered."}}
+    refusal = 400, {"error": {"code": "content_filter", "message": "The prompt was filtered."}}, {}
     working, model.reply = model.reply, lambda _: refusal
     node = NodeProcess(tmp_path, *learn_settings(model.url))
     with node, AgentMemory(node.url, learn=True) as agent, connect_sync(node.url) as memory:

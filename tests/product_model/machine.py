@@ -24,6 +24,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     links,
     prompts,
     refusals,
+    relearning,
     scheduling,
     sessions,
     settling,
