@@ -31,8 +31,10 @@ from crdtmem.api.handles import Log as Log
 from crdtmem.api.handles import Map as Map
 from crdtmem.api.handles import Register as Register
 from crdtmem.api.handles import Set as Set
+from crdtmem.api.learning.counts import Learned as Learned
 from crdtmem.api.learning.extractor import Extractor as Extractor
 from crdtmem.api.learning.extractor import NewFact as NewFact
+from crdtmem.api.learning.failed_turns import FailedTurn as FailedTurn
 from crdtmem.api.moved_facts import MovedFacts as MovedFacts
 from crdtmem.api.select import Item as Item
 from crdtmem.api.select import Selected as Selected

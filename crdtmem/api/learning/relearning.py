@@ -52,7 +52,9 @@ async def _turns_of(facts: Facts, user: str | None) -> list[Fact]:
     turns: list[Fact] = []
     while True:
         after = turns[-1].order if turns else None
-        page = await facts.get_all(where={"source": USER_TURN}, after=after, limit=FOUND_AT_MOST)
+        page = await facts.get_all(
+            where={"source": USER_TURN}, after=after, limit=FOUND_AT_MOST, everybody=user is None
+        )
         if not page.facts:
             return turns
         turns += page.facts

@@ -11,8 +11,6 @@ from crdtmem import AgentMemory, InvalidValue, NewFact, Unreachable
 from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.testing import Regions
 
-pytestmark = pytest.mark.slow
-
 
 class Echo:
     """Finds a fact for each of a turn's first words; ``error`` ends questions that have ``bad``."""
@@ -56,6 +54,7 @@ def learned(regions, user):
 
 
 @pytest.mark.parametrize("error", [InvalidValue("no"), Unreachable("late"), RuntimeError("sk-1")])
+@pytest.mark.deep
 def test_bad_turn_is_set_aside_and_holds_up_no_other_turn(regions, agent, error):
     memory = agent(model := Echo(error))
     memory.of("bob", "talk").store(["knife", "cat", "dog", "eel"])
@@ -73,6 +72,7 @@ def test_bad_turn_is_set_aside_and_holds_up_no_other_turn(regions, agent, error)
 
 
 @pytest.mark.parametrize("error", [Unreachable("limit", retry_after_ms=9_000), RuntimeError()])
+@pytest.mark.deep
 def test_outage_sets_no_turn_aside_and_costs_few_calls(regions, agent, error):
     memory = agent(model := Echo(error, bad=""))
     for user in "abcdefghijkl":
@@ -84,6 +84,7 @@ def test_outage_sets_no_turn_aside_and_costs_few_calls(regions, agent, error):
     assert memory.wait_for_learning(timeout_ms=200_000)
 
 
+@pytest.mark.slow
 def test_flood_leaves_calls_for_other_users_and_is_reported(regions, agent, caplog):
     memory = agent(Echo(words=0), calls_per_hour=20)
     memory.of("bob").store([f"line {number}" for number in range(25)])
@@ -98,6 +99,7 @@ def test_flood_leaves_calls_for_other_users_and_is_reported(regions, agent, capl
 
 
 @pytest.mark.parametrize("places", [("eu", "eu", "eu"), ("eu", "us", "us"), ("us", "us")])
+@pytest.mark.deep
 def test_several_learners_read_each_users_turns_once_and_in_order(agent, places):
     model, memory, said = Echo(takes_s=3), agent(None, learn=True), ["a", "b", "c", "d"]
     for region in places:
@@ -106,9 +108,12 @@ def test_several_learners_read_each_users_turns_once_and_in_order(agent, places)
         memory.of(user).store(said)
     assert memory.wait_for_learning()
     for user in "xyz":
-        assert [one[1:] for one in model.asked if one[0] == user] == [*zip(said, range(4), strict=True)]
+        assert [one[1:] for one in model.asked if one[0] == user] == [
+            *zip(said, range(4), strict=True)
+        ]
 
 
+@pytest.mark.slow
 def test_turns_of_a_region_that_is_cut_off_hold_up_no_local_turn(regions, agent):
     far = agent(None, "us", learn=True)
     for user in "abcdef":
@@ -123,6 +128,7 @@ def test_turns_of_a_region_that_is_cut_off_hold_up_no_local_turn(regions, agent)
     assert memory.wait_for_learning(timeout_ms=120_000)
 
 
+@pytest.mark.slow
 def test_failed_turn_is_listed_until_it_is_deleted_or_erased(regions, agent):
     memory = agent(Echo(InvalidValue("no")))
     for user in "ab":
@@ -139,6 +145,7 @@ def test_failed_turn_is_listed_until_it_is_deleted_or_erased(regions, agent):
     ("change", "left"),
     [("", ["Has cat", "Has dog"]), ("delete", []), ("undo", []), ("correct", ["Has a lynx"])],
 )
+@pytest.mark.slow
 def test_better_model_doubles_no_fact_and_brings_none_back(regions, agent, change, left):
     memory, facts = agent(model := Echo()), facts_of(regions, "alice")
     memory.of("alice").store(["cat dog"])
