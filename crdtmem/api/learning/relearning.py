@@ -15,7 +15,7 @@ from crdtmem.api.learning.backlog import AGAIN, QueuedTurn, open_tasks, tasks_in
 from crdtmem.api.learning.extractor import NewFact
 from crdtmem.api.learning.failed_turns import RECORD_PREFIX, failed_in
 from crdtmem.api.learning.turn_facts import TurnFacts
-from crdtmem.api.learning.turns import _MOST_CLAIMS, LEARNING, _is_in_history
+from crdtmem.api.learning.turns import _MOST_CLAIMS, LEARNING, is_in_history
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.fact_ids import normalised
@@ -90,7 +90,7 @@ async def _intact_facts(facts: Facts, turn: Fact) -> list[Fact] | None:
     if len(own) < len(ids) or digests != list(mark.get("digests", digests)):
         return None
     # An undo takes the mark back too, so only the history knows of those facts.
-    return None if await _is_in_history(facts, f"{turn.id} {len(ids)}") else own
+    return None if await is_in_history(facts, f"{turn.id} {len(ids)}") else own
 
 
 class FurtherFacts(TurnFacts):
