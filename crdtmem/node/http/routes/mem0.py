@@ -17,17 +17,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote
 
 from aiohttp import web
 
-from crdtmem.api.facts import Facts, missing
+from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us, time_us
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
-from crdtmem.api.learning.turns import LEARNING, parts_of, store_turn
+from crdtmem.api.learning.dated_writes import unless_erased
+from crdtmem.api.learning.turns import LEARNING, check_length, parts_of, store_turns
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
@@ -61,7 +63,7 @@ from crdtmem.node.http.models.mem0 import (
 from crdtmem.node.http.negotiation import JSON, encode
 from crdtmem.node.http.problems import Refusal, problem_of
 from crdtmem.node.http.routing import Route, space_of, text_of
-from crdtmem.replica.facts.index import FOUND_AT_MOST, HeldScope
+from crdtmem.replica.facts.index import FOUND_AT_MOST, HeldScope, check_scopes
 from crdtmem.replica.transaction import Transaction
 from crdtmem.wall_clock import now_us
 
@@ -338,7 +340,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     user = scopes.get("user")
     if _is_spread(exchange):
         await _join_context(exchange, [_space_of_user(exchange, user)])
-    facts = facts_of(exchange, _space_of_user(exchange, user)).of(**scopes)
+    check_scopes(scopes)
     # A memory that is added again without a date no longer expires.
     metadata = {EXPIRATION: None, **body.metadata}
     if body.expiration_date is not None:
@@ -346,21 +348,32 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     said: dict[str, Any] = {"metadata": metadata, "tags": body.categories}
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
+    messages = [
+        Message(one.role, one.text, at_us=sent_us(one) or time_us(said.get("valid_at")))
+        for one in body.messages
+    ]
+    for message in messages:
+        if message.role != "system":
+            check_length(message)
     node = exchange.face.node
     is_learned = space_in_host(exchange) in node.learners.spaces
     if body.infer and is_learned and node.settings.learn.spread == _is_spread(exchange):
-        return await _infer(exchange, body, scopes, said)
-    rows = []
-    for message in body.messages:
-        if message.role != "system" and message.text.strip():
-            done = await facts.add(message.text, **said | dated(sent_us(message), now_us()))
+        return await _infer(exchange, messages, scopes, said)
+
+    async def add(message: Message, writer: Session) -> Remembered:
+        facts = writer.space(*_space_of_user(exchange, user)).facts.of(**scopes)
+        return await facts.add(message.text, **said | dated(message.at_us, now_us()))
+
+    session, rows = Session(RequestBackend(exchange), exchange.write_options()), []
+    for message in [one for one in messages if one.role != "system" and one.text.strip()]:
+        if done := await unless_erased(session, message.at_us, partial(add, message)):
             identity = _shown_id(exchange, user, done.id)
             rows.append({"id": identity, "memory": message.text, "event": _EVENTS[done.action]})
     return exchange.reply({"results": rows})
 
 
 async def _infer(
-    exchange: HttpExchange, body: AddMemories, scopes: dict[str, str], said: dict[str, Any]
+    exchange: HttpExchange, messages: list[Message], scopes: dict[str, str], said: dict[str, Any]
 ) -> web.StreamResponse:
     """Store the messages as turns, and return the facts that are learned within the time-out."""
     backend, space, options = (
@@ -371,11 +384,13 @@ async def _infer(
     # A retry has the same keys. The request's operation id would allow only one commit.
     drawn = int.from_bytes(options.operation_id) if options.operation_id else backend.draw_number()
     session, tasks = Session(backend, replace(options, operation_id=None)), []
-    for at, message in enumerate(body.messages):
-        spoken = Message(message.role, message.text, at_us=sent_us(message))
-        for key, turn in parts_of(spoken, drawn + at) if message.role in (USER, ASSISTANT) else ():
-            stored = await store_turn(session, space, scopes, key, turn, learn=True, **said)
-            tasks += [stored.task] if stored.task else []
+    for at, message in enumerate(messages):
+        if message.role in (USER, ASSISTANT) and (parts := [*parts_of(message, drawn + at)]):
+            store = partial(
+                store_turns, space=space, scopes=scopes, parts=parts, learn=True, **said
+            )
+            stored = await unless_erased(session, message.at_us, store)
+            tasks += [turn.task for turn in stored or () if turn.task]
     clock, queue = asyncio.get_running_loop().time, session.space(*space, LEARNING).tasks
     ends_s, rows, status = clock() + exchange.timeout_ms() / 1_000, [], "SUCCEEDED"
     for task in tasks:

@@ -349,3 +349,32 @@ def test_spread_host_returns_the_facts_that_the_node_learns(tmp_path: Path) -> N
     with ScriptedModel() as model:
         learn = {"url": model.url, "model": "scripted", "spaces": "mem0", "spread": True}
         run(tmp_path, scene, **{f"learn__{name}": value for name, value in learn.items()})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("infer", [False, True])
+def test_add_stores_no_message_that_is_too_long_or_older_than_an_erasure(
+    tmp_path: Path, infer: bool
+) -> None:
+    async def scene(served: Served) -> None:
+        async def add(*messages: dict[str, Any], **more: Any) -> Any:
+            said = [{"role": "user", **one} for one in messages]
+            body = {"messages": said, "user_id": "ada", "infer": infer, **more}
+            return await served.ask(
+                "POST", "/mem0/v3/memories/add/", body, {"X-Timeout-Ms": "50000"}
+            )
+
+        cat, day = {"content": "I have a cat."}, 1_714_521_600
+        async with await connect(served.node.readiness()["control"]) as memory:
+            assert (await add(cat, timestamp=day)).value["results"]
+            await memory.erase("ada", reason="asked")
+            assert (await add(cat, timestamp=day)).value["results"] == []
+            dog = {"content": "I have a dog.", "created_at": as_text(now_us() + 2_000_000)}
+            (row,) = (await add({**cat, "created_at": day}, dog)).value["results"]
+            assert "dog" in row["memory"]
+            refused = await add(cat, {"content": "a" * 1_000_001})
+            assert "1,000,001 characters" in refused.value["detail"]
+            assert not await memory.space("mem0").facts.of(user="ada").search("cat")
+
+    with ScriptedModel() as model:
+        run(tmp_path, scene, learn__url=model.url, learn__model="scripted", learn__spaces="mem0")
