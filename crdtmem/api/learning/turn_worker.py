@@ -94,7 +94,8 @@ class TurnWorker(TaskWorker):
             for user in filter(pacing.allows, sorted(idle, key=pacing.served_s)):
                 if task := await backlog.oldest(user, avoided=silent):
                     return task
-            if backlog.size <= len(claimed):
+            # A claim for any task would at once get back each task that is about to be postponed.
+            if backlog.size <= sum(map(pacing.allows, {*map(user_of, claimed)})):
                 return None
             with suppress(TimeoutError):
                 async with asyncio.timeout(looks.take_s()):

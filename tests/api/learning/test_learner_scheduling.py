@@ -85,6 +85,15 @@ def test_outage_sets_no_turn_aside_and_costs_few_calls(regions, agent, error):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("error", "takes_s", "said"), [(RuntimeError(), 0, "a"), (None, 9, "ab")])
+def test_turn_that_has_to_wait_is_not_claimed_over_and_over(regions, agent, error, takes_s, said):
+    agent(Echo(error, bad="", takes_s=takes_s)).of("bob").store([*said])
+    regions.advance(5_000)
+    tasks = regions.sync("eu").space("memories", "learning").tasks.list()
+    assert max(task.number for task in tasks) < 10
+
+
+@pytest.mark.slow
 def test_flood_leaves_calls_for_other_users_and_is_reported(regions, agent, caplog):
     memory = agent(Echo(words=0), calls_per_hour=20)
     memory.of("bob").store([f"line {number}" for number in range(25)])
