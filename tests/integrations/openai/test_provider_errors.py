@@ -1,0 +1,17 @@
+"""Tests the errors of providers as the OpenAI Agents SDK raises or returns them."""
+
+from __future__ import annotations
+
+from agents import OpenAIChatCompletionsModel
+from openai import AsyncOpenAI
+
+from crdtmem.integrations.openai import _extractor_of
+from tests.support.provider_errors import check_errors
+
+
+def test_extractor_tells_refusals_from_outages():
+    def extractor_at(url):
+        model = OpenAIChatCompletionsModel("m", AsyncOpenAI(base_url=url, api_key="k"))
+        return _extractor_of(model)
+
+    check_errors(extractor_at)

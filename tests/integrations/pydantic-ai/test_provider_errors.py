@@ -1,0 +1,17 @@
+"""Tests the errors of providers as Pydantic AI raises or returns them."""
+
+from __future__ import annotations
+
+from pydantic_ai.models.openai import OpenAIChatModel
+from pydantic_ai.providers.openai import OpenAIProvider
+
+from crdtmem.integrations.pydantic_ai import _extractor_of
+from tests.support.provider_errors import check_errors
+
+
+def test_extractor_tells_refusals_from_outages():
+    def extractor_at(url):
+        model = OpenAIChatModel("m", provider=OpenAIProvider(base_url=url, api_key="k"))
+        return _extractor_of(model)
+
+    check_errors(extractor_at)
