@@ -181,7 +181,7 @@ def test_deleted_memory_stays_deleted_when_its_session_is_added_again(shared):
         assert "The user has a cat." in stored(shared)
         asyncio.run(memory.delete_memory(**ALICE, memory_id=name))
         asyncio.run(memory.add_session_to_memory(session))
-    assert stored(shared) == ["All right."]
+    assert stored(shared) == []
 
 
 def test_added_memory_is_found_only_in_its_app_and_for_its_user(shared):
