@@ -9,7 +9,6 @@ after it.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
@@ -22,6 +21,7 @@ from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.learning.authors import PreferredAuthor
+from crdtmem.api.learning.dated_writes import unless_erased
 from crdtmem.api.learning.edits import identified, withdraw_edited, withdraw_resent
 from crdtmem.api.learning.turns import check_length, parts_of, store_turns
 from crdtmem.api.session import Session
@@ -43,7 +43,6 @@ from crdtmem.integrations.reach import sync_method
 
 T = TypeVar("T")
 
-_log = logging.getLogger("crdtmem.agent")
 
 _FACT: Final = "fact"
 """The role with which ``store_filter`` gets the text of ``remember``."""
@@ -228,35 +227,14 @@ class Conversation:
             return
         if mark and self._name:
             options["metadata"] = {MESSAGE: mark}
-        if message.at_us is None:
-            erased_us = await self._write_turns(session, parts, options)
-        else:
-            # The empty context lacks every erasure, so the refusal has the time of the latest.
-            erased_us = await self._write_turns(session.made_from(Context()), parts, options)
-            if erased_us is not None and erased_us <= message.at_us:
-                erased_us = await self._write_turns(session, parts, options)
-        if erased_us is not None:
-            _log.info("a message is not stored, because its user has been erased since")
-
-    async def _write_turns(
-        self, session: Session, parts: Sequence[tuple[str, Message]], options: dict[str, Any]
-    ) -> int | None:
-        """Write the turns of a message; if an erasure refuses them, return its time."""
         memory = self._memory
-        try:
-            stored = await memory._author.write(
-                session,
-                lambda writer: store_turns(
-                    writer, self._space, self._scopes, parts, learn=memory._learns, **options
-                ),
-            )
-        except ConditionFailed as error:
-            if not is_refused_as_erased(error):
-                raise
-            return int(error.details["erased_us"])
-        for task in [one.task for one in stored if one.task is not None]:
+        options |= {"space": self._space, "scopes": self._scopes, "learn": memory._learns}
+        store = partial(store_turns, parts=parts, **options)
+        stored = await unless_erased(
+            session, message.at_us, lambda writer: memory._author.write(writer, store)
+        )
+        for task in [one.task for one in stored or () if one.task is not None]:
             memory._tasks.append((self._space, task.id))
-        return None
 
     async def aafter(self, answer: Any, memories: Memories | None = None) -> None:
         """Store the model's answer, a text or a message, with the ``memories`` that it was given.
