@@ -11,7 +11,7 @@ from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed
 
-_log = logging.getLogger("crdtmem.learning")
+_log = logging.getLogger("crdtmem.agent")
 
 T = TypeVar("T")
 

@@ -11,9 +11,7 @@ import pytest
 
 from crdtmem import ConditionFailed, ModelExtractor, UnknownName, connect
 from crdtmem.api.facts.messages import Message
-from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.learner import Learner
-from crdtmem.api.learning.sweeping import sweeping
 from crdtmem.api.learning.turns import store_turn
 from crdtmem.cli import main
 from crdtmem.crdt.datatypes.fact import FactType
@@ -181,9 +179,7 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
                 assert "Lima" not in await prompt(memory)
                 assert "lives in Oslo" in await prompt(memory)
                 assert "Lima" not in str(await memory_tools.find(facts_of(memory), "Lima", None))
-        async with sweeping(
-            us if sweeper == "us" else eu, [SPACE, ("other",)], PreferredAuthor("x")
-        ):
+        async with learning(us if sweeper == "us" else eu):
             await regions.advance(1_000)
             regions.heal()
             await regions.converge()

@@ -362,7 +362,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
 
     async def add(message: Message, writer: Session) -> Remembered:
         facts = writer.space(*_space_of_user(exchange, user)).facts.of(**scopes)
-        return await facts.add(message.text, **said | dated(message.at_us, now_us()))
+        added: Remembered = await facts.add(message.text, **said | dated(message.at_us, now_us()))
+        return added
 
     session, rows = Session(RequestBackend(exchange), exchange.write_options()), []
     for message in [one for one in messages if one.role != "system" and one.text.strip()]:
