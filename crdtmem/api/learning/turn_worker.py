@@ -8,14 +8,16 @@ is usually the claimed turn. A turn that has to wait stays in the queue, and hol
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.learning.backlog import Backlog, QueuedTurn, user_of
 from crdtmem.api.learning.pacing import Pacing
 from crdtmem.api.learning.turn_facts import AUTHOR
-from crdtmem.api.tasks.tasks import Task, Tasks
+from crdtmem.api.tasks.tasks import Task, TaskCounts, Tasks
 from crdtmem.api.tasks.worker import TaskWorker
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.datatypes.bounded import parse_replica
@@ -25,6 +27,7 @@ from crdtmem.replica.tasks import person_hash
 
 _LEASE_MS, _GRACE_MS = 30_000, 5_000
 _FIRST_LOOK_S, _SLOWEST_LOOK_S = 0.02, 1.0
+_COUNT_S: Final = 0.05
 _NEAR_MS, _FAR_MS = 250, 3_000
 """The wait for a listed task of this node and of another node; a rival may have taken the task."""
 
@@ -82,7 +85,7 @@ class TurnWorker(TaskWorker):
         looks = Backoff(_FIRST_LOOK_S, _SLOWEST_LOOK_S)
         while True:
             self._has_finished.clear()
-            busy = set(self._claiming)
+            busy, counts = set(self._claiming), await self._queue.counts()
             claimed = await self._live_claims()
             busy.update(map(user_of, claimed))
             now_s = asyncio.get_running_loop().time()
@@ -90,16 +93,28 @@ class TurnWorker(TaskWorker):
             idle = [user for user in backlog.by_user if user not in busy]
             held = sum(len(backlog.by_user[user]) for user in idle if pacing.lacks_calls(user))
             # Other learners may have finished some of these tasks.
-            self._held_back(held and min(held, (await self._queue.counts()).waiting))
+            self._held_back(min(held, counts.waiting))
             for user in filter(pacing.allows, sorted(idle, key=pacing.served_s)):
                 if task := await backlog.oldest(user, avoided=silent):
                     return task
             # A claim for any task would at once get back each task that is about to be postponed.
             if backlog.size <= sum(map(pacing.allows, {*map(user_of, claimed)})):
                 return None
+            await self._pause(looks.take_s(), counts)
+
+    async def _pause(self, pause_s: float, counts: TaskCounts) -> None:
+        """Wait for a time, or until a turn has ended or the queue has changed.
+
+        Counting is cheap, and keeps a new turn from waiting behind another user's backlog.
+        """
+        steps = math.ceil(pause_s / _COUNT_S) if counts.claimed else 1
+        for _ in range(steps):
             with suppress(TimeoutError):
-                async with asyncio.timeout(looks.take_s()):
+                async with asyncio.timeout(pause_s / steps):
                     await self._has_finished.wait()
+            now = replace(await self._queue.counts(), oldest_ms=counts.oldest_ms)
+            if self._has_finished.is_set() or now != counts:
+                return
 
     async def _live_claims(self) -> list[Task]:
         """Return the claims whose lease runs; a home that is away cannot end its leases."""
