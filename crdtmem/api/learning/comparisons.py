@@ -103,21 +103,21 @@ class _Queue:
         self._tasks = session.space(*space, COMPARING).tasks
         self._added = asyncio.Event()
 
-    async def add(self, lesson: Lesson, others: Sequence[Lesson]) -> None:
+    async def add(self, lesson: Lesson, others: Sequence[Lesson], deleted_id: str) -> None:
         """Add the tasks that compare a lesson with some concurrent ones."""
         for asked, shown in self._comparer.questions(lesson, others):
             facts = sorted(shown, key=lambda fact: fact.order)
             for start in range(0, len(facts), _FACTS_PER_TASK):
-                await self._add_task(asked, facts[start : start + _FACTS_PER_TASK])
+                await self._add_task(asked, facts[start : start + _FACTS_PER_TASK], deleted_id)
 
-    async def _add_task(self, lesson: Lesson, facts: Sequence[Fact]) -> None:
+    async def _add_task(self, lesson: Lesson, facts: Sequence[Fact], deleted_id: str) -> None:
         source, compared = lesson.source, (*lesson.facts, *facts)
         writer = self._session.session(about=source.about)
         if source.context is not None:
             writer = writer.made_from(source.context)
         await writer.space(*self._space, COMPARING).tasks.add(
             {"source": source.id, "facts": [fact.id for fact in facts]},
-            key=text_digest(" ".join([fact.dot for fact in compared])),
+            key=text_digest(" ".join([fact.dot for fact in compared]) + deleted_id),
             # These facts were here first, so their replica is usually the nearest.
             home=facts[-1].order[1] >> SEQUENCE_BITS,
             max_claims=_MOST_CLAIMS,

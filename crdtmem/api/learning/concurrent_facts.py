@@ -19,12 +19,14 @@ from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.orphans import versions_of
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.turns import NO_TURNS, text_digest
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidToken, NotCovered
 from crdtmem.replica.changes import Change, Lagging
@@ -37,6 +39,8 @@ _READS_PER_SAVE: Final = 200
 """A finder that starts again reads about so many facts a second time."""
 
 _OWNERS_KEPT: Final = 10_000
+_MOST_RELATED: Final = 100
+"""So many facts are read at most, along the verdicts of a deleted fact."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,8 @@ class Lesson:
     facts: Sequence[Fact]
     read: Context | None
     """The writes that the model could be shown; ``None`` if that is no longer known."""
+    related: Sequence[tuple[str, str]] = ()
+    """The ids of a new and of a known fact, for each pair that the model has related."""
 
     def has_seen(self, fact: Fact) -> bool:
         """Return whether a fact is known to have been there when this lesson was learned."""
@@ -63,8 +69,11 @@ class Lessons(Protocol):
         """Return the lesson of a fact's source, or ``None`` if the fact was not learned."""
 
 
-Report = Callable[[Lesson, Sequence[Lesson]], Awaitable[None]]
-"""Durably notes that a lesson is concurrent with some that arrived before it."""
+Report = Callable[[Lesson, Sequence[Lesson], str], Awaitable[None]]
+"""Durably notes that a lesson is concurrent with some that arrived before it.
+
+The text is empty, or the id of a deleted fact because of which they need another comparison.
+"""
 
 
 class ConcurrentFacts:
@@ -101,20 +110,42 @@ class ConcurrentFacts:
         self._start, self._checked = cursor.vector.meet(joined.vector), {}
 
     async def check_changes(self, changes: Sequence[Change], cursor: Context) -> None:
-        """Check the facts that got a claim by some changes, which end at ``cursor``."""
+        """Check the facts that got a claim or were deleted by changes that end at ``cursor``."""
         written: dict[str, set[int | None]] = {}
         for change in changes:
             written.setdefault(change.key, set()).add(parse_dot(change.dot))
         done: set[str] = set()
         for key, dots in written.items():
             self.unsaved_reads += 1
-            fact = None if key in done else await self._facts.get(key, at_least=cursor)
+            if key in done:
+                continue
+            if (fact := await self._facts.get(key, at_least=cursor)) is None:
+                await self._check_former_relatives(key)
             # Verdicts and labels write no claim, so a comparison causes no further one.
-            if fact is not None and fact.evidence and not dots.isdisjoint(fact.observed.dots):
+            elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
                 owner = repr(self._lessons.owner(fact))
                 done |= await self._check(fact, self._checked.setdefault(owner, self._start.copy()))
         if len(self._checked) > _OWNERS_KEPT:
             await self.start_at(cursor)
+
+    async def _check_former_relatives(self, deleted_id: str, *further_ids: str) -> None:
+        """Report the lessons that only a deleted fact has related to each other.
+
+        If Lima replaced Oslo, and Oslo replaced Rome, then Rome holds again once Oslo is deleted.
+        The model has never seen Rome beside Lima.
+        """
+        reached, standing = [deleted_id, *further_ids], list[Lesson]()
+        for name in reached:
+            if (fact := await self._facts.get(name)) is None:
+                related = [other_of(one.field) for one in await versions_of(self._facts, name)]
+            else:
+                related = [*fact.replaced_by]
+                if not related and (lesson := await self._lessons.lesson_of(fact)):
+                    if others := [one for one in standing if one.source.id != lesson.source.id]:
+                        await self._report(lesson, others, deleted_id)
+                    standing.append(lesson)
+            reached += sorted({*related} - {"", *reached})[: _MOST_RELATED - len(reached)]
+        self.unsaved_reads += len(reached) - 1
 
     async def _check(self, fact: Fact, checked: VersionVector) -> set[str]:
         """Check a fact's lesson against the owner's facts in ``checked``, and add it to them.
@@ -123,9 +154,13 @@ class ConcurrentFacts:
         """
         if (lesson := await self._lessons.lesson_of(fact)) is None:
             return set()
+        for own_id, known_id in lesson.related:
+            # A fact that was deleted during the model's call has got no verdict.
+            if await self._facts.get(known_id) is None:
+                await self._check_former_relatives(known_id, own_id)
         may_lack_facts = lesson.read is not None and not lesson.read.vector.dominates(checked)
         if may_lack_facts and (others := await self._concurrent(lesson, checked)):
-            await self._report(lesson, others)
+            await self._report(lesson, others, "")
             self.unsaved_reads += _READS_PER_SAVE
         for dot in [dot for one in lesson.facts for dot in one.observed.dots]:
             checked.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
@@ -188,7 +223,7 @@ async def _check_feed(
         part = await feed.next()
         changed: dict[SpaceName, list[Change]] = {}
         for change in () if isinstance(part, Lagging) else part.changes:
-            if change.datatype == "fact" and not change.removed:
+            if change.datatype == "fact":
                 changed.setdefault(tuple(map(composed, change.space)), []).append(change)
         for space, changes in changed.items():
             if space in by_space:

@@ -32,6 +32,8 @@ class Mark:
     """The context from before the known facts were read."""
     at_us: int | None = None
     """The ``valid_at`` of the facts, which differs if two regions have each stored the turn."""
+    related: tuple[tuple[str, str], ...] = ()
+    """The ids of the new and of the known fact of each verdict."""
 
     @classmethod
     def of(cls, value: Any) -> Self:
@@ -40,7 +42,8 @@ class Mark:
             case {"facts": [*ids], "digests": [*texts]}:
                 digests = dict(zip(map(str, ids), map(str, texts), strict=False))
                 with suppress(InvalidToken):
-                    return cls(digests, Context.of(value.get("read")), value.get("at_us"))
+                    read, related = Context.of(value.get("read")), _pairs(value.get("verdicts"))
+                    return cls(digests, read, value.get("at_us"), related)
                 return cls(digests)
         return cls({})
 
@@ -48,6 +51,15 @@ class Mark:
         """Return whether a claim is part of this answer, and no later correction."""
         has_text = self.digests.get(fact_id) == text_digest(str(claim))
         return has_text and self.at_us in (None, claim.valid_at_us)
+
+
+def _pairs(verdicts: Any) -> tuple[tuple[str, str], ...]:
+    pairs = []
+    for verdict in verdicts if isinstance(verdicts, list | tuple) else ():
+        match verdict:
+            case [str(new_id), _, str(known_id), _] if new_id and known_id:
+                pairs.append((new_id, known_id))
+    return tuple(pairs)
 
 
 def _rank(value: Any) -> tuple[int, bool, str]:

@@ -73,7 +73,7 @@ class TurnComparer(TurnFacts):
         listed = await asyncio.gather(*map(self._all.get, filter(None, mark.digests)))
         facts = [one for one in listed if one and one.scopes == turn.scopes]
         facts = [one for one in facts if mark.lists(one.id, one)]
-        lesson = Lesson(turn, facts, mark.read)
+        lesson = Lesson(turn, facts, mark.read, mark.related)
         if not facts or lesson.has_seen(turn):
             return lesson
         # The mark is an older learner's, or an import has given all facts new dots.
