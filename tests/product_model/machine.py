@@ -15,6 +15,7 @@ from hypothesis.stateful import rule as machine_rule
 
 from tests.product_model.product import Product, Record
 from tests.product_model.rules import (  # noqa: F401 - they import the rest
+    agent_options,
     comparing,
     console,
     editing,
