@@ -9,8 +9,19 @@ import pytest
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.eviction import Evictions, SetCut, choose
-from crdtmem.membership.eviction_votes import EvictionProposal, Promise, named_by, void_members
+from crdtmem.membership.eviction_votes import (
+    EvictionProposal,
+    Promise,
+    find_verdicts,
+    named_by,
+    promise_operation,
+    proposal_operation,
+    read_promises,
+    read_proposals,
+    void_members,
+)
 from crdtmem.membership.members import Epoch, Member
+from tests.support.kernel_node import KernelNode
 
 FIVE = frozenset(range(1, 6))
 
@@ -117,3 +128,40 @@ def test_successor_is_the_earliest_that_held_the_dot_under_any_former_id():
         assert [epoch.successor(9, sequence) for sequence in (5, 6, 8)] == successors
     epoch.settled[7] = 0
     assert (epoch.successor(7), epoch.successor(8)) == (1, None)
+
+
+def test_proposals_are_read_in_the_order_of_their_writing():
+    late, early = KernelNode(1), KernelNode(2)
+    late.now_us += 5
+    late.commit(proposal_operation(2, 1, forced=True))
+    early.commit(proposal_operation(3, 2, forced=False))
+    late.join(early)
+    found = [(one.victim, one.proposer, one.forced) for one in read_proposals(late.replica.state)]
+    assert found == [(3, 2, False), (2, 1, True)]
+
+
+def test_promise_keeps_its_cut_until_its_set_grows_and_counts_only_from_its_author():
+    node, former = KernelNode(1), promise(1, {3: 2}, frozenset({1, 2, 3}))
+    for evicted, expected in (
+        ({3}, ({3: 2}, {1, 2, 3}, {1, 2, 3})),
+        ({3, 4}, ({3: 9, 4: 0}, FIVE, {1})),
+    ):
+        for own in 1, 2:
+            node.commit(promise_operation(epoch_of(own), former, evicted, {3}, {3: 0}, {3: 9}))
+        (read,) = read_promises(node.replica.state).values()
+        assert (read.taken, read.members, read.established) == expected
+        assert (read.author, read.forced, read.settled) == (1, {3}, {3: 0})
+
+
+@pytest.mark.parametrize(("heard", "settled"), [((2, 3), {}), ((2, 3, 4), {f"{5:016x}": 0})])
+def test_cut_is_final_only_once_every_survivor_has_acknowledged_all_promises(heard, settled):
+    evictions, epoch = Evictions(1), epoch_of()
+    evictions.promises = {one: promise(one, {5: 0}) for one in range(1, 5)}
+    (verdict,) = evictions.verdicts = list(find_verdicts(evictions.promises))
+    for one in heard:
+        epoch.acknowledge(one, verdict.promises)
+    written, _ = evictions.react(epoch, verdict.promises)
+    assert [one.arguments[0]["settled"] for one in written] == [settled] * len(settled)
+    evictions.proposals = [EvictionProposal(4, 1, False, 0, 0)]
+    (larger,), _ = evictions.react(epoch, verdict.promises)
+    assert larger.arguments[0]["settled"] == {}

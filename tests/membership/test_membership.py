@@ -246,3 +246,14 @@ def test_malformed_admission_counts_and_a_malformed_promise_does_not():
     node.carry_out()
     assert (node.epoch.members, node.membership.evictions.promises) == ({1, 2}, {})
     assert astuple(node.epoch.records[2])[:7] == (2, "", "", 1, 1, None, 0)
+
+
+def test_newcomer_that_took_too_much_of_an_evicted_replica_retires_before_it_writes():
+    sponsor, evicted, node = founder_with(2, 3), KernelNode(3), Node(4, joins=True)
+    sponsor.carry_out(sponsor.membership.propose(3, forced=False, now_us=0))
+    sponsor.greet(4)
+    evicted.put("k", 1)
+    node.join(sponsor, evicted)
+    node.membership.is_covered = lambda: True
+    assert ending(node.membership.published(True, 0)) == ({3: 0}, True)
+    assert f"{3:016x}" in node.replica.halted

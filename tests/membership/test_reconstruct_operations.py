@@ -139,6 +139,7 @@ def test_erased_entries_and_records_of_the_lost_store_are_not_rescued():
     record = record_value(b"secret", "bo", (), "asked", "", 1)
     successor.commit(operation("register", ERASURE + "e", "set", record, space=ERASURES_SPACE))
     origin.put("old", 1, metadata={"s": ("bo",)})
+    origin.put("imported", 1, metadata={"o": "2:1", "s": ("bo",)})
     origin.commit(
         operation("register", f"{SEEN}e {1:016x}", "set", True, space=ERASURES_SPACE),
         operation("register", "read", "set", 1, space=AUDIT_SPACE),

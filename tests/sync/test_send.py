@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from types import SimpleNamespace
 
 import pytest
@@ -102,3 +103,9 @@ def test_peer_without_a_lane_is_served_again_once_its_credit_has_returned():
     assert [kinds(sender.request(session, asked)) for _ in range(2)] == [[Gap], []]
     session.credit_out += 1
     assert kinds(sender.request(session, asked)) == [ReadLog]
+
+
+def test_nothing_is_forwarded_behind_a_queue_or_beside_a_snapshot():
+    for state in {"is_sent_state": True}, {"outbox": deque([(1, 1, bytes(9_000))])}:
+        session = session_to(2, **state)
+        assert (sender_at({}).forward(session, [batch(3, 1)]), session.forwarded) == ([], {})

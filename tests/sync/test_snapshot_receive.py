@@ -176,3 +176,9 @@ def test_wait_for_memory_doubles_up_to_five_minutes():
         one.inbound.want(one.session, now_us)
     one.inbound.caught_up()
     assert not one.inbound.lacked_memory
+
+
+def test_transfer_behind_a_backlog_is_awaited_while_bytes_arrive():
+    inbound = Transfer(queued_since_us=0, backlog_us=5 * SECOND).inbound
+    inbound.handle_timeout(30 * SECOND)
+    assert (inbound.active, inbound.next_us) == (True, 35 * SECOND)

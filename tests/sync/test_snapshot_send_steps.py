@@ -124,3 +124,9 @@ def test_comparison_is_served_only_between_its_offer_and_its_fetch():
         sender.expand(session, ReconcileExpand(7, ((5, 1, 1),) * 513), 0)
     assert kinds(sender.fetch(session, ReconcileFetch(7), 0)) == [SnapshotChunk, SnapshotEnd]
     assert is_refused(7)
+
+
+def test_published_batch_goes_to_every_transfer():
+    host, sender, _ = sending(session_to(2), turn_bytes=1)
+    sender.request(session_to(3), REQUEST, 0)
+    assert [one.peer for one in sender.published([host.decode(write(host, "a"))], 0)] == [2, 3]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.replica.effects import Disconnect, ReadLog, Send
+from crdtmem.replica.effects import Disconnect, FillHistory, ReadHistory, ReadLog, Send
 from crdtmem.sync import messages as m
 from crdtmem.sync.framing import encode_frame
 from crdtmem.sync.handshake import DUPLICATE, EXCLUDED
@@ -102,3 +102,19 @@ def test_forwarded_acknowledgements_count_except_our_own():
     host, session = connected()
     tell(host, m.Acknowledge(VersionVector({1: 1}), {1: {5: 1}, 3: {5: 2}}), m.Evicted(4))
     assert (host.known, session.own_sent, host.halts) == ({2: {1: 1}, 3: {5: 2}}, 1, [4])
+    assert session.forwarded_vectors[3] == {5: 2}
+
+
+def test_fork_of_an_accepted_peer_raises_its_alarm():
+    host, _ = connected()
+    host.tips[3] = 1, bytes(16)
+    host.sync.connected("forked", 0, initiator=True)
+    assert tell(host, hello_of(3, {3: 1}, hashes={3: b"x" * 16}), peer="forked")[0].name == "fork"
+
+
+def test_history_is_passed_to_the_store_with_its_connection():
+    request, part = m.HistoryRequest(1, *[VersionVector()] * 3, 0, b"", 9), m.HistoryPart(1, 0)
+    assert tell(connected()[0], request, part) == [
+        ReadHistory("link", request),
+        FillHistory("link", part),
+    ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.counter import advance
 from crdtmem.crdt.slices import SLICE
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
 from tests.membership.text_updates import UPDATES
@@ -91,3 +92,8 @@ def test_budget_keeps_a_total_for_each_trust():
         fleet.act(0, "bounded_counter", name, amount, trust=trust)
     held = fleet[0].place(DATATYPES["bounded_counter"], "k")
     assert [(value, stamp.trust) for _, value, stamp in held] == [((0, 5), 1), ((1, 0, 0, 2), 0)]
+
+
+def test_total_keeps_its_birth_and_leaves_out_a_trailing_zero():
+    found = [advance(held, 2, 1, 0) for held in ((3, 5), (3, 5, 0), (3, 5, 7))]
+    assert found == [(5, 6), (5, 6), (5, 6, 7)]

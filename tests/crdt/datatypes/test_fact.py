@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES, fact
@@ -156,3 +158,26 @@ def test_only_labels_and_removals_are_queued_for_collection():
     deltas = (TEA, "claim"), (None, "claim"), (True, "tag:t")
     segments = [segment("fact", entry(1, 1, value), field=field) for value, field in deltas]
     assert list(map(FACT.leaves_behind, segments)) == [False, True, True]
+
+
+@pytest.mark.parametrize("name", ["text", "object"])
+@pytest.mark.parametrize(
+    ("chosen", "source"), [("a", "first"), (("a", "b"), "last"), (None, "last")]
+)
+def test_resolver_of_the_predicate_picks_a_claim_or_fills_the_latest(name, chosen, source):
+    shared = {"predicate": "p"}
+    claims = (
+        entry(1, 1, shared | {name: "a", "source": "first"}),
+        entry(2, 2, shared | {name: "b", "source": "last"}),
+    )
+    reader = SimpleNamespace(resolve=lambda _, predicate: {"p": chosen}[predicate])
+    expected = shared | {"source": source} | ({name: chosen} if chosen else {})
+    assert FACT.resolved(claims, reader) == expected
+
+
+def test_decision_of_a_delete_replaces_the_earlier_one_while_a_claim_stays():
+    node = KernelNode()
+    for author in "ann", "bo":
+        write(node, author, claim=TEA, decision="added")
+    node.commit(operation("fact", "k", "delete", "wrong", observed=frozenset({node.dot(1)})))
+    assert (node.value("k", "fact")["authors"], fields(node)["decision"][1]) == (["bo"], "wrong")

@@ -43,3 +43,10 @@ def test_only_a_place_with_a_removal_is_unnoticed_and_collected(name, field):
     assert found == [[(added[0], 0)], []]
     segments = [segment(name, one, field=field) for one in (*both, entry(1, 2, None))]
     assert [list(datatype.left_behind(one)) for one in segments] == [[], [("k", field)], []]
+
+
+def test_stable_addition_is_never_collected_alone():
+    fleet = Fleet(1)
+    fleet.act(0, NAME, "add", "admin")
+    fleet.write(0, SET, lambda view: SET.collect(view, bool))
+    assert fleet[0].value(SET) == ["admin"]

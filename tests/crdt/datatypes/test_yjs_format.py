@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
+import pycrdt
 import pytest
 
 from crdtmem.crdt.datatypes.yjs_format import (
@@ -14,6 +15,7 @@ from crdtmem.crdt.datatypes.yjs_format import (
     varint,
     without_deletions,
 )
+from crdtmem.crdt.datatypes.yjs_updates import clients_of
 
 
 def test_deletions_agree_with_sets_of_ids():
@@ -49,3 +51,7 @@ def test_item_after_a_gap_is_read_to_its_last_byte(kind, content, ids):
 def test_number_is_read_as_it_was_written():
     for number in 0, 127, 128, 1 << 14, 1 << 53:
         assert UpdateReader(varint(number)).number() == number
+
+
+def test_client_id_of_several_bytes_is_read_whole():
+    assert clients_of(pycrdt.Doc({"body": pycrdt.Text("a")}, client_id=123_456)) == {123_456}

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
+from crdtmem.errors import CrdtmemError, Forbidden
 from crdtmem.node.access import audit, audit_retention
 from crdtmem.node.access.audit import AUDITED, ELSEWHERE, Audit, spaces_in
 from crdtmem.node.access.grant import Grant, Role
@@ -129,3 +132,26 @@ def test_log_of_the_process_names_the_caller_and_a_failure(caplog):
         "backup path by 'ann' with key id",
         "backup path by 'ann' with key id failed: forbidden",
     ]
+
+
+@pytest.mark.parametrize(
+    ("way", "outcome", "result"),
+    [
+        ("set_result", 5, "done"),
+        ("set_exception", Forbidden("no"), "forbidden"),
+        ("set_exception", asyncio.CancelledError(), "cancelled"),
+        ("set_exception", KeyError(), CrdtmemError.code),
+    ],
+)
+def test_first_outcome_of_a_request_is_recorded_and_passed_on(way, outcome, result):
+    def handler(request, body):
+        getattr(request, way)(body[1])
+        raise Forbidden("later")
+
+    log, request = Audit(None, "n", 2), Mock()
+    log.note = Mock()
+    with pytest.raises(Forbidden):
+        log.watch({"backup": handler})["backup"](request, ("path", outcome))
+    log.note.assert_called_once_with("backup", "path", request.grant)
+    log.note.return_value.assert_called_once_with(result)
+    getattr(request, way).assert_called_once_with(outcome)

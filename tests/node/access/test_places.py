@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from crdtmem.node.access.places import Places
+from tests.support.waiting import eventually
 
 
 async def _waiters(places: Places, keys: str, served: list[str]) -> list[asyncio.Task[None]]:
@@ -64,3 +65,18 @@ def test_cancelled_request_keeps_no_place(moment: str) -> None:
         assert (served, places.free, places.waiting) == (["b"], 1, 0)
 
     asyncio.run(scene())
+
+
+def test_last_place_is_not_passed_on_to_a_key_that_holds_one() -> None:
+    async def scenario() -> None:
+        places = Places(2)
+        await places.take("a")
+        await places.take("b")
+        second = asyncio.create_task(places.take("a"))
+        await eventually(lambda: places.waiting, "the wait")
+        places.give_back("b")
+        assert (places.free, places.waiting) == (1, 1)
+        places.give_back("a")
+        await second
+
+    asyncio.run(scenario())

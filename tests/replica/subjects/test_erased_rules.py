@@ -29,6 +29,7 @@ from crdtmem.replica.group_commit import Pending
 from crdtmem.replica.subjects.derived_writes import DerivedWrite, check_sources, has_sources
 from crdtmem.replica.subjects.erased import ErasedSubjects, chosen_entries, drop_operation_ids
 from crdtmem.replica.subjects.eraser import LATE, SubjectEraser
+from crdtmem.replica.tasks import new_request, new_task
 from crdtmem.replica.transaction import ORIGIN, RESCUE
 from tests.support.kernel_node import KernelNode, operation, puts, transaction_of
 from tests.support.sketches import SPACE, batch, entry, segment
@@ -217,3 +218,17 @@ def test_late_arrival_is_flagged_until_a_flight_has_stored_the_flag(erased, has_
         if has_failed:
             eraser.failed(flight)
     assert [LATE in flight.metadata for flight in flights] == [False, True, has_failed]
+
+
+@pytest.mark.parametrize("person", ["ann", "bo"])
+def test_result_gets_the_persons_of_its_task_unless_that_is_erased(erased, person):
+    node, space = KernelNode(), ("team", "tasks")
+    node.commit(puts({"task/t": new_task(1, 1)}, space=space, metadata={"s": (person,)}))
+    request = new_request("done", 1, task="task/t")
+    write = transaction_of(
+        operation("register", "request/r", "set", request, space=space), metadata={"s": ("cy",)}
+    )
+    assert has_sources(write)
+    refusal = check_sources(write, erased, Overlay(node.replica.state))
+    assert bool(refusal) is (person == "ann")
+    assert refusal or write.steps[0].options.metadata == {"s": ("bo", "cy")}

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
 from crdtmem.crdt.slices import finish
+from crdtmem.crdt.user_spaces import user_space
+from crdtmem.replica.subjects.erased import search
 from crdtmem.replica.subjects.mentions import MentionQuery, mentions
 from tests.support.kernel_node import NOW_US, KernelNode, operation
+from tests.support.sketches import SPACE, entry
 
 
 def pack_all(state):
@@ -125,3 +129,25 @@ def test_only_bytes_are_searched_across_the_parts_of_a_map():
     node = KernelNode()
     node.commit(operation("map", "m", "update", {"0": "Zanz", "1": b"ibar", "name": b"Zanz"}))
     assert found(node.replica.state, words="zanzibar") == []
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_labels_in_the_other_space_of_a_fact_are_found_with_its_claim(step):
+    replica, spaces = KernelNode().replica, [SPACE, user_space(SPACE, "bo")][::step]
+    fields = {"claim": entry(1, 1, {"user": "bo"}, metadata={"s": ("bo",)})}, {"tag:t": entry(1, 2)}
+    for space, held in zip(spaces, fields, strict=True):
+        replica.state.table(space, FACT).slots["f"] = held
+    replica.subjects.forget()
+    parts = search(finish(replica.subjects.about("bo")), lambda *_: True)
+    assert [one for part in parts for one in part] == [
+        (spaces[0], FACT, "f", {"claim": [1 << 64 | 1]}),
+        (spaces[1], FACT, "f", {"tag:t": [1 << 64 | 2]}),
+    ]
+
+
+@pytest.mark.parametrize(("size", "keys", "slices"), [(16_384, 5, [2, 2, 1]), (5, 101, [100, 1])])
+def test_search_pauses_after_32_kib_or_a_hundred_keys(size, keys, slices):
+    node = KernelNode()
+    node.commit(*[operation("register", str(key), "set", "x" * size) for key in range(keys)])
+    parts = mentions(node.replica.state, MentionQuery(words="xxxxx"))
+    assert [len(part) for part in parts if part] == slices

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from crdtmem import NotCaughtUp
 from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
 from crdtmem.replica.subjects.mentions import MentionQuery
+from crdtmem.runtime.subjects import export, requests
+from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, find_events
 from tests.api.erasures import is_erasure_complete
 from tests.support.away import send_snapshot, two_memories
@@ -65,7 +70,7 @@ def test_name_is_replaced_behind_other_keys_and_as_the_author_of_events(is_packe
     async def body(memory):
         space = memory.session(author="ann").space("s")
         for key in "aaron", "ann":
-            await space.put(key, 1)
+            await space.put(key, 1, ttl_ms=3_600_000)
             await space.log(key).append(2)
             await space.set("set").add(key)
         await space.stream("e").publish(3)
@@ -105,12 +110,57 @@ def test_found_task_and_event_take_their_result_and_summary_along(prompt_passes)
     with_memory(fresh_url(), body)
 
 
-def test_found_part_takes_its_whole_blob_along():
+def test_found_part_takes_its_whole_file_or_blob_along():
     async def body(memory):
         space = memory.space("s")
         await space.blob("scan").write(b"of ann")
+        await space.files.write("text", "of ann")
+        await space.files.write("binary", b"\xff of ann")
         await space.put("other", 1)
         await memory.erase("ann", reason="asked", places=await memory.mentions("ann"))
         assert list(await space.all_keys()) == ["other"]
 
+    with_memory(fresh_url(), body)
+
+
+def test_wider_request_after_a_copy_gets_an_erasure_of_its_own(monkeypatch):
+    async def body(memory):
+        copied = erasure_of(ERASURE + identity, 1, record_value(b"s", "ann", (), "", "dpo", 1))
+        await copy_erasures(memory.runtime, memory.turns, [copied])
+        await memory.space("s").put("k", "ann")
+        asked = {"reason": "", "requested_by": "dpo", "places": await memory.mentions("ann")}
+        assert (
+            await erase_subject(memory.runtime, memory.turns, "ann", identity=identity, **asked)
+            == identity
+        )
+        rest = memory.engine.replica.erased.erasures[f"shard-rest-of-{identity}"]
+        assert (rest.by, rest.is_wider, rest.repeats) == ("crdtmem", True, (identity,))
+        assert await memory.mentions("ann") == []
+
+    def as_shard(engine, name, **options):
+        replica = SimpleNamespace(shard=0, erased=engine.replica.erased)
+        return fields(SimpleNamespace(replica=replica), name, **options)
+
+    identity, fields = "1-0123abcd", requests._fields_for_shards
+    monkeypatch.setattr(requests, "_fields_for_shards", as_shard)
+    with_memory(fresh_url(), body)
+
+
+def test_export_has_each_version_and_event_of_the_person_in_the_chosen_spaces_once(monkeypatch):
+    async def body(memory):
+        await memory.session(about="ann").space("s").put("erased", 0)
+        await memory.erase("ann", reason="asked")
+        for name, label in ("ann", "s"), ("ann", "t"), ("bo", "s"):
+            space = memory.session(about=name).space(label)
+            for key, value in ("a", 1), ("a", 2), ("b", 3):
+                await space.put(name + key, value)
+            await space.stream("e").publish(4)
+        for chosen in {"space": ("s",)}, {"among": ("s",).__eq__}:
+            parts = export.export_subject(
+                memory.runtime, memory.turns, "ann", history=True, **chosen
+            )
+            keys = [one["key"] async for part in parts for one in part]
+            assert keys == ["anna", "anna", "annb", "e"]
+
+    monkeypatch.setattr(export, "_PLACES_AT_ONCE", 1)
     with_memory(fresh_url(), body)

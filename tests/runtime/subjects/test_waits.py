@@ -17,14 +17,18 @@ from obstore.store import MemoryStore
 
 from crdtmem import CrdtmemError, Memory, Policy, cli
 from crdtmem.crdt.codec import unpack
+from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
 from crdtmem.errors import StoreFull
 from crdtmem.node.health import subjects as erasures
 from crdtmem.node.health.subjects import erasure_findings
+from crdtmem.replica.subjects.mentions import MentionQuery
 from crdtmem.runtime import history_expiry
 from crdtmem.runtime.streams import retention
 from crdtmem.runtime.streams.retention import Retention
 from crdtmem.runtime.subjects import scrub as subject_scrub
+from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.receipts import faults_of
+from crdtmem.runtime.subjects.requests import find_events
 from crdtmem.store.streams.archive import Archive, open_archive
 from tests.product_model.doors.command import run_command
 from tests.support.inside import cluster, run
@@ -285,3 +289,19 @@ def test_erasure_that_waits_for_a_stopped_member_raises_the_alarm(
             assert "has not answered since the erasure" in finding.message
 
     asyncio.run(scene())
+
+
+def test_archived_events_are_searched_by_space_and_hold_back_an_older_copy(tmp_path: Path) -> None:
+    async def scene(memory: Memory) -> None:
+        await _plant(memory)
+        await _retain(memory)
+        assert _is_kept(tmp_path / "old")
+        query = MentionQuery(about="alice")
+        for label, count in ("a", 6), ("b", 0):
+            assert len(await find_events(memory.runtime, query, (label,), None)) == count
+            assert len(await find_events(memory.runtime, query, None, (label,).__eq__)) == count
+            assert len([one async for one in memory.export(label, about="alice")]) == count
+        older = erasure_of(ERASURE + "e", 1, record_value(b"secret", "alice", (), "", "", 1))
+        assert await copy_erasures(memory.runtime, memory.turns, [older]) == {"e"}
+
+    _play(tmp_path, scene)

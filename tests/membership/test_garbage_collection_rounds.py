@@ -1,0 +1,59 @@
+"""Tests what one round of the collector writes, and what it leaves in its queue."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.membership.garbage_collection import WHOLE_TABLE
+from tests.support.stepped_cluster import SPACE, Cluster, act
+
+
+def removals(keys, element="x"):
+    return [act("set_remove_wins", str(key), "remove", element) for key in range(keys)]
+
+
+def round_of(node, **options):
+    replica = node.replica
+    node.collector.take_over(replica.collectible, replica.state)
+    return node.collector.transactions(node.epoch, replica.state, replica.policy, **options)
+
+
+@pytest.mark.parametrize(
+    ("keys", "options", "sizes", "has_more"),
+    [
+        (51, {}, [50, 1], False),
+        (3, {"keys_per_round": 3}, [3], False),
+        (4, {"keys_per_round": 3}, [3], True),
+        (4, {"limits": replace(DEFAULT_LIMITS, batch_deltas=6)}, [3, 1], False),
+    ],
+)
+def test_round_and_transactions_are_bounded(keys, options, sizes, has_more):
+    node = Cluster("a")["a"]
+    node.write(*removals(keys, "é"), trust=2)
+    made = round_of(node, **options)
+    found = [(len(one.steps), one.weight, one.size, one.trust) for one in made]
+    assert found == [(size, size, 22 * size, 0) for size in sizes]
+    assert (node.collector.has_more, len(node.collector)) == (has_more, keys)
+
+
+def test_only_the_lowest_member_collects_and_all_queues_empty_afterwards():
+    cluster = Cluster("ab")
+    a, b = cluster.nodes.values()
+    a.write(*removals(1), act("counter", "n", "increment", 1), act("counter", "n", "delete"))
+    assert (a.collect(), len(a.collector)) == (0, 2)
+    for written, queued in ([0, 2], [2, 2]), ([0, 0], [0, 0]):
+        cluster.sync()
+        assert [b.collect(), a.collect()] == written
+        assert [len(b.collector), len(a.collector)] == queued
+
+
+def test_packed_table_that_is_queued_as_a_whole_is_collected():
+    node, steps = Cluster("a")["a"], removals(2)
+    node.write(*steps)
+    pack_table(node.replica.state.table(SPACE, steps[0].datatype))
+    node.replica.collectible[SPACE, steps[0].datatype] = {WHOLE_TABLE: None}
+    assert [node.collect(), node.collect(), len(node.collector)] == [2, 0, 0]
