@@ -149,4 +149,5 @@ nav:
       - architecture.md
       - benchmarks.md
       - testing.md
+      - mutation-testing.md
       - contributing.md
