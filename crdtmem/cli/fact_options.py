@@ -20,6 +20,7 @@ from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import cell, wide_console
+from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import find_moment, local_time, moment_field
 from crdtmem.client.client import Client
 from crdtmem.crdt.datatypes.fact import SCOPES
@@ -163,6 +164,14 @@ def ask_facts(
     return ask(open_and_work, **given)
 
 
+async def mention_other_layout(facts: Facts) -> None:
+    """Say on standard error if an answer may be empty because of a wrong ``--spread``."""
+    from crdtmem.api.facts.other_layout import note_on_other_layout
+
+    if note := await note_on_other_layout(facts, "--spread"):
+        click.echo(one_line(note), err=True)
+
+
 def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[Found]]) -> None:
     """Print facts; ``look`` returns a page of them, as ``Facts.get_all`` does."""
     as_json, everybody, limit = (given.pop(name) for name in ("as_json", "everybody", "limit"))
@@ -177,6 +186,8 @@ def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[
             gathered += page.facts
             if (after := page.after) is None:
                 break
+        if not gathered:
+            await mention_other_layout(facts)
         return gathered
 
     show_facts(ask_facts(space, given, gather), limit, as_json=as_json)

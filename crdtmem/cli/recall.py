@@ -24,6 +24,7 @@ from crdtmem.cli.fact_options import (
     everybody_option,
     filter_of,
     marked_text,
+    mention_other_layout,
     past_option,
     scopes,
     where_option,
@@ -131,7 +132,10 @@ def recall_command(
     }
 
     async def recall(facts: Facts, as_of: Context | None = None) -> Recalled:
-        return await facts.recall(question, as_of=as_of, **asked)
+        found = await facts.recall(question, as_of=as_of, **asked)
+        if not found.hits:
+            await mention_other_layout(facts)
+        return found
 
     found = ask_facts(space, given, recall, as_of=as_of)
     prompt = assembled(found, budget or sys.maxsize)
@@ -185,9 +189,12 @@ def prompt_command(
         raise click.UsageError("a prompt is made for one user: pass --user")
 
     async def build(facts: Facts) -> Assembled:
-        return await facts.prompt(
+        made = await facts.prompt(
             messages, conversation=conversation, budget_tokens=budget, rerank=rerank
         )
+        if not made.text:
+            await mention_other_layout(facts)
+        return made
 
     prompt = ask_facts(space, given, build)
     if as_json:

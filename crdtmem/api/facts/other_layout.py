@@ -1,0 +1,46 @@
+"""Notices that a user's facts were stored with another ``spread`` than a reader has asked for.
+
+The layout is an argument of each program, so a reader with the wrong one finds nothing. Interfaces
+call this module after an empty answer. The result is only advice: the other layout may lie on a
+shard that is away or outside an API key's spaces, and neither may fail the reader's call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from crdtmem.api.facts.facts import Facts
+from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.user_groups import group_of
+from crdtmem.errors import CrdtmemError
+
+_LOOK_S: Final = 0.5
+
+_log = logging.getLogger("crdtmem.facts")
+
+
+async def note_on_other_layout(facts: Facts, option: str, wait_s: float = _LOOK_S) -> str | None:
+    """Return a note if the other layout has facts of the scope, and an empty text if it has none.
+
+    ``option`` is the interface's spelling of ``spread``. ``None`` means that the other layout could
+    not be read within ``wait_s``, or half a second at most.
+    """
+    space, user = facts._space, facts.scopes.get("user")
+    if user is None:
+        return ""
+    is_spread = len(space) > 1 and space == group_of(space[:-1], user)
+    other = space[:-1] if is_spread else group_of(space, user)
+    try:
+        async with asyncio.timeout(min(wait_s, _LOOK_S)):
+            found = await facts._with(other).get_all(limit=1)
+    except (CrdtmemError, TimeoutError) as error:
+        _log.debug("%s was not checked for a user's facts: %r", space_text(other), error)
+        return None
+    if not found.facts:
+        return ""
+    return (
+        f"the user has facts in {space_text(other)}, which are only read "
+        f"{'without' if is_spread else 'with'} {option}: all programs of a space must agree on it"
+    )
