@@ -7,21 +7,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.moved_facts import MovedFacts
-from crdtmem.api.policies import find_policy
+from crdtmem.api.policies import turn_on_facts_per_user
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_key
+from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.membership.members import replica_text
 from crdtmem.replica.fact_move import FactMove, Step, Survey
-from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
+from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.turns import Turns
@@ -64,7 +62,7 @@ class MoveRun:
 
     async def run(self, backend: InternalBackend, report: Report) -> MovedFacts:
         """Turn the policy on through ``backend``, and move the facts."""
-        await self._turn_policy_on(backend)
+        await turn_on_facts_per_user(backend, self._main_space)
         move, answer = self._move, None
         steps = move.steps()
         while True:
@@ -77,23 +75,6 @@ class MoveRun:
             else:
                 answer = await self._commit(step)
             await report(move.moved, move.total, ())
-
-    async def _turn_policy_on(self, backend: InternalBackend) -> None:
-        while True:
-            policy, reading = await find_policy(backend, self._main_space)
-            if policy.facts_per_user:
-                return
-            value = replace(policy, facts_per_user=True).as_value()
-            # Conditional, because the new policy contains the settings that were read.
-            options = Options(observed=reading.observed.dots, conditional=True)
-            transaction, key = Transaction(), policy_key(self._main_space)
-            transaction.add(Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,), options))
-            try:
-                await backend.commit(transaction, WriteOptions())
-            except ConditionFailed as error:
-                # With these details another call has changed the policy: it is read again.
-                if "observed" not in error.details:
-                    raise
 
     async def _await_stability(self, vector: VersionVector, report: Report) -> None:
         """Wait until all members have joined a vector, and their earlier writes have arrived.
