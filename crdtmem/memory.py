@@ -135,6 +135,21 @@ class Memory(MemoryBase, FormerNames):
     Open it with ``async with Memory.open(…) as memory``, and use it only on that event loop. It
     implements ``MemoryProtocol``, and is also a session without an author. One process at a time
     can open a store: use ``attach`` to share it.
+
+    ```python
+    async with Memory.open("memory:") as memory:
+        alice = memory.session(author="ada").space("travel").facts.of(user="alice")
+        await alice.add("Alice cannot eat nuts.")
+        print((await alice.recall("Any allergies?")).hits[0].fact)
+    ```
+
+    Most programs need five methods:
+
+    - ``space`` returns a namespace with facts, values, tasks and streams.
+    - ``session`` sets the author, trust and durability of writes.
+    - ``transaction`` makes several writes visible together.
+    - ``wait_for`` waits for the writes of a context, such as those of another region.
+    - ``changes`` follows the writes of all regions.
     """
 
     def __init__(self, runtime: Runtime) -> None:

@@ -25,18 +25,20 @@ def test_tutorial_runs(short_folder: Path) -> None:
 
 
 @pytest.mark.timeout(120)
-def test_agent_of_the_readme_stores_its_turn_for_learning(
+def test_agent_of_the_readme_knows_the_facts_above_it_and_learns(
     short_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readme = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
+    first = next(block.text for block in readme if block.language == "python")
     (program,) = [block.text for block in readme if extra_of(block) == "langchain"]
     with ScriptedModel(whole_completion) as model:
         for name in ("OPENAI_BASE_URL", "OPENAI_API_BASE"):
             monkeypatch.setenv(name, model.url)
         monkeypatch.setenv("OPENAI_API_KEY", "none")
-        assert run_page(f"```python\n{program}```\n", short_folder) == 1
+        assert run_page(f"```python\n{first}{program}```\n", short_folder) == 1
         # The program may have ended before its learner, and left the task to the next.
         extractor = ModelExtractor(model.url, "scripted")
         with AgentMemory(f"sqlite:///{short_folder}/agents.db", extractor) as memory:
             chat = memory.of("alice")
+            assert "cannot eat nuts" in chat.before("What can I not eat?", store=False).text
             wait_until(lambda: "lives in Oslo" in chat.before("Where?", store=False).text, "a fact")
