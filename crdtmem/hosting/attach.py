@@ -19,7 +19,7 @@ from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import FoundSocket, process_at, unresponsive_process_hint
 from crdtmem.crdt.version_vector import AnyContext
-from crdtmem.errors import ConfigError, CrdtmemError, StoreReadOnly, Unreachable
+from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly, Unreachable
 from crdtmem.hosting.candidate import CANDIDATES, Candidate
 from crdtmem.hosting.reading_copy import ReadingCopy
 from crdtmem.recall.embedders.choice import ModelChoice
@@ -173,6 +173,17 @@ async def _await_host(candidate: Candidate, timeout_ms: int) -> None:
             message = f"the host of {candidate.store} did not answer in time"
             raise Unreachable(message, hint=hint) from error
         await asyncio.shield(settled)
+
+
+def awaited_lock(urls: Sequence[str | os.PathLike[str]]) -> StoreLocked | None:
+    """Return the error of the lock for which an ``attach`` of this process is waiting, if any.
+
+    A caller that gives up sooner than ``attach`` can name the cause with it.
+    """
+    if len(urls) != 1 or not _names_store(urls[0]) or str(urls[0]).startswith("memory:"):
+        return None
+    candidate = CANDIDATES.of(_file(urls[0]))
+    return None if candidate is None else candidate.awaited_lock()
 
 
 def _names_store(url: str | os.PathLike[str]) -> bool:

@@ -79,6 +79,7 @@ class Candidate:
         self.trouble: CrdtmemError | None = None
         """The error of the last attempt to open the store here; ``None`` while there is a host."""
         self._timeout_ms = timeout_ms
+        self._last_lock: tuple[StoreLocked, float] | None = None
         self._folder = -1
         self.socket_path = self._short_path(store.with_suffix(".sock"))
         self._may_host = True
@@ -98,6 +99,14 @@ class Candidate:
     def is_forked(self) -> bool:
         """Whether this process is a child, in which the thread does not run."""
         return self._owner.is_forked
+
+    def awaited_lock(self) -> StoreLocked | None:
+        """Return the error of the lock that has kept the store from getting a host so far."""
+        if self._last_lock is None or self.settled.done():
+            return None
+        error, met_s = self._last_lock
+        # Attempts are at most a pause apart, until a host has the lock and recovers the store.
+        return self._not_shared(error) if self._loop.time() < met_s + 2 * _LONGEST_PAUSE_S else None
 
     def _short_path(self, path: Path) -> str:
         """Return a path of the socket that an address can hold, for folders of any depth."""
@@ -161,6 +170,7 @@ class Candidate:
             except StoreLocked as error:
                 # The process that holds the lock may be about to listen, and each has time to.
                 now_s = self._loop.time()
+                self._last_lock = error, now_s
                 if error.details.get("pid") != holder:
                     holder = error.details.get("pid")
                     locked_until_s = now_s + self._timeout_ms / 1_000
@@ -307,6 +317,11 @@ class _Candidates:
                 self._by_store[store] = candidate
             candidate.members += 1
             return candidate
+
+    def of(self, store: Path) -> Candidate | None:
+        """Return the candidate for a store, if this process has one."""
+        with self._gate:
+            return self._by_store.get(store)
 
     async def leave(self, candidate: Candidate) -> None:
         """Count one memory less; without any, close the candidate."""

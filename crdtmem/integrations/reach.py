@@ -2,7 +2,8 @@
 
 A program may construct a store on one loop, run on another, and call it from threads. ``Shared``
 allows that. An open ``Memory`` or ``Client`` belongs to one loop, so calls are carried out there.
-In place of it a program may give a session, whose author and subjects the writes then have.
+A ``SyncMemory`` has such a loop too. In place of a memory a program may give a session, whose
+author and subjects the writes then have.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from functools import wraps
 from os import PathLike, fspath
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
 from crdtmem.client.address import environment_key, parse_address
@@ -20,43 +21,61 @@ from crdtmem.client.client import Client
 from crdtmem.client.connection import copy_error
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
-from crdtmem.errors import ConfigError, InvalidValue
+from crdtmem.errors import ConfigError, InvalidValue, LocalError
 from crdtmem.membership.durability import DURABILITIES
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
 from crdtmem.synchronous.shared import within
+from crdtmem.synchronous.shell import LoopCaller, carry_out
 
 T = TypeVar("T")
 
-AnyMemory = Shared | MemoryProtocol | Session | str | PathLike[str]
+AnyMemory = (
+    Shared | MemoryProtocol | Session | SyncMemoryProtocol | SyncSession | str | PathLike[str]
+)
 """What a store or saver is made from; a URL or path is opened as ``Shared`` opens it."""
 
 _DEFAULTS = WriteOptions()
 
 
+class _BlockingCallError(LocalError, asyncio.InvalidStateError):
+    """A blocking call on an event loop; LangGraph's own stores raise ``InvalidStateError``."""
+
+
+class _ProgramLoop:
+    """Makes calls on an event loop of the program, from any thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    async def ask(self, call: Callable[[], Any]) -> Any:
+        if asyncio.get_running_loop() is self._loop:
+            return await call()
+        return await asyncio.wrap_future(self._submit(call))
+
+    def run(self, call: Callable[[], Any]) -> Any:
+        return self._submit(call).result()
+
+    def _submit(self, call: Callable[[], Any]) -> Future[Any]:
+        return asyncio.run_coroutine_threadsafe(carry_out(call), self._loop)
+
+
 class _LoopBoundMemory:
     """Gives an open memory the interface of ``Shared``, by running calls on its event loop."""
 
-    def __init__(self, memory: MemoryProtocol) -> None:
+    def __init__(self, memory: MemoryProtocol, loop: LoopCaller | None) -> None:
         self._memory = memory
-        self._loop = _loop_of(memory)
+        self._loop = loop or _ProgramLoop(_loop_of(memory))
 
     async def ask(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
-        if asyncio.get_running_loop() is self._loop:
-            return await call(self._memory)
-        return await asyncio.wrap_future(self._submit(call))
+        return cast("T", await self._loop.ask(lambda: call(self._memory)))
 
     def run(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
-        return self._submit(call).result()
+        return cast("T", self._loop.run(lambda: call(self._memory)))
 
     def _run_within(self, call: Callable[[MemoryProtocol], Awaitable[T]], timeout_s: float) -> T:
         return self.run(lambda memory: within(timeout_s, call(memory)))
-
-    def _submit(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> Future[T]:
-        async def carry_out() -> T:
-            return await call(self._memory)
-
-        return asyncio.run_coroutine_threadsafe(carry_out(), self._loop)
 
 
 class AdapterMemory:
@@ -75,6 +94,9 @@ class AdapterMemory:
     ) -> None:
         check_durability(durability)
         self._options: dict[str, Any] = {}
+        loop = None
+        if isinstance(memory, SyncMemoryProtocol | SyncSession):
+            loop, memory = memory._loop, memory._inner
         if isinstance(memory, Session) and not isinstance(memory, MemoryBase):
             given = {name: getattr(memory.options, name) for name in WriteOptions.__slots__}
             changed = {name: one for name, one in given.items() if one != getattr(_DEFAULTS, name)}
@@ -85,7 +107,7 @@ class AdapterMemory:
             self._options["durability"] = durability
         self._own = _own_memory(memory, key)
         self._reach: Any = self._own or (
-            memory if isinstance(memory, Shared) else _LoopBoundMemory(memory)
+            memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
         )
 
     async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
@@ -142,7 +164,8 @@ class UsersMemory(AdapterMemory):
     ) -> T:
         """Call a function with a memory that has a user's writes to a space.
 
-        Raises ``NotCovered`` in place of ``TimeoutError`` if a node that is behind is the cause.
+        Raises ``NotCovered`` in place of ``TimeoutError`` if a node that is behind is the cause,
+        and ``StoreLocked`` if the store's lock is.
         """
         client: Client | None = None
 
@@ -158,6 +181,8 @@ class UsersMemory(AdapterMemory):
         try:
             return await super().ask(serve, timeout_s)
         except TimeoutError:
+            if isinstance(self._reach, Shared) and (locked := self._reach._awaited_lock()):
+                raise locked from None
             for nodes in () if client is None else client._all_nodes:
                 if refusal := nodes.behind:
                     raise copy_error(refusal) from None
@@ -205,7 +230,7 @@ def _loop_of(memory: object) -> asyncio.AbstractEventLoop:
     if not isinstance(memory, MemoryProtocol) or not asyncio.iscoroutinefunction(memory.commit):
         raise InvalidValue(
             f"a {type(memory).__name__} is no memory for an adapter",
-            hint='pass Shared("sqlite:///agents.db"), its URL, or an open asynchronous memory',
+            hint='pass a URL such as "sqlite:///agents.db", a Shared, an open memory or a session',
         )
     try:
         return asyncio.get_running_loop()
@@ -229,15 +254,16 @@ def sync_method(method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., 
     """Wrap a coroutine method as a synchronous method.
 
     The coroutine must finish without suspending when no event loop is running. On a thread with a
-    running loop, the wrapper raises ``InvalidStateError``, as LangGraph's own stores do.
+    running loop, the wrapper raises a ``LocalError`` that is also an ``InvalidStateError``.
     """
 
     @wraps(method)
     def call(self: object, *args: Any, **options: Any) -> T:
         if not can_block():
-            raise asyncio.InvalidStateError(
-                f"a call of {type(self).__name__} without await would stop the event loop: use the "
-                "methods that begin with a, such as aget and aput"
+            example = "" if method.__name__.startswith("_") else f", such as {method.__name__}"
+            raise _BlockingCallError(
+                f"a call of {type(self).__name__} without await would stop the event loop",
+                hint=f"await the methods that begin with a{example}",
             )
         try:
             method(self, *args, **options).send(None)

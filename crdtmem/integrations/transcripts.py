@@ -24,6 +24,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.integrations.reach import AdapterMemory
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
 
 _log = logging.getLogger(__name__)
 
@@ -54,7 +55,7 @@ def adapter_memory(memory: Any, space: object, about: str | Sequence[str]) -> Ad
 
     ``memory`` may also be an open memory or one of its sessions.
     """
-    require_shared(memory, space, Session)
+    require_shared(memory, space, Session, SyncMemoryProtocol, SyncSession)
     return AdapterMemory(memory, about)
 
 

@@ -14,8 +14,8 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from crdtmem.client.client import Client
-from crdtmem.errors import Closed
-from crdtmem.hosting.attach import attach
+from crdtmem.errors import Closed, StoreLocked
+from crdtmem.hosting.attach import attach, awaited_lock
 from crdtmem.memory import Memory
 from crdtmem.ownership import in_children
 from crdtmem.synchronous.shell import LoopThread, refuse_on_event_loop
@@ -79,6 +79,10 @@ class Shared:
     def _run_within(self, call: Callable[[Client], Awaitable[T]], timeout_s: float) -> T:
         """Do the same as ``run``, and raise ``TimeoutError`` after a time."""
         return cast("T", self._started().run(lambda: within(timeout_s, self._carry_out(call))))
+
+    def _awaited_lock(self) -> StoreLocked | None:
+        """Return the error of the lock that keeps the memory from opening, if a lock does."""
+        return awaited_lock(self._urls)
 
     def _started(self) -> LoopThread:
         with self._gate:

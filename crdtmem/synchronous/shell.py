@@ -58,6 +58,9 @@ class LoopCaller(Protocol):
     def run(self, call: Callable[[], Any]) -> Any:
         """Make a call on the loop, await its result, and return the outcome."""
 
+    async def ask(self, call: Callable[[], Any]) -> Any:
+        """Like ``run``, for a coroutine on any event loop."""
+
     def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
         """Release the loop, after a ``last`` call on it."""
 

@@ -133,6 +133,12 @@ class Driver:
             self._drive_until(has_ended)
         return begun[0].result()
 
+    async def ask(self, call: Callable[[], Any]) -> Any:
+        """Like ``run``, for a coroutine on any event loop."""
+        if self.loop.is_current:
+            return await carry_out(call)
+        return await asyncio.to_thread(self.run, call)
+
     def _check_open(self) -> None:
         if self.loop.is_closed():
             raise Closed("these regions are closed", hint="use them within their with block")

@@ -354,7 +354,7 @@ def error_codes() -> Iterator[str]:
     waiting = [CrdtmemError]
     while waiting:
         error = waiting.pop()
-        waiting += error.__subclasses__()
+        waiting += [one for one in error.__subclasses__() if not one.__name__.startswith("_")]
         yield line(f"error {error.code}", [one.__name__ for one in error.__mro__[:-3]])
 
 

@@ -1,11 +1,13 @@
-"""Adapters take an API key, also from the environment, and a durability."""
+"""Adapters take every kind of memory, an API key, also from the environment, and a durability."""
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from crdtmem import AgentMemory, Shared, connect
-from crdtmem.errors import DurabilityTimeout, Forbidden, InvalidValue
+from crdtmem import AgentMemory, Shared, SyncMemory, attach_sync, connect
+from crdtmem.errors import DurabilityTimeout, Forbidden, InvalidValue, LocalError, StoreLocked
 from crdtmem.integrations.reach import AdapterMemory, _takes_environment_key
 from crdtmem.testing import Regions
 from tests.support.keyed import make_key
@@ -64,3 +66,42 @@ def test_durable_turn_survives_its_region_and_names_a_missing_majority():
 
     with Regions("eu", "us") as regions:
         regions.run(scenario())
+
+
+def check_agent_uses_blocking_memory(memory):
+    with AgentMemory(memory.session(author="ada")) as agent:
+        agent.of("alice").remember("I keep bees.")
+    with AgentMemory(memory) as agent:
+        assert [one.author for one in asyncio.run(agent.of("alice").afind("bees"))] == ["ada"]
+    assert memory.space("memories").facts.of(user="alice").count() == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("opened", [SyncMemory.open, attach_sync])
+def test_agent_takes_blocking_memory_or_session_and_leaves_it_open(tmp_path, opened):
+    with opened(tmp_path / "agents.db") as memory:
+        check_agent_uses_blocking_memory(memory)
+
+
+def test_agent_takes_blocking_memory_of_simulated_region():
+    with Regions("eu") as regions:
+        check_agent_uses_blocking_memory(regions.sync("eu"))
+        assert regions.run(AgentMemory(regions.sync("eu")).of("alice").afind("bees"))
+
+
+@pytest.mark.slow
+def test_agent_names_lock_of_store_and_works_after_its_release(tmp_path):
+    with Shared(store := tmp_path / "agents.db") as shared:
+        with SyncMemory.open(store), pytest.raises(StoreLocked, match="attach"):
+            AgentMemory(shared, timeout_ms=2_000).of("alice").before("Hello")
+        AgentMemory(shared).of("alice").remember("I keep bees.")
+
+
+def test_blocking_call_on_event_loop_names_its_asynchronous_twin():
+    async def turn():
+        async with AgentMemory("memory:") as agent:
+            agent.of("alice").before("Hello")
+
+    with pytest.raises(LocalError, match="abefore") as raised:
+        asyncio.run(turn())
+    assert isinstance(raised.value, asyncio.InvalidStateError)

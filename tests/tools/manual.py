@@ -209,7 +209,8 @@ def _link(found: re.Match[str]) -> str:
 def _below(root: type[CrdtmemError]) -> Iterator[type[CrdtmemError]]:
     yield root
     for child in root.__subclasses__():
-        yield from _below(child)
+        if child.code != root.code:
+            yield from _below(child)
 
 
 def write(pages: Iterable[Path] = PAGES) -> None:
