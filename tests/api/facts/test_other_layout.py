@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
 from crdtmem import attach_sync
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.testing import Regions
+from tests.support.processes import crdtmem
 
 
 def test_note_names_the_layout_that_has_the_users_facts():
@@ -33,8 +31,5 @@ def test_note_names_the_layout_that_has_the_users_facts():
 def test_command_with_empty_answer_names_the_other_layout(tmp_path, command):
     with attach_sync(store := f"sqlite:///{tmp_path}/app.db") as memory:
         memory.space("app").facts.of(user="alice").add("Alice likes tea.")
-        words = [*command.split(), "--user", "alice", "--spread", "--node", store]
-        done = subprocess.run(
-            [sys.executable, "-m", "crdtmem", *words], capture_output=True, text=True, check=True
-        )
+        done = crdtmem(*command.split(), "--user", "alice", "--spread", "--node", store)
     assert "only read without --spread" in done.stderr
