@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections import Counter
@@ -29,7 +28,8 @@ class ContentFilterError(Exception):
 class Model:
     """Learns homes and trips, refuses curses, and answers mumbling with nonsense."""
 
-    def __init__(self) -> None:
+    def __init__(self, regions: Regions) -> None:
+        self._regions = regions
         self.seconds: dict[str, float] = {}
         """The time of a call, by the town of its message; one second for other towns."""
         self.calls = Counter[str]()
@@ -41,7 +41,7 @@ class Model:
             return json.dumps({"facts": []})
         (town,) = TOWN.findall(said)
         self.calls[town] += 1
-        await asyncio.sleep(self.seconds.get(town, 1))
+        await self._regions.advance(ms=round(1_000 * self.seconds.get(town, 1)))
         # A content filter reads the whole request, and so the earlier turns too.
         if "curse" in question:
             raise ContentFilterError("content_filter: the prompt was filtered")
@@ -59,7 +59,7 @@ class Service:
     """Runs the workers of each region, and starts new ones when their region has restarted."""
 
     def __init__(self, regions: Regions, workers: int) -> None:
-        self.regions, self.model, self._count = regions, Model(), workers
+        self.regions, self.model, self._count = regions, Model(regions), workers
         self._running: dict[str, tuple[object, list[AgentMemory]]] = {}
 
     async def workers(self, region: str) -> list[AgentMemory]:
