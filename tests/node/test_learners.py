@@ -143,3 +143,15 @@ def test_mem0_add_keeps_the_time_of_a_message(tmp_path, model, infer):
 def test_incomplete_settings_of_learning_are_refused():
     with pytest.raises(ConfigError, match=r"learn\.spaces"):
         load_settings(None, {}, {"learn.model": "tiny"})
+
+
+@pytest.mark.slow
+def test_mem0_add_says_that_the_model_has_refused_a_message(tmp_path, model):
+    model.reply = lambda _: (400, {"error": {"code": "content_filter", "message": "No."}}, {})
+
+    async def scene(served):
+        body = {"messages": [{"role": "user", "content": "I have a cat."}], "user_id": "ada"}
+        answer = await served.ask("POST", "/mem0/v3/memories/add/", body)
+        assert answer.value == {"results": [], "status": "FAILED"}
+
+    run(tmp_path, scene, **{"learn.url": model.url, "learn.model": "m", "learn.spaces": "mem0"})

@@ -399,6 +399,7 @@ async def _infer(
         if ended.state != "done":
             status = "PENDING"
             break
+        status = "FAILED" if "error" in ended.result else status
         for identity in ended.result["facts"]:
             if fact := await facts_of(exchange, space).get(identity):
                 shown = _shown_id(exchange, fact.user, identity)
