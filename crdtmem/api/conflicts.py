@@ -9,6 +9,7 @@ rules of ``replica.tasks``, and a person's choice among them could hand a task o
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -29,6 +30,39 @@ def _is_of_queue(conflict: Conflict) -> bool:
     key = conflict.key
     is_named = conflict.space[-1] == SPACE_LABEL and key.startswith((TASK_PREFIX, REQUEST_PREFIX))
     return is_named and all(current_record(key, [one["value"]]) for one in conflict.siblings)
+
+
+def forked_thread(conflict: Conflict) -> tuple[str, str] | None:
+    """Return the root and the name of a LangGraph thread, if a conflict is part of its fork.
+
+    Two regions that run the same task disagree on each of its pending writes (see
+    ``api.checkpoints.threads``). Lists and counts for people show all of these as one fork.
+    """
+    values = [sibling["value"] for sibling in conflict.siblings]
+    match conflict.space, conflict.datatype:
+        case (root, "threads", thread, _), "map":
+            is_write = len(conflict.path) == 2 and all(map(_is_pending_write, values))
+        case (root, "channels", thread, _), "register":
+            is_write = re.fullmatch(r"/[\da-f-]{36}/[^/]+/-?\d+", conflict.key) is not None
+        case _:
+            return None
+    return (root, thread) if is_write else None
+
+
+def _is_pending_write(value: Any) -> bool:
+    match value:
+        case [str(), str(), bytes() | None]:
+            return True
+    return False
+
+
+def one_per_fork(conflicts: Iterable[Conflict], seen: set[tuple[str, str]]) -> Iterator[Conflict]:
+    """Yield conflicts, but only the first of each fork; ``seen`` collects the forked threads."""
+    for conflict in conflicts:
+        if (thread := forked_thread(conflict)) not in seen:
+            if thread is not None:
+                seen.add(thread)
+            yield conflict
 
 
 def file_version_text(key: str, value: Any) -> str | None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from crdtmem.api.conflicts import file_version_text
+from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
 from crdtmem.api.facts.fact import Claim
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import json_text, print_json
@@ -44,6 +44,8 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
     async def read(client: Client) -> tuple[list[Conflict], dict[tuple[Any, str], str], int]:
         name = None if space is None else await find_space(client, space, to_read=True)
         found = await client.conflicts(name)
+        if not as_json:
+            found = [*one_per_fork(found, set())]
         shown, paths = found[:limit], dict[tuple[Any, str], str]()
         for held in dict.fromkeys(conflict.space for conflict in shown):
             keys = [conflict.key for conflict in shown if conflict.space == held]
@@ -73,15 +75,17 @@ def _rows(
     """Yield a row for each value of a place."""
     key = paths.get((conflict.space, conflict.key), conflict.key)
     place = f"{space_text(conflict.space)}  {'/'.join([key, *conflict.path])}"
+    if thread := forked_thread(conflict):
+        place = f"{space_text(thread[:1])}  fork of thread {thread[1]}"
     for sibling in conflict.siblings:
         value = sibling["value"]
         yield (
             place,
-            "*" if value == conflict.value else "",
+            "*" if value == conflict.value and not thread else "",
             sibling["author"] or "-",
             sibling["region"],
             local_time(sibling["time_us"]),
-            _text(conflict, value),
+            "continued the thread" if thread else _text(conflict, value),
         )
         place = ""
 
@@ -98,6 +102,8 @@ def _way_out(shown: list[Conflict]) -> str:
     """Return how the first conflict is settled."""
     first = shown[0]
     space = space_text(first.space)
+    if forked_thread(first):
+        return "to compare and accept the branches: open /conflicts of a node in a browser"
     if first.datatype == _FACT:
         return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
     return "to settle one: write its value again, or open /conflicts of a node in a browser"

@@ -38,3 +38,15 @@ def test_competing_claims_name_the_command_that_settles_them(ask: Run, node: Nod
     assert "Rome" in shown.out
     assert "Oslo" in shown.out
     assert f"crdtmem facts resolve claimed {home.id}" in shown.err
+
+
+def test_pending_writes_of_a_forked_thread_are_one_place(ask: Run, node: NodeProcess) -> None:
+    with connect_sync(node.url) as memory:
+        pending = memory.space("saved", "threads", "trip", "-").map("1")
+        for number in range(6):
+            write = ["", "messages", bytes([number])]
+            pending.set(["task", str(number // 2)], write, observed=Observed(()))
+    shown = ask("conflicts", "saved/threads/trip/-").out
+    assert shown.count("fork of thread trip") == 1
+    assert "$bytes" not in shown
+    assert len(ask("conflicts", "saved/threads/trip/-", "--json").json["conflicts"]) == 3

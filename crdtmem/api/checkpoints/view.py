@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Sequence
+from itertools import takewhile
+from operator import eq
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -49,6 +51,7 @@ _STEP_BYTES: Final = 256
 _MESSAGES: Final = "messages"
 _REMOVE_ALL: Final = "__remove_all__"
 _OVERWRITE: Final = "__overwrite__"
+_RESUME: Final = "__resume__"
 _ROLES: Final = frozenset({"human", "ai", "system", "tool", "function", "chat", "remove"})
 
 
@@ -268,6 +271,35 @@ def shown_message(value: Any) -> ShownMessage:
         calls, [*dict.fromkeys(one for one in parts if one != "text")],
         fields.get("status") == "error",
     )  # fmt: skip
+
+
+def shown_write(channel: str, data: bytes | None, allowance: Allowance) -> ShownValue:
+    """Return a pending write as text, a message as a line; a large write has no ``data``."""
+    value = Unreadable("it is too large") if data is None else plain_data(data, allowance)
+    items = value if type(value) is list else [value]
+    if channel == _RESUME and items:
+        # The graph stores the answer itself, and the task a list of all its answers.
+        return _shown("answer to the interrupt", items[0] if len(items) == 1 else items)
+    if items and all(_is_message(one, channel) for one in items):
+        lines = [
+            " ".join([f"{one.role}:", one.text, *[f"calls {tool} {of}" for tool, of in one.calls]])
+            for one in map(shown_message, items)
+        ]
+        return ShownValue(channel, "\n".join(lines), False)
+    return _shown(channel, value)
+
+
+def changes_since(
+    base: CheckpointView | Unreadable | None, view: CheckpointView, limit: int
+) -> tuple[int, list[ShownMessage], list[ShownValue]]:
+    """Return how many new messages are left out, the last ``limit``, and as many changed values."""
+    messages, values, shared = view.chats[0].messages if view.chats else [], view.values, 0
+    if isinstance(base, CheckpointView):
+        before = base.chats[0].messages if base.chats else []
+        shared = sum(takewhile(bool, map(eq, before, messages)))
+        values = sorted({*values} - {*base.values})
+    first = max(shared, len(messages) - limit)
+    return first - shared, [*map(shown_message, messages[first:])], values[:limit]
 
 
 def _dicts(value: Any) -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.conflicts import open_conflicts
+from crdtmem.api.conflicts import one_per_fork, open_conflicts
 from crdtmem.api.shards.one_store import one_shard_fields
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -276,9 +276,9 @@ async def memory_status(
 def _count_conflicts(replica: Replica, grant: Grant | None) -> Generator[None, None, int]:
     """Update the census and count the open conflicts, in slices."""
     yield from replica.census.catch_up()
-    count = 0
+    count, forks = 0, set[tuple[str, str]]()
     for row in replica.conflicts(None, now_us(), among=partial(may_see, grant)):
-        count += len(list(open_conflicts([Conflict(*row)])))
+        count += len(list(one_per_fork(open_conflicts([Conflict(*row)]), forks)))
         yield
     return count
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Annotated, Any, TypedDict
-from urllib.request import urlopen
+from urllib.parse import urlencode
+from urllib.request import Request, urlopen
 
 import pytest
 from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage, ToolMessage
@@ -18,13 +21,16 @@ from langgraph.checkpoint.serde import types
 from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
 from langgraph.graph import START, StateGraph
 from langgraph.graph.message import add_messages
-from langgraph.types import interrupt
+from langgraph.types import Command, interrupt
 
 from crdtmem.api.checkpoints import threads
+from crdtmem.client.client import connect
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import Plain, text
 from tests.integrations.langgraph.scenes import config_of
+from tests.support.linked import linked_nodes
 from tests.support.processes import NodeProcess
+from tests.support.waiting import eventually_answered
 
 
 @dataclass
@@ -127,3 +133,53 @@ def test_thread_leads_to_its_subgraph(url: str) -> None:
         outer.invoke({"messages": "Cancel it"}, config_of("nested"))
     (name,) = re.findall(r"Other graphs of this thread (inner:\S+)", _shown(url, "nested"))
     assert "user Cancel it The graph asks Really?" in _shown(url, f"nested?namespace={name}")
+
+
+def _approving(node: NodeProcess, thread: str, given: Any) -> None:
+    def approve(_: Any) -> Any:
+        answer = interrupt("Book?") if thread == "resumed" else "noted"
+        return {"messages": [AIMessage(f"It is {answer}")], "scan": answer * 100_000}
+
+    state = TypedDict("state", {"messages": Annotated[list[Any], add_messages], "scan": str})  # noqa: UP013
+    with CrdtSaver(node.ready["http"]) as saver:
+        graph = StateGraph(state).add_node(approve).add_edge(START, "approve").compile(saver)
+        graph.invoke(given, config_of(thread))
+
+
+def test_thread_that_two_regions_continued_is_one_fork(tmp_path: Path) -> None:
+    async def scene() -> None:
+        async with linked_nodes(tmp_path, ("eu", "us"), "--http", "127.0.0.1:0") as linked:
+            eu, us = [node.ready["http"] for node in (linked.a, linked.b)]
+
+            async def wait_for(url: str, words: str) -> None:
+                await eventually_answered(
+                    lambda: asyncio.to_thread(lambda: words in _shown(url, "chat")), words
+                )
+
+            for thread in ("resumed", "chat"):
+                await asyncio.to_thread(_approving, linked.a, thread, {"messages": ["Hello"]})
+            await wait_for(us, "Step 1")
+            linked.part()
+            for node, answer in ((linked.a, "yes"), (linked.b, "no")):
+                await asyncio.to_thread(_approving, node, "resumed", Command(resume=answer))
+                await asyncio.to_thread(_approving, node, "chat", {"messages": [answer]})
+            linked.join()
+            await wait_for(eu, "Branch of us newest user no assistant It is noted")
+            shown = _shown(eu, "resumed")
+            assert "Branch of eu assistant It is yes" in shown
+            assert shown.count("us answer to the interrupt no") == 1
+            async with await connect(eu) as client:
+                assert len(await client.conflicts()) > 3
+                assert (await client.call("status", ()))["conflicts"] == 1
+                _accept(eu, "resumed")
+                assert await client.conflicts() == []
+            assert "Branch of us newest assistant It is no" in _shown(eu, "resumed")
+
+    asyncio.run(scene())
+
+
+def _accept(url: str, thread: str) -> None:
+    path = f"{url}/threads/checkpoints/{thread}"
+    with urlopen(path, timeout=30) as page:
+        fields = re.findall(r'"hidden" name="(\w+)" value="([^"]*)"', page.read().decode())
+    urlopen(Request(path, urlencode(fields).encode(), {"Origin": url}), timeout=30).close()

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.conflicts import file_version_text
+from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
 from crdtmem.api.export import from_json, from_text, to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from crdtmem.api.files.reader import CompetingContent
 
 _LISTED: Final = 10
+_FURTHER_READS, _PER_READ = 10, 200
+"""Bound the reads that fill a list in which many conflicts have become one fork."""
 _MOST_FORMS: Final = 50
 _MOST_REPLACED: Final = 64
 """The most values of a form that are read from the history, because they were replaced after its
@@ -131,6 +133,7 @@ class ListedConflict(NamedTuple):
     name: str
     path: str
     sides: Mapping[str, Mapping[str, Any]]
+    is_fork: bool = False
 
 
 async def listed_conflicts(
@@ -138,11 +141,27 @@ async def listed_conflicts(
 ) -> tuple[list[ListedConflict] | None, Any]:
     """Return a page of conflicts, and the position of the next page or ``None``."""
     found, position = await visit.items("conflicts", space, after, limit)
-    return list(map(_listed, found)), position
+    forks = set[tuple[str, str]]()
+    listed = [*map(_listed, one_per_fork(found, forks))]
+    for _ in range(_FURTHER_READS):
+        if not (forks and position):
+            break
+        found, end = await visit.items("conflicts", space, position, _PER_READ)
+        for one in found:
+            listed += map(_listed, one_per_fork([one], forks))
+            if len(listed) > limit:
+                return listed[:limit], position
+            position = one.space, DATATYPES[one.datatype].code, one.key, one.field
+        position = end
+    return listed, position
 
 
 def _listed(conflict: Conflict) -> ListedConflict:
     space, key, datatype = conflict.space, conflict.key, conflict.datatype
+    if thread := forked_thread(conflict):
+        sides = {f"continued in {one['region']}": one for one in conflict.siblings}
+        path = path_to("threads", space[:1], thread[1])
+        return ListedConflict(space[:1], f"fork of thread {thread[1]}", path, sides, is_fork=True)
     if datatype == "fact":
         sides = {_claim_text(one["value"]): one for one in conflict.siblings}
         first = conflict.siblings[0]["value"]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from aiohttp import web
 from pydantic import Field
@@ -18,10 +19,21 @@ from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import UnknownName
 from crdtmem.node.http.models.requests import QueryModel
-from crdtmem.node.http.pages.visit import ROWS, Visit, page
+from crdtmem.node.http.pages.conflicts import SettlingForm
+from crdtmem.node.http.pages.forks import (
+    CheckpointRow,
+    accept_fork,
+    conflicts_of_fork,
+    latest_fork,
+    observed_of,
+    repeated_writes,
+)
+from crdtmem.node.http.pages.visit import ROWS, Visit, form, page
 from crdtmem.replica.transaction import WriteOptions
 
 _CHECKPOINTS: Final = 10
+_FORK_DEPTH: Final = 100
+"""The checkpoints among which a page looks for a fork."""
 _SPACES: Final = 200
 """The spaces among which one page looks for threads."""
 _LABELS: Final = 4
@@ -34,17 +46,6 @@ class ThreadQuery(QueryModel):
     checkpoint: str = Field("", description="The id of a checkpoint; empty for the newest.")
     before: str = Field("", description="List the checkpoints before this one.")
     skip: int = Field(0, ge=0, le=1 << 31, description="How many latest messages to leave out.")
-
-
-class CheckpointRow(NamedTuple):
-    """A checkpoint in a list."""
-
-    id: str
-    time_us: int
-    region: str
-    about: list[str]
-    step: str
-    source: str
 
 
 def thread_of(space: SpaceName) -> Namespace | None:
@@ -69,12 +70,15 @@ async def _checkpoints(
     readings = await asyncio.gather(*[memory.read(space, "register", one) for one in ids])
     for name, reading in zip(ids, readings, strict=True):
         if reading.exists:
-            said: Any = reading.value.get("metadata") if type(reading.value) is dict else None
+            record: Any = reading.value if type(reading.value) is dict else {}
+            said, parent = record.get("metadata"), str(record.get("parent") or "")
             step, source = [
                 str(said.get(part, "")) if type(said) is dict else "" for part in ("step", "source")
             ]
             entry, about = reading.siblings[0], sorted(persons_of(reading.entries))
-            rows.append(CheckpointRow(name, entry.physical_us, entry.region, about, step, source))
+            rows.append(
+                CheckpointRow(name, entry.physical_us, entry.region, about, step, source, parent)
+            )
     return rows
 
 
@@ -101,13 +105,15 @@ async def _thread(visit: Visit) -> web.StreamResponse:
     query: ThreadQuery = visit.query()
     root, namespace = visit.space[0], Namespace(visit.key, query.namespace)
     space = root, THREADS, namespace.thread, namespace.label
-    rows = await _checkpoints(visit, space, query.before, _CHECKPOINTS + 1)
+    searched = await _checkpoints(visit, space, query.before, _FORK_DEPTH)
+    rows = searched[: _CHECKPOINTS + 1]
     if len(visit.space) > 1:
         raise UnknownName("threads lie below a space of one label", hint="open Conversations")
     reader, view = Session(visit.memory, WriteOptions()), None
+    read = partial(view_of, visit.memory, reader, root, namespace)
     # As the saver does, pass over checkpoints that lack a part of their content.
     for name in [query.checkpoint] if query.checkpoint else [one.id for one in rows]:
-        if (view := await view_of(visit.memory, reader, root, namespace, name)) is not None:
+        if (view := await read(name)) is not None:
             break
     spaces = await _spaces_after(visit, space[:3], 3, ROWS)
     shown = view if isinstance(view, CheckpointView) else None
@@ -116,9 +122,12 @@ async def _thread(visit: Visit) -> web.StreamResponse:
         end = max(0, len(chat.messages) - query.skip)
         first = max(0, end - ROWS)
         chats.append((chat, first, end, [*map(shown_message, chat.messages[first:end])]))
+    conflicts = await conflicts_of_fork(visit)
     return await visit.reply(
         "thread", tab="conversations", thread=namespace.thread, query=query, view=shown,
         unreadable=view if isinstance(view, Unreadable) else None, chats=chats,
+        fork=await latest_fork(searched, read), observed=conflicts and observed_of(conflicts),
+        writes=await asyncio.to_thread(repeated_writes, conflicts),
         rows=rows[:_CHECKPOINTS], page_size=ROWS, path_with=visit.path_with,
         namespaces=[one.name for one in map(thread_of, spaces) if one is not None],
         more=len(rows) > _CHECKPOINTS
@@ -129,5 +138,8 @@ async def _thread(visit: Visit) -> web.StreamResponse:
 ROUTES: Final = (
     page(
         "/threads/{space}/{id}", "page_of_a_thread", "A thread of LangGraph", _thread, ThreadQuery
+    ),
+    form(
+        "/threads/{space}/{id}", "accept_fork_on_page", "Accept a fork", accept_fork, SettlingForm
     ),
 )

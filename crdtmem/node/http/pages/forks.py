@@ -1,0 +1,150 @@
+"""Reads the fork of a LangGraph thread for its page: the branches, and the repeated writes.
+
+Two runs that continue one checkpoint write two children of it. If both also repeat one of its
+tasks, as after an interrupt, their pending writes are in conflict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from aiohttp import web
+
+from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable
+from crdtmem.api.checkpoints.threads import CHANNELS, THREADS
+from crdtmem.api.checkpoints.view import (
+    READ_BYTES,
+    CheckpointView,
+    ShownMessage,
+    ShownValue,
+    changes_since,
+    shown_write,
+)
+from crdtmem.api.conflicts import forked_thread
+from crdtmem.api.session import Session
+from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettlingForm
+from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.visit import ROWS, Visit, redirect
+from crdtmem.replica.read_results import Conflict
+
+_BRANCHES: Final = 4
+_CHANGES: Final = 5
+"""The most messages, and the most values, that a branch shows."""
+_CONFLICTS: Final = 200
+"""The most conflicts that are read among a thread's pending writes, and among its large writes."""
+
+
+class CheckpointRow(NamedTuple):
+    """A checkpoint in a list."""
+
+    id: str
+    time_us: int
+    region: str
+    about: list[str]
+    step: str
+    source: str
+    parent: str
+
+
+class ForkBranch(NamedTuple):
+    """A branch by its first and its newest checkpoint, with its latest changes."""
+
+    first: CheckpointRow
+    newest: CheckpointRow
+    is_readable: bool = False
+    earlier_messages: int = 0
+    messages: Sequence[ShownMessage] = ()
+    values: Sequence[ShownValue] = ()
+
+
+class Fork(NamedTuple):
+    """The checkpoint that was continued several times, and the newest of ``total`` branches."""
+
+    parent: str
+    total: int
+    branches: list[ForkBranch]
+
+
+async def latest_fork(
+    rows: Sequence[CheckpointRow],
+    view: Callable[[str], Awaitable[CheckpointView | Unreadable | None]],
+) -> Fork | None:
+    """Return the latest fork among checkpoints that come newest first."""
+    children: dict[str, list[ForkBranch]] = {}
+    for row in rows:
+        newest = max([row, *[one.newest for one in children.get(row.id, ())]])
+        children.setdefault(row.parent, []).append(ForkBranch(row, newest))
+    for parent, branches in children.items():
+        # A program may store several checkpoints without a parent.
+        if len({one.first.id if parent else one.first.region for one in branches}) < 2:
+            continue
+        base, shown = await view(parent) if parent else None, []
+        for branch in sorted(branches, key=lambda one: one.newest, reverse=True)[:_BRANCHES]:
+            if isinstance(end := await view(branch.newest.id), CheckpointView):
+                changes = await asyncio.to_thread(changes_since, base, end, _CHANGES)
+                branch = ForkBranch(branch.first, branch.newest, True, *changes)
+            shown.append(branch)
+        return Fork(parent, len(branches), shown)
+    return None
+
+
+async def conflicts_of_fork(visit: Visit) -> list[Conflict]:
+    """Return the conflicts between pending writes of the visited thread and of its subgraphs."""
+    root, found = visit.space[0], []
+    for kind in (THREADS, CHANNELS):
+        begun = (root, kind, visit.key), DATATYPES["map"].code, "", None
+        listed, _ = await visit.items("conflicts", None, begun, _CONFLICTS)
+        found += [one for one in listed if one.space[1:2] == (kind,)]
+    return [one for one in found if forked_thread(one) == (root, visit.key)]
+
+
+def observed_of(conflicts: Sequence[Conflict]) -> Observed:
+    """Return the dots of all siblings of some conflicts."""
+    dots = [parse_dot(sibling["dot"]) for one in conflicts for sibling in one.siblings]
+    return Observed(filter(None, dots))
+
+
+def repeated_writes(conflicts: Sequence[Conflict]) -> list[tuple[str, ShownValue]]:
+    """Return the regions and decoded values of the first writes in a fork's conflicts."""
+    allowance = Allowance(READ_BYTES)
+    siblings = [sibling for one in conflicts if one.path for sibling in one.siblings][:ROWS]
+    return sorted({(one["region"], shown_write(*one["value"][1:], allowance)) for one in siblings})
+
+
+async def accept_fork(visit: Visit) -> web.StreamResponse:
+    """End the conflicts that the page showed with the values that the saver reads already."""
+    sent: SettlingForm = await visit.form()
+    dots = Observed.parse(sent.observed).dots
+    async with visit.recorded("accept fork") as outcome:
+        # A listing hides the spaces of other keys, and would let the form seem to succeed.
+        visit.exchange.require("keys", ((visit.space[0], THREADS, visit.key),))
+        for conflict in await conflicts_of_fork(visit):
+            if observed_of([conflict]).dots <= dots:
+                await _keep_value(visit, sent, conflict)
+        if observed_of(await conflicts_of_fork(visit)).dots & dots:
+            outcome.result = STILL_OPEN
+    return redirect(path_to("threads", visit.space, visit.key))
+
+
+async def _keep_value(visit: Visit, sent: SettlingForm, conflict: Conflict) -> None:
+    """Write the value of a conflict again, about the same persons and with the same expiry."""
+    memory, place = visit.memory, (conflict.space, conflict.datatype, conflict.key)
+    path = conflict.path
+    reading = await (memory.read_member(*place, path) if path else memory.read(*place))
+    options = replace(sent.options(visit), operation_id=None)
+    writer = Session(memory, options).session(about=sorted(persons_of(reading.entries)))
+    given: dict[str, Any] = {"expect": observed_of([conflict])}
+    if all(ends := [one.expires_at_us or 0 for one in reading.siblings]) and ends:
+        given["ttl_ms"] = max(1, (max(ends) - memory.now_us()) // 1000)
+    space = writer.space(*conflict.space)
+    if path:
+        await space.map(conflict.key).set(path, conflict.value, **given)
+    else:
+        await space.register(conflict.key).set(conflict.value, **given)
