@@ -59,6 +59,8 @@ errors ProtocolMismatch QuotaExceeded RemoteError ReplicaHalted SiblingLimit Sto
 errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion Unauthenticated
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
+api.teams.answers UndoneAgent
+api.teams.team Team
 integrations.agent_memory AgentMemory
 integrations.conversation Conversation
 integrations.memories Memories

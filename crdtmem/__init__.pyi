@@ -62,6 +62,8 @@ from crdtmem.api.streams.windows import Window as Window
 from crdtmem.api.tasks.tasks import Task as Task
 from crdtmem.api.tasks.tasks import TaskCounts as TaskCounts
 from crdtmem.api.tasks.tasks import Tasks as Tasks
+from crdtmem.api.teams.answers import UndoneAgent as UndoneAgent
+from crdtmem.api.teams.team import Team as Team
 from crdtmem.api.undo import Undone as Undone
 from crdtmem.api.versions import KeyHistory as KeyHistory
 from crdtmem.api.versions import Version as Version

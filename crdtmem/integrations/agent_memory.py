@@ -20,7 +20,11 @@ from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
+from crdtmem.api.teams.answers import UndoneAgent, undo_agent
+from crdtmem.api.teams.arbiter import arbitrate
+from crdtmem.api.teams.team import Team, team_of
 from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.timestamps import Moment
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import (
     CrdtmemError,
@@ -35,9 +39,18 @@ from crdtmem.integrations.conversation import unanswered as unanswered
 from crdtmem.integrations.memories import Memories as Memories
 from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
+from crdtmem.integrations.memory_tools import ToolSpec, user_tool_specs
 from crdtmem.integrations.memory_tools import parameters_of as parameters_of
 from crdtmem.integrations.open_turns import OpenTurns, enclosing_turn, part_of_turn
-from crdtmem.integrations.reach import AnyMemory, UsersMemory, can_block, check_durability
+from crdtmem.integrations.reach import (
+    AnyMemory,
+    UsersMemory,
+    can_block,
+    check_durability,
+    sync_method,
+)
+from crdtmem.integrations.team_state import TeamState, no_team
+from crdtmem.integrations.team_tools import SETTLE, TEAM_TOOLS
 
 T = TypeVar("T")
 
@@ -81,6 +94,8 @@ class AgentMemory(BackgroundLearning):
     - ``durability`` is that of turns and tools, such as ``"majority"``: see ``Session.session``.
     - ``store_filter`` is called with the role and the text of a message. It returns the text to
       store, such as one without card numbers, or ``None`` to store nothing.
+    - ``team``, a name or a ``Team``, lets agents share findings, with or without a user.
+    - ``agent_authors=True`` makes each agent the author of its answers, as a team does.
     """
 
     _memory: UsersMemory
@@ -103,6 +118,8 @@ class AgentMemory(BackgroundLearning):
         key: str | None = None,
         durability: str | None = None,
         store_filter: Callable[[str, str], str | None] | None = None,
+        team: Team | str | None = None,
+        agent_authors: bool = False,
     ) -> None:
         if extractor is not None and not callable(getattr(extractor, "extract", None)):
             raise InvalidValue(
@@ -126,6 +143,9 @@ class AgentMemory(BackgroundLearning):
         if rerank is not None:
             check_reranker(rerank)
         self._rerank = rerank
+        self._team = (
+            None if team is None else TeamState(team_of(team), budget_tokens, timeout_ms, rerank)
+        )
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
         labels = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
         super().__init__(UsersMemory(memory, key=key), labels, spread, extractor, calls_per_hour)
@@ -141,6 +161,8 @@ class AgentMemory(BackgroundLearning):
         self._continues = if_unreachable == "continue"
         self._timeout_s = timeout_ms / 1_000
         self._turns = OpenTurns()
+        self._default_agent = author
+        self._agent_authors = agent_authors or team is not None
 
     @classmethod
     def given(
@@ -159,24 +181,70 @@ class AgentMemory(BackgroundLearning):
             )
         return memory
 
-    def of(self, user: str, conversation: str = "", *, agent: str = "") -> Conversation:
+    @property
+    def team(self) -> Team | None:
+        """The team whose findings the agents share."""
+        return None if self._team is None else self._team.team
+
+    @property
+    def tool_specs(self) -> dict[str, ToolSpec]:
+        """The description and JSON Schema of each tool that a conversation may offer, by name."""
+        if (team := self.team) is None:
+            return user_tool_specs()
+        offered = {name: one for name, one in TEAM_TOOLS.items() if name != SETTLE or team.settlers}
+        return user_tool_specs() | offered
+
+    def of(
+        self, user: str = "", conversation: str = "", *, agent: str = "", author: str = ""
+    ) -> Conversation:
         """Return a conversation of a user, which is cheap; it recalls from all of that user's.
 
-        With an ``agent``, it recalls only from the user's conversations with that agent.
+        With an ``agent``, it recalls only from the user's conversations with that agent. ``author``
+        is the name of the agent that answers, which counts with a team or ``agent_authors``. With a
+        team the user may be left out; no turns are stored then.
         """
-        if not (isinstance(user, str) and user):
+        if not (isinstance(user, str) and (user or self._team)):
             raise InvalidValue(
                 f"the user must be non-empty text, not {user!r:.40}",
                 hint="pass the user's id as a text",
             )
         given = {"agent": agent, "session": conversation}
         named = {name: str(one) for name, one in given.items() if one}
-        return Conversation(self, {"user": user, **named})
+        return Conversation(self, {"user": user, **named}, author if self._agent_authors else "")
+
+    async def aundo_agent(
+        self, agent: str, *, since: Moment = 0, dry_run: bool = False
+    ) -> UndoneAgent:
+        """Take an agent's findings back, and name the answers whose prompts had them.
+
+        It is ``undo`` for the team's space, with its arguments and errors.
+        """
+        if (team := self.team) is None:
+            raise no_team()
+        return await self._memory.ask(
+            lambda one: undo_agent(self._memory.writer(one), team, agent, since, dry_run=dry_run)
+        )
+
+    undo_agent = sync_method(aundo_agent)
+    """Do the same as ``aundo_agent``, and block."""
+
+    def _start_learner(self, memory: Any) -> None:
+        super()._start_learner(memory)
+        if self._team is not None and not self._is_closed:
+            given = self._team.team, self._extractor, self._calls_per_hour
+            self._team.start_arbiter(memory, lambda: arbitrate(self._memory.writer(memory), *given))
+
+    def _stop_learning(self) -> None:
+        if self._team is not None:
+            self._team.stop_arbiter()
+        super()._stop_learning()
 
     async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T, user: str = "") -> T:
         """Call a function with a session; if the user chose so, return ``instead`` on failure."""
         turn = enclosing_turn()
         space = group_of(self._space, user) if self._groups else self._space
+        if self._team is not None and not user:
+            space = self._team.team.space
 
         async def started(memory: Any) -> T:
             self._start_learner(memory)

@@ -3,14 +3,14 @@
 Invariants: the user is an argument of the program, never of a tool. Only what the user and the
 assistant say is stored: no system prompt, no output of a tool, and so no recalled memory. No call
 of the agent waits for the extractor. A turn that began before its user's erasure stores nothing
-after it.
+after it. The findings of a team are the work of ``team_member``.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
@@ -25,7 +25,8 @@ from crdtmem.api.learning.dated_writes import unless_erased
 from crdtmem.api.learning.edits import identified, withdraw_edited, withdraw_resent
 from crdtmem.api.learning.turns import check_length, parts_of, store_turns
 from crdtmem.api.session import Session
-from crdtmem.api.shards.tenants import joined_at
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.api.teams.handover import without_tokens
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import MESSAGE
@@ -37,15 +38,20 @@ from crdtmem.errors import (
 )
 from crdtmem.integrations import memory_tools
 from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, Place, without_memories
-from crdtmem.integrations.memory_tools import TOOLS, parameters_of
+from crdtmem.integrations.memory_tools import FILTERED, TOOLS, UNREACHED, ToolSpec, user_tool_specs
 from crdtmem.integrations.open_turns import OpenTurn, OpenTurns, earliest, mark_of, part_of_turn
 from crdtmem.integrations.reach import sync_method
+from crdtmem.integrations.team_member import TeamMember
+from crdtmem.integrations.team_state import TeamState, no_team
+from crdtmem.integrations.team_tools import TEAM_TOOLS
 
 T = TypeVar("T")
 
 
 _FACT: Final = "fact"
 """The role with which ``store_filter`` gets the text of ``remember``."""
+
+_NO_USER: Final = "this conversation has no user"
 
 TURN_GOES_ON: Final = Message("tool", "")
 """Ends the messages of an adapter that repeats the user's question for a later call of a turn."""
@@ -57,6 +63,8 @@ class _Owner(Protocol):
     _space: SpaceName
     _groups: list[SpaceName]
     _author: PreferredAuthor
+    _default_agent: str
+    _team: TeamState | None
     _learns: bool
     _budget_tokens: int
     _rerank: Reranker | None
@@ -84,11 +92,18 @@ class Conversation:
     above 1,000,000 characters it raises ``LimitExceeded``.
     """
 
-    def __init__(self, memory: _Owner, scopes: dict[str, str]) -> None:
+    def __init__(self, memory: _Owner, scopes: dict[str, str], author: str = "") -> None:
         self._memory = memory
         self._space = group_of(memory._space, scopes["user"]) if memory._groups else memory._space
         self._scopes = scopes
         self._name = scopes.get("session", "")
+        self._user = scopes["user"]
+        self._author = PreferredAuthor(author) if author else memory._author
+        self._spaces = [self._space] if self._user else []
+        self._member: TeamMember | None = None
+        if memory._team is not None:
+            self._spaces.append(memory._team.team.space)
+            self._member = TeamMember(memory._team, self, author or memory._default_agent)
 
     async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         return await self._memory._ask(call, instead, self._scopes["user"])
@@ -113,6 +128,10 @@ class Conversation:
         return kept or ""
 
     def _storable(self, said: Iterable[Message]) -> list[Message]:
+        if not self._user:
+            return []
+        if self._member is not None:
+            said = [one._replace(text=without_tokens(one.text)) for one in said]
         kept = [one._replace(text=self._filtered(one.role, one.text)) for one in said]
         for message in kept:
             check_length(message)
@@ -139,6 +158,8 @@ class Conversation:
         new, ids = asked if store else [], {one.id for one in identified(said)}
 
         async def recall_and_store(session: Session) -> Memories:
+            if not self._user:
+                return Memories(place=self._memory._place)
             turn = self._memory._turns.continued(self._scopes, said)
             turn = turn or await self._begin_turn(session, said)
             await self._withdraw(session, [one for one in asked if one.id in ids])
@@ -151,7 +172,12 @@ class Conversation:
                 raise
             return await recalling
 
-        return await self._ask(recall_and_store, Memories())
+        if (member := self._member) is None:
+            return await self._ask(recall_and_store, Memories())
+        return await self._ask(
+            lambda session: member.beside(session, said, partial(recall_and_store, session)),
+            Memories(lacks_handover=any(one.text != without_tokens(one.text) for one in said)),
+        )
 
     async def _withdraw(self, session: Session, resent: Sequence[Message]) -> None:
         edited = await self._memory._author.write(
@@ -163,11 +189,12 @@ class Conversation:
 
     async def _withdraw_messages(self, ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers, for adapters."""
-        if emptied := [Message(USER, "", name) for name in ids]:
+        if self._user and (emptied := [Message(USER, "", name) for name in ids]):
             await self._ask(lambda session: self._withdraw(session, emptied), None)
 
     async def _begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
-        context = await joined_at(session._backend, self._space)
+        with concerning(self._spaces):
+            context = await session._backend.joined()
         return self._memory._turns.begin(self._scopes, said, context)
 
     def _made_from(self, session: Session, began: Context) -> Session:
@@ -196,10 +223,14 @@ class Conversation:
         is_answered = bool(said) and said[-1].role == ASSISTANT
         prompt = None if is_answered else memory._turns.prompt_of(turn)
         if prompt is None or not await _is_still_stored(facts, prompt):
+            budget = memory._budget_tokens
+            if memory._team is not None:
+                budget -= memory._team.shared_tokens
+                said = [one._replace(text=without_tokens(one.text)) for one in said]
             prompt = await facts.prompt(
                 said,
                 conversation=self._name,
-                budget_tokens=memory._budget_tokens,
+                budget_tokens=budget,
                 rerank=memory._rerank,
             )
             prompt = replace(prompt, context=prompt.context or turn.began)
@@ -230,8 +261,10 @@ class Conversation:
         memory = self._memory
         options |= {"space": self._space, "scopes": self._scopes, "learn": memory._learns}
         store = partial(store_turns, parts=parts, **options)
+        # Undoing an agent must leave the user's own words.
+        author = memory._author if message.role == USER else self._author
         stored = await unless_erased(
-            session, message.at_us, lambda writer: memory._author.write(writer, store)
+            session, message.at_us, lambda writer: author.write(writer, store)
         )
         for task in [one.task for one in stored or () if one.task is not None]:
             memory._tasks.append((self._space, task.id))
@@ -260,6 +293,9 @@ class Conversation:
 
         if any(one.text.strip() for one in said):
             await self._ask(store, None)
+        if self._member is not None and (text := message_of(answer).text).strip():
+            kept = "" if self._user else self._filtered(ASSISTANT, text)
+            await self._member.note_answer(kept, memories)
 
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
@@ -296,7 +332,7 @@ class Conversation:
 
     async def afind(self, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` would list, the best first."""
-        if not question.strip():
+        if not (self._user and question.strip()):
             return []
         return await self._ask(lambda session: self._find(session, question), [])
 
@@ -307,33 +343,72 @@ class Conversation:
         it. If the user has a fact with this text, also a learned one, that fact gets the mark.
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
         """
+        if not self._user:
+            raise InvalidValue(_NO_USER, hint="name a user, or share a finding with the team")
         kept = self._filtered(_FACT, text)
         if text and not kept:
             return
         write = partial(memory_tools.remember, text=kept, kind=kind, conversation=self._name)
         await self._ask(lambda session: self._write(session, write), list[str]())
 
+    def _in_team(self) -> TeamMember:
+        if self._member is None:
+            raise no_team()
+        return self._member
+
+    async def ashare(
+        self, text: str, *, topic: str = "", evidence: Iterable[str] = (), ttl_ms: int | None = None
+    ) -> str | None:
+        """Share a finding with the team; return its fact's id, or ``None`` if it was not stored.
+
+        It replaces this agent's earlier finding on the ``topic`` in this region, and contests any
+        other text there. Raises ``InvalidValue`` in a user's turn, unless ``from_users`` is set.
+        """
+        return await self._in_team().share(text, topic, evidence, ttl_ms) or None
+
+    async def anote_tool_result(self, tool: str, arguments: object, result: object) -> None:
+        """Share a tool's result as a finding of low trust, if the team's ``learn_from`` has it."""
+        if self._member is not None:
+            await self._member.note_result(tool, arguments, result)
+
+    async def asettle(self, text: str, *, topic: str) -> bool:
+        """Let a text replace the contested findings of a topic; return whether all now agree.
+
+        A finding that has arrived since this agent's prompt stays. Raises ``InvalidValue`` unless
+        the agent is among the ``settlers``, and ``ConditionFailed`` if the topic is not contested.
+        """
+        return bool(await self._in_team().settle(topic, text))
+
+    async def ahandover(self) -> str:
+        """Return a token for a message or task: ``before`` waits for all that is known here."""
+        return await self._in_team().handover()
+
     async def acall_tool(self, name: str, argument: object) -> str:
-        """Carry out the tool ``remember``, ``recall`` or ``forget``; return text for the model."""
+        """Carry out a tool with its first argument or a dict of all; return text for the model."""
+        if self._member is not None and name in TEAM_TOOLS:
+            return await self._member.call_tool(name, argument)
         if name not in TOOLS:
-            raise InvalidValue(f"there is no tool {name!r:.40}", hint=f"use {', '.join(TOOLS)}")
+            raise InvalidValue(
+                f"there is no tool {name!r:.40}", hint=f"use {', '.join(self.tool_specs)}"
+            )
+        if not self._user:
+            return f"That failed: {_NO_USER}."
+        if isinstance(argument, Mapping):
+            argument = argument.get(TOOLS[name][0])
         if not (isinstance(argument, str) and argument.strip()):
             return f"That failed: pass a text as {TOOLS[name][0]}."
         text = self._filtered(_FACT, argument) if name == "remember" else argument
         if not text:
-            return "That was not stored: the program keeps such text out of the memory."
+            return FILTERED
         tool = {"remember": self._remember, "recall": self._search, "forget": self._forget}[name]
         try:
-            return await self._ask(
-                lambda session: tool(session, text),
-                "The memory cannot be reached, so this may not have been done.",
-            )
+            return await self._ask(lambda session: tool(session, text), UNREACHED)
         except InvalidValue as error:
             return f"That failed: {error}"
 
     async def _write(self, session: Session, write: Callable[[Facts], Awaitable[T]]) -> T:
         """Call a function with the user's facts, which it changes as the agent's author."""
-        return await self._memory._author.write(session, lambda writer: write(self._facts(writer)))
+        return await self._author.write(session, lambda writer: write(self._facts(writer)))
 
     async def _remember(self, session: Session, text: str) -> str:
         write = partial(memory_tools.call_remember, argument=text, conversation=self._name)
@@ -366,14 +441,25 @@ class Conversation:
     """Do the same as ``aremember``, and block."""
     call_tool = sync_method(acall_tool)
     """Do the same as ``acall_tool``, and block."""
+    share = sync_method(ashare)
+    """Do the same as ``ashare``, and block."""
+    note_tool_result = sync_method(anote_tool_result)
+    """Do the same as ``anote_tool_result``, and block."""
+    settle = sync_method(asettle)
+    """Do the same as ``asettle``, and block."""
+    handover = sync_method(ahandover)
+    """Do the same as ``ahandover``, and block."""
+
+    @property
+    def tool_specs(self) -> dict[str, ToolSpec]:
+        """The description and JSON Schema of each tool that works in this conversation, by name."""
+        own = user_tool_specs() if self._user else {}
+        return own if self._member is None else own | self._member.tool_specs
 
     @property
     def tools(self) -> list[dict[str, Any]]:
-        """The three tools in the form of OpenAI's chat completions; ``call_tool`` runs them."""
-        functions = [
-            {"name": name, "description": description, "parameters": parameters_of(name)}
-            for name, (_, description) in TOOLS.items()
-        ]
+        """The tools in the form of OpenAI's chat completions; ``call_tool`` runs them."""
+        functions = [{"name": name, **spec._asdict()} for name, spec in self.tool_specs.items()]
         return [{"type": "function", "function": function} for function in functions]
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.choice.dialogue import as_question
@@ -38,6 +38,9 @@ TOOLS: Final = {
 }
 """The tools by name, each with its only argument, a text, and its description for the model."""
 
+FILTERED: Final = "That was not stored: the program keeps such text out of the memory."
+UNREACHED: Final = "The memory cannot be reached, so this may not have been done."
+
 _KINDS: Final = {ALWAYS: ALWAYS, WISH: WISH, "unmark": ""}
 _MARK: Final = re.compile(rf"\s*\[({'|'.join(_KINDS)})\]:?", re.IGNORECASE | re.ASCII)
 _ID: Final = re.compile(r"[\w-]{16,}", re.ASCII)
@@ -48,11 +51,28 @@ _LEAST_ANSWER_TOKENS: Final = 200
 _LEAST_TEXT_TOKENS: Final = 60
 
 
+class ToolSpec(NamedTuple):
+    """The description of a tool for a model, and the JSON Schema of its arguments."""
+
+    description: str
+    parameters: dict[str, Any]
+
+
+def schema_of(*arguments: str) -> dict[str, Any]:
+    """Return the JSON Schema of some texts, all required, as strict function calling demands."""
+    texts = {name: {"type": "string"} for name in arguments}
+    fields = {"properties": texts, "required": [*arguments]}
+    return {"type": "object", **fields, "additionalProperties": False}
+
+
 def parameters_of(tool: str) -> dict[str, Any]:
     """Return the JSON Schema of a tool's arguments."""
-    argument = TOOLS[tool][0]
-    fields = {"properties": {argument: {"type": "string"}}, "required": [argument]}
-    return {"type": "object", **fields, "additionalProperties": False}
+    return schema_of(TOOLS[tool][0])
+
+
+def user_tool_specs() -> dict[str, ToolSpec]:
+    """Return the three tools by name."""
+    return {name: ToolSpec(about, parameters_of(name)) for name, (_, about) in TOOLS.items()}
 
 
 async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> list[str]:

@@ -73,6 +73,7 @@ nav:
           - verdicts.md
           - users.md
           - learning.md
+          - teams.md
           - outcomes.md
           - prompts.md
           - conversations.md

@@ -91,7 +91,14 @@ Learned
 Learned: as_value backlog_text calls facts failure held_back invalid turns verdicts
 Facts SyncFacts Space SyncSpace: settle
 Facts SyncFacts: prompt
-Memories: began
+Memories: began findings lacks_handover
+AgentMemory: aundo_agent team tool_specs undo_agent
+Conversation: ahandover anote_tool_result asettle ashare handover note_tool_result settle share
+Conversation: tool_specs
+Team
+Team: from_users handover_ms judge learn_from name rule settlers share space ttl_ms
+UndoneAgent
+UndoneAgent: answers undone
 crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call wrap_tool_call
 """)
 """The Python names that the next release offers too. Its list takes their place."""

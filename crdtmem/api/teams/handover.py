@@ -1,0 +1,46 @@
+"""Writes the context of an agent's replica into a token, and waits for it in another region.
+
+A token has no content and grants no right. A damaged or invented token costs a bounded wait, and
+then counts as a hand-over that has not arrived.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from functools import reduce
+from typing import Final
+
+from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidToken, NotCovered
+
+_TOKEN: Final = re.compile(r" ?\[handover (c1\.[\w.=-]*)\]?", re.ASCII)
+
+
+async def handover_token(session: Session, spaces: Sequence[SpaceName]) -> str:
+    """Return a token for all writes to some spaces that the session's replica has."""
+    with concerning(spaces):
+        return f"[handover {await session._backend.joined()}]"
+
+
+async def await_handovers(
+    session: Session, spaces: Sequence[SpaceName], texts: Iterable[str], timeout_ms: int
+) -> bool:
+    """Wait for the writes that the tokens in some texts name; return whether all have arrived."""
+    if not (tokens := {token for text in texts for token in _TOKEN.findall(text)}):
+        return True
+    try:
+        context = reduce(Context.merge, map(Context.parse, tokens))
+        with concerning(spaces):
+            await session._backend.wait_for(context, timeout_ms=timeout_ms)
+    except (InvalidToken, NotCovered):
+        return False
+    return True
+
+
+def without_tokens(text: str) -> str:
+    """Return a text without its tokens, which would only disturb a search."""
+    return _TOKEN.sub("", text)
