@@ -36,6 +36,7 @@ from crdtmem.integrations.background_learning import BackgroundLearning
 from crdtmem.integrations.conversation import TURN_GOES_ON as TURN_GOES_ON
 from crdtmem.integrations.conversation import Conversation as Conversation
 from crdtmem.integrations.conversation import unanswered as unanswered
+from crdtmem.integrations.layout import Layout
 from crdtmem.integrations.memories import Memories as Memories
 from crdtmem.integrations.memories import Place, check_place
 from crdtmem.integrations.memory_tools import TOOLS as TOOLS
@@ -72,14 +73,14 @@ class AgentMemory(BackgroundLearning):
         chat.after("Welcome to Oslo!", memories)
     ```
 
-    - ``memory`` is the URL of a store or node, a ``Shared``, or an open asynchronous memory or
-      session.
+    - ``memory`` is the URL of a store or node, a ``Shared``, or an open memory or session.
     - ``extractor``, such as a ``ModelExtractor``, learns facts from the user's turns in the
       background, with at most ``calls_per_hour``. Without one, turns are stored and recalled; pass
       ``learn=True`` if a node or ``crdtmem learn`` has the extractor.
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
     - ``spread=True`` divides the users among spaces below ``space``, and so among shards, as
       ``Space.spread_facts`` does. All programs that share the memories have to pass it.
+    - ``facts_per_user=True`` turns that policy of ``space`` on, so that idle users lie on disk.
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt, and the answer of the tool ``recall``.
@@ -107,6 +108,7 @@ class AgentMemory(BackgroundLearning):
         *,
         space: str | Sequence[str] = "memories",
         spread: bool = False,
+        facts_per_user: bool = False,
         author: str = "agent",
         learn: bool = False,
         calls_per_hour: int = 1_000,
@@ -151,6 +153,7 @@ class AgentMemory(BackgroundLearning):
         super().__init__(UsersMemory(memory, key=key), labels, spread, extractor, calls_per_hour)
         self._author = PreferredAuthor(author)
         self._learns = learn or extractor is not None
+        self._layout = Layout(labels, facts_per_user=facts_per_user, timeout_ms=timeout_ms)
         self._budget_tokens = budget_tokens
         self._place = place
         self._store_filter = store_filter
@@ -249,6 +252,7 @@ class AgentMemory(BackgroundLearning):
         async def started(memory: Any) -> T:
             self._start_learner(memory)
             session = self._memory.writer(memory)
+            await self._layout.prepare(session, space)
             if self._durability is not None:
                 session = session.session(durability=self._durability, timeout_ms=self._wait_ms)
             with part_of_turn(*turn):

@@ -37,6 +37,7 @@ from crdtmem.errors import (
     InvalidValue,
 )
 from crdtmem.integrations import memory_tools
+from crdtmem.integrations.layout import Layout
 from crdtmem.integrations.memories import HEADING, SYSTEM_ROLES, Memories, Place, without_memories
 from crdtmem.integrations.memory_tools import FILTERED, TOOLS, UNREACHED, ToolSpec, user_tool_specs
 from crdtmem.integrations.open_turns import OpenTurn, OpenTurns, earliest, mark_of, part_of_turn
@@ -66,6 +67,7 @@ class _Owner(Protocol):
     _default_agent: str
     _team: TeamState | None
     _learns: bool
+    _layout: Layout
     _budget_tokens: int
     _rerank: Reranker | None
     _place: Place | None
@@ -235,6 +237,8 @@ class Conversation:
             )
             prompt = replace(prompt, context=prompt.context or turn.began)
             memory._warn_of_left_out(prompt.standing_left_out)
+            if not prompt.text:
+                await memory._layout.check_empty_prompt(facts)
         memory._turns.keep_prompt(turn, prompt)
         text = prompt.text and f"{HEADING}\n{prompt.text}"
         return Memories(text, prompt, turn.began, memory._place, turn.mark)
