@@ -252,7 +252,8 @@ class AgentMemory(BackgroundLearning):
         async def started(memory: Any) -> T:
             self._start_learner(memory)
             session = self._memory.writer(memory)
-            await self._layout.prepare(session, space)
+            if user:
+                await self._layout.prepare(session, space)
             if self._durability is not None:
                 session = session.session(durability=self._durability, timeout_ms=self._wait_ms)
             with part_of_turn(*turn):

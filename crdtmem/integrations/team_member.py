@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.choice.dialogue import MAJOR, Dialogue
@@ -183,7 +183,7 @@ class TeamMember:
 
     async def note_answer(self, text: str, memories: Memories | None) -> None:
         """Record the findings that the agent was given for an answer, if there were any."""
-        basis = self._state.take_basis(self._key, memories and memories.findings)
+        basis = self._state.take_basis(self._key, memories.findings if memories else None)
         if basis is not None and basis.facts:
             await self._write_unless_erased(
                 lambda by: record_answer(by, self._team, self._chat._name, text, basis), memories
@@ -198,7 +198,7 @@ class TeamMember:
         """Carry out one of the team's tools, and return its answer for the model."""
         fields = [*TEAM_TOOLS[name].parameters["properties"]]
         given = arguments if isinstance(arguments, Mapping) else {fields[0]: arguments}
-        texts = [given.get(field) or "" for field in fields]
+        texts: list[Any] = [given.get(field) or "" for field in fields]
         if not (all(isinstance(one, str) for one in texts) and texts[0].strip()):
             return f"That failed: pass a text as {', '.join(fields)}."
         try:

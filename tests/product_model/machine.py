@@ -30,6 +30,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     sessions,
     settling,
     shards,
+    teams,
     users,
     verdicts,
     visitors,

@@ -36,7 +36,10 @@ async def arbitrate(
 ) -> None:
     """Judge and settle a team's findings until the call is cancelled or the memory is closed."""
     jobs: list[Callable[[], Awaitable[object]]] = []
-    if ask := team.judge or (extractor and partial(_ask_extractor, extractor)):
+    ask = team.judge
+    if ask is None and extractor is not None:
+        ask = partial(_ask_extractor, extractor)
+    if ask is not None:
         judge, facts = _Contesting(ask, team.judge or extractor), Findings(session, team).facts
         jobs.append(partial(facts.keep_judging, judge, calls_per_hour=calls_per_hour))
     if team.rule is not None:

@@ -96,31 +96,36 @@ class Findings:
         """Return whether a new finding takes the place of a claim on its topic."""
         if claim.source != said.get("source"):
             return False
-        if claim.text == said["text"]:
+        is_own = claim.author == self._session.options.author
+        if claim.text == said["text"] and not is_own:
             return True  # The datatype keeps the latest equal claims of other authors.
         memory: Any = self._session._backend
-        is_own = "source" in said or claim.author == self._session.options.author
-        return is_own and claim.region == memory.region
+        is_result = "source" in said
+        return (is_own or is_result) and claim.region == memory.region
 
     async def prompt(
         self, question: str, budget_tokens: int, rerank: Reranker | None = None
     ) -> Assembled:
-        """Return the findings that suit a question best, or without a question the newest."""
+        """Return the findings that suit a question best, and in the remaining room the newest."""
         context = await joined_at(self._session._backend, self._team.space)
-        if not (question := as_question(question)):
-            newest = await self.facts.get_all(limit=HITS_FOR_PROMPTS)
-            return prompt_of(await self._grouped(newest.facts), budget_tokens, context)
-        found = await self.facts.recall(
-            question,
-            count=HITS_FOR_PROMPTS,
-            min_score=WITHOUT_FLOOR,
-            at_least=context,
-            fold_turns=False,
-            rerank=rerank,
-        )
-        groups = await self._grouped([hit.fact for hit in found.hits])
-        prompt = prompt_of(groups, budget_tokens, found.context or context)
-        return replace(prompt, degraded=found.degraded)
+        hits, degraded = list[Fact](), ""
+        if question := as_question(question):
+            found = await self.facts.recall(
+                question,
+                count=HITS_FOR_PROMPTS,
+                min_score=WITHOUT_FLOOR,
+                at_least=context,
+                fold_turns=False,
+                rerank=rerank,
+            )
+            hits, degraded = [hit.fact for hit in found.hits], found.degraded
+        if len(hits) < HITS_FOR_PROMPTS:
+            # A request such as "Go on" has no word in common with the work so far.
+            hits += await self.facts.get_all(limit=HITS_FOR_PROMPTS)
+        groups = await self._grouped(hits)
+        # An audit reads the findings as of this context, so it has to cover all of them.
+        context = await joined_at(self._session._backend, self._team.space)
+        return replace(prompt_of(groups, budget_tokens, context), degraded=degraded)
 
     async def _grouped(self, hits: Sequence[Fact]) -> list[list[Fact]]:
         """Return each hit that holds with its rivals, unless it is the rival of a better hit."""
@@ -129,7 +134,7 @@ class Findings:
             if fact.id not in placed and not fact.replaced_by:
                 rivals = await asyncio.gather(*map(self.facts.get, sorted(fact.rivals)))
                 groups.append([fact, *filter(None, rivals)])
-                placed.update(fact.rivals)
+                placed.update([fact.id, *fact.rivals])
         return groups
 
     async def settle(self, topic: str, text: str, *, seen: Iterable[Fact] = ()) -> bool:
