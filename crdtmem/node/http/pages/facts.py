@@ -22,6 +22,7 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
 from crdtmem.node.http.pages.conversations import is_turn, turns_behind
 from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.teams import settlement_fields
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
 
@@ -184,6 +185,8 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         )
     if "object" in said:
         said["object"] = from_text(said["object"])
+    if said:
+        said |= await settlement_fields(visit)
     options = sent.options(visit)
     work = visit.opened(options).facts.resolve(
         visit.key, dot=sent.claim or None, expect=Observed.parse(sent.observed), **said

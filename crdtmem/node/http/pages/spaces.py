@@ -17,6 +17,7 @@ from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, space_in_url
 from crdtmem.node.http.pages.slow_reads import Unfinished
+from crdtmem.node.http.pages.teams import TeamQuery, shown_team
 from crdtmem.node.http.pages.values import VALUE_DATATYPES, listed_files
 from crdtmem.node.http.pages.visit import Visit, page
 from crdtmem.node.http.routing import space_of
@@ -158,12 +159,12 @@ async def _space(visit: Visit) -> web.StreamResponse:
         files=len(files), has_all_files=not rest, queue=queue, tasks=tasks,
         unfinished=counted if isinstance(counted, Unfinished) else None,
         policy=policy.as_shown(), has_own_policy=own.exists,
-        notes=await visit.language_notes(space),
+        notes=await visit.language_notes(space), team=await shown_team(visit),
         spaces=await listed_spaces(visit, SpacesPageQuery(below=space_in_url(space)), _LISTED // 5),
     )  # fmt: skip
 
 
 ROUTES: Final = (
     page("/spaces", "page_of_all_spaces", "The spaces", spaces_page, SpacesPageQuery),
-    page("/spaces/{space}", "page_of_a_space", "What a space holds", _space),
+    page("/spaces/{space}", "page_of_a_space", "What a space holds", _space, TeamQuery),
 )
