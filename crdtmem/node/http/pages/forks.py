@@ -115,7 +115,8 @@ def repeated_writes(conflicts: Sequence[Conflict]) -> list[tuple[str, ShownValue
     """Return the regions and decoded values of the first writes in a fork's conflicts."""
     allowance = Allowance(READ_BYTES)
     siblings = [sibling for one in conflicts if one.path for sibling in one.siblings][:ROWS]
-    return sorted({(one["region"], shown_write(*one["value"][1:], allowance)) for one in siblings})
+    writes = [(one["region"], *one["value"][1:]) for one in siblings]
+    return sorted({(region, shown_write(name, data, allowance)) for region, name, data in writes})
 
 
 async def accept_fork(visit: Visit) -> web.StreamResponse:
@@ -145,6 +146,6 @@ async def _keep_value(visit: Visit, sent: SettlingForm, conflict: Conflict) -> N
         given["ttl_ms"] = max(1, (max(ends) - memory.now_us()) // 1000)
     space = writer.space(*conflict.space)
     if path:
-        await space.map(conflict.key).set(path, conflict.value, **given)
+        await space.map(conflict.key).set([*path], conflict.value, **given)
     else:
         await space.register(conflict.key).set(conflict.value, **given)
