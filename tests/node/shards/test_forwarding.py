@@ -17,9 +17,11 @@ import aiohttp
 import pytest
 
 from crdtmem import Context, Forbidden, Observed, Overloaded
+from crdtmem.api.teams.findings import Findings
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.user_groups import group_of
+from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
@@ -254,6 +256,21 @@ async def test_console_shows_the_queues_of_all_shards_and_erases_on_all() -> Non
             await eventually_answered(lambda path=path: lists_both(path), f"both shards in {path}")
         status, _ = await port.ask(0, "GET", "/shard/0/persons/erase?name=kim")
         assert status == 409
+
+
+@played
+async def test_console_of_each_shard_shows_a_team_and_a_fork() -> None:
+    async with served(TWO) as (fleet, port):
+        client = await fleet.client()
+        pending = client.space("checkpoints", "threads", "t", "-").map("1")
+        for name in ("ada", "bob"):
+            await Findings(client.session(author=name), "scouts").share(name, topic="port")
+            for index in range(12):
+                await pending.set(["task", str(index)], ["", name, None], observed=Observed())
+        for shard in (0, 1):
+            assert "This holds" in await port.good(shard, "GET", "/spaces/teams,scouts")
+            assert "Accept the fork" in await port.good(shard, "GET", "/threads/checkpoints/t")
+            assert (await port.good(shard, "GET", "/conflicts")).count("fork of thread t") == 1
 
 
 @played
