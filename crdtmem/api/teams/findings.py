@@ -24,6 +24,7 @@ from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.teams.lines import claims_of, persons_of, prompt_of
+from crdtmem.api.teams.origins import with_origins
 from crdtmem.api.teams.team import Team, team_of
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import parse_dot
@@ -78,6 +79,7 @@ class Findings:
             return (await self.facts.add(**said)).id
         statement = CheckedStatement({**said, "subject": topic}, self.facts.scopes)
         held = await self.facts.get(key=topic)
+        held = held and await with_origins(self.facts, held)
         name = statement.identity(topic) if held is None else held.id
         outdated = [one for one in claims_of([held] if held else []) if self._outdates(said, one)]
         now_us = writer._backend.now_us()
@@ -133,7 +135,8 @@ class Findings:
         for fact in hits:
             if fact.id not in placed and not fact.replaced_by:
                 rivals = await asyncio.gather(*map(self.facts.get, sorted(fact.rivals)))
-                groups.append([fact, *filter(None, rivals)])
+                group = fact, *filter(None, rivals)
+                groups.append([await with_origins(self.facts, one) for one in group])
                 placed.update([fact.id, *fact.rivals])
         return groups
 
