@@ -97,6 +97,8 @@ Conversation: ahandover anote_tool_result asettle ashare handover note_tool_resu
 Conversation: tool_specs
 Team
 Team: from_users handover_ms judge learn_from name rule settlers share space ttl_ms
+ToolSpec
+ToolSpec: description parameters
 UndoneAgent
 UndoneAgent: answers undone
 crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call wrap_tool_call

@@ -6,8 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtmem import AgentMemory, InvalidValue, NewFact, SiblingLimit, Team
+from crdtmem import AgentMemory, InvalidValue, NewFact, SiblingLimit, Team, connect_sync
 from crdtmem.testing import Regions
+from tests.support.processes import NodeProcess
 
 QUESTION = "Can we ship through the port?"
 
@@ -303,3 +304,20 @@ def test_answer_has_agent_as_author_only_if_asked_for(regions, asked, author):
 def test_team_refuses_invalid_option(wrong):
     with pytest.raises(InvalidValue, match=next(iter(wrong))):
         Team(**{"name": "scouts", **wrong})
+
+
+@pytest.mark.slow
+def test_api_key_for_the_teams_space_is_author_of_findings(tmp_path):
+    team = Team("scouts", learn_from=["status"])
+    with NodeProcess(tmp_path) as node, connect_sync(node.url) as owner:
+        wanted = {"name": "bot", "author": "bot", "role": "write", "spaces": (team.space,)}
+        key = owner.call("create_api_key", (wanted,))["key"]
+        with AgentMemory(node.url, key=key, team=team, timeout_ms=60_000) as memory:
+            chat = memory.of(author="ada")
+            for text in ("calm", "on strike"):
+                chat.share(text, topic="port")
+                chat.note_tool_result("status", {}, text)
+            memories = chat.before(f"{QUESTION} {chat.handover()}")
+            chat.after("No.", memories)
+    found = {(one.author, one.trust, one.contested) for one in memories.findings.facts}
+    assert found == {("bot", 0, False), ("bot", -1, False)}
