@@ -107,7 +107,7 @@ crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call wrap_tool_call
 
 _MEMORIES = "Memory Client MemoryProtocol SyncMemory SyncClient"
 INTERNAL = named(f"""
-Call Events Feed Options Transaction VersionVector
+Call Events Feed Options Transaction UsersMemory VersionVector
 {_MEMORIES}: count_facts draw_number erasures_digest find_facts now_us recall
 {_MEMORIES}: streams_with_key task_reads traces written_keys
 Memory: count_among durable engine export_about is_long listen mentions_among move_reporting
