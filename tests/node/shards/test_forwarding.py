@@ -21,7 +21,6 @@ from crdtmem.api.teams.findings import Findings
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.user_groups import group_of
-from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
