@@ -257,6 +257,7 @@ async def test_console_shows_the_queues_of_all_shards_and_erases_on_all() -> Non
         assert status == 409
 
 
+@pytest.mark.slow
 @played
 async def test_console_of_each_shard_shows_a_team_and_a_fork() -> None:
     async with served(TWO) as (fleet, port):
