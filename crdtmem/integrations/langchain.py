@@ -111,19 +111,25 @@ class CrdtMemory(AgentMiddleware):
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
     ) -> ModelResponse:
         """Call the model with the memories. The turn is stored when the run ends."""
-        run, spoken = BlockingRun.current(self._conversation()), _spoken(request)
+        run = BlockingRun.current(self._conversation(), request.state["messages"])
+        spoken = _spoken(request)
         memories = run.recall(spoken)
         with run.calling_model(spoken, memories):
-            return handler(_with_memories(request, placed(memories, self._place)))
+            response = handler(_with_memories(request, placed(memories, self._place)))
+        run.note_response(response)
+        return response
 
     async def awrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
     ) -> ModelResponse:
         """Do the same as ``wrap_model_call`` on an event loop."""
-        run, spoken = AsyncRun.current(self._conversation()), _spoken(request)
+        run = AsyncRun.current(self._conversation(), request.state["messages"])
+        spoken = _spoken(request)
         memories = await run.arecall(spoken)
         with run.calling_model(spoken, memories):
-            return await handler(_with_memories(request, placed(memories, self._place)))
+            response = await handler(_with_memories(request, placed(memories, self._place)))
+        await run.anote_response(response)
+        return response
 
 
 def _extractor_of(model: BaseChatModel) -> ModelExtractor:

@@ -2,14 +2,17 @@
 
 No hook of middleware is the last in every order, and ``after_agent`` would add a step to the
 agent's streams. So a callback is added to the running graph. LangGraph has no public way to that:
-``_running_loop`` is the only place that finds it.
+``_running_loop`` is the only place that finds it. If it fails, each call of the model counts as a
+run of its own, which needs only public hooks, but misses what middleware does after that call.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 from langchain_core.callbacks import BaseCallbackHandler
@@ -17,11 +20,12 @@ from langgraph.config import get_config
 from langgraph.errors import GraphBubbleUp
 
 from crdtmem.api.facts.messages import Message
-from crdtmem.errors import ConfigError
 from crdtmem.integrations.conversation import Conversation, unanswered
 from crdtmem.integrations.memories import Memories
 from crdtmem.integrations.outcome import as_sent, is_broken_off, is_in_tool, user_texts
 from crdtmem.integrations.reach import sync_method
+
+_log = logging.getLogger("crdtmem.agent")
 
 
 class _SentMessages(BaseCallbackHandler):
@@ -46,9 +50,10 @@ class AsyncRun(BaseCallbackHandler):
 
     raise_error = True
 
-    def __init__(self, chat: Conversation, loop: Any) -> None:
+    def __init__(self, chat: Conversation, loop: Any, state: list[Any]) -> None:
         self._chat = chat
         self._loop = loop
+        self._state = state
         self._first_texts = {one.id: one.text for one in self._messages()}
         self._last_ids: set[str] = set()
         self._questions: list[Message] = []
@@ -57,18 +62,19 @@ class AsyncRun(BaseCallbackHandler):
         self._stores = not (is_in_tool() or any(one.startswith("tools:") for one in callers))
 
     @classmethod
-    def current(cls, chat: Conversation) -> AsyncRun:
+    def current(cls, chat: Conversation, state: list[Any]) -> AsyncRun:
         """Return the run that is calling a model; its first call begins the watch."""
-        loop = _running_loop()
+        if (loop := _running_loop()) is None:
+            return cls(chat, None, state)
         for known in loop.manager.handlers:
             if isinstance(known, cls) and known._chat._memory is chat._memory:
                 return known
-        run = cls(chat, loop)
+        run = cls(chat, loop, state)
         loop.manager.handlers = [*loop.manager.handlers, run]
         return run
 
     def _messages(self) -> Any:
-        return self._loop.channels["messages"].get()
+        return self._state if self._loop is None else self._loop.channels["messages"].get()
 
     async def arecall(self, spoken: list[Any]) -> Memories:
         """Return the memories for a call of the model."""
@@ -90,6 +96,15 @@ class AsyncRun(BaseCallbackHandler):
             self._questions = [form for one in unanswered(spoken) for form in sent.form_of(one)]
         self._memories = replace(memories, began=(self._memories or memories).began)
         self._last_ids = {one.id for one in self._messages()}
+
+    async def anote_response(self, response: Any) -> None:
+        """Store the turn so far, if the end of the run cannot be watched."""
+        if self._loop is None:
+            self._state = [*self._state, *response.result]
+            await self._store(is_answered=not getattr(self._state[-1], "tool_calls", None))
+
+    note_response = sync_method(anote_response)
+    """Do the same as ``anote_response``, and block."""
 
     async def _store(self, *, is_answered: bool) -> None:
         memories, self._memories = self._memories, None
@@ -128,10 +143,20 @@ class BlockingRun(AsyncRun):
 
 
 def _running_loop() -> Any:
+    """Return LangGraph's private loop; ``None`` if it is gone, or lacks a part that is used."""
     try:
-        return get_config()["configurable"]["__pregel_call"].keywords["schedule_task"].__self__
-    except (AttributeError, KeyError) as error:
-        raise ConfigError(
-            "this version of LangGraph does not show CrdtMemory the end of a run",
-            hint="upgrade crdtmem, or call AgentMemory's before and after around the run",
-        ) from error
+        loop = get_config()["configurable"]["__pregel_call"].keywords["schedule_task"].__self__
+        _ = loop.manager.handlers, loop.channels["messages"].get, loop.status
+    except (AttributeError, KeyError, TypeError):
+        _warn_once()
+        return None
+    return loop
+
+
+@cache
+def _warn_once() -> None:
+    _log.warning(
+        "this version of LangGraph does not show CrdtMemory the end of a run, so a turn is stored "
+        "when the model answers, even if middleware blocks or redacts it later: upgrade crdtmem, "
+        "or pass a store_filter"
+    )

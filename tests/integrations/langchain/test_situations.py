@@ -11,10 +11,12 @@ from langchain.agents.middleware import AgentMiddleware
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage, HumanMessage
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.config import get_config
 from langgraph.graph import MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
 from crdtmem import Shared
+from crdtmem.integrations import langchain_run
 from crdtmem.integrations.langchain import CrdtMemory
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
@@ -91,6 +93,20 @@ def play(order, is_async, memory, run):
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order, is_async):
     check_situation(name, partial(play, order, is_async))
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
+@pytest.mark.parametrize("name", [name for name in SITUATIONS if not name.startswith("output")])
+def test_turn_is_stored_with_one_warning_without_private_hook(name, is_async, monkeypatch, caplog):
+    def public_config():
+        given = get_config()["configurable"]
+        public = {key: given[key] for key in given if not key.startswith("__")}
+        return {**get_config(), "configurable": public}
+
+    monkeypatch.setattr(langchain_run, "get_config", public_config)
+    langchain_run._warn_once.cache_clear()
+    check_situation(name, partial(play, 1, is_async))
+    assert caplog.text.count("does not show CrdtMemory the end of a run") == 1
 
 
 def test_message_whose_response_a_content_filter_ends_is_not_stored():
