@@ -71,6 +71,12 @@ def memory_options(command: F) -> F:
             "all programs and users (all). Default: common.",
         ),
         click.option(
+            "--team",
+            metavar="NAME",
+            help="Add tools that search and share the findings of this team of agents. With "
+            "--user the agent can only search.",
+        ),
+        click.option(
             "--model",
             metavar="NAME",
             help="The embedding model of recall: multilingual, sentences, static, a name on the "
@@ -228,6 +234,7 @@ def mcp_command(
         author=author or "",
         tasks=tasks or "common",
         spread=is_spread(given),
+        team=given.get("team") or "",
     )
 
     bound_ms = given_bound(timeout_ms)

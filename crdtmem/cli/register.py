@@ -302,7 +302,7 @@ def _server_options(given: Mapping[str, Any]) -> list[str]:
     changes: dict[str, Callable[[str], str]] = {
         "key_file": _key_file, "node": _node_for_all_folders, "space": _space, "model": _model
     }  # fmt: skip
-    for name in ("node", "key_file", "space", "author", *SCOPES, "tasks", "model"):
+    for name in ("node", "key_file", "space", "author", *SCOPES, "tasks", "team", "model"):
         value = given.get(name)
         if value is not None:
             options += [f"--{name.replace('_', '-')}", changes.get(name, str)(value)]

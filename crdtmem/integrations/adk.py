@@ -22,11 +22,18 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, time_us
 from crdtmem.api.facts.prompt import line_of
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.bounded_dict import BoundedDict
+from crdtmem.errors import InvalidValue
+from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
 from crdtmem.integrations.memories import Memories, Place, placed, tagged
-from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.outcome import as_sent, is_broken_off, is_in_tool, user_texts
+from crdtmem.integrations.outcome import (
+    as_sent,
+    is_broken_off,
+    is_in_tool,
+    note_inner_answer,
+    user_texts,
+)
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
@@ -44,9 +51,14 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     runner = Runner(app=app, memory_service=memory, session_service=InMemorySessionService())
     ```
 
-    Each app has its own memories of a user. ``extractor`` is a ``BaseLlm``, the name of one, or an
-    ``Extractor``. ``options`` are those of ``AgentMemory``, which may also be passed as ``memory``.
+    Each app has its own memories of a user; with ``per_app=False`` it reads and writes those of a
+    plain ``AgentMemory``. ``extractor`` is a ``BaseLlm``, the name of one, or an ``Extractor``.
+    ``options`` are those of ``AgentMemory``, which may also be passed as ``memory``.
     ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+
+    With ``team=`` the agent's name is its author, and ``users=False`` says that a session's
+    ``user_id`` is no person. ``name`` tells several ``CrdtMemory`` of one app apart, and
+    precedes the names of the tools.
     """
 
     def __init__(
@@ -55,9 +67,11 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         extractor: BaseLlm | str | Extractor | None = None,
         *,
         place: Place | None = None,
+        name: str = "",
+        per_app: bool = True,
+        users: bool = True,
         **options: Any,
     ) -> None:
-        BasePlugin.__init__(self, "crdtmem")
         if isinstance(extractor, str):
             extractor = _extractor_of(LLMRegistry.new_llm(extractor))
         elif isinstance(extractor, BaseLlm):
@@ -65,14 +79,23 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         self._place = place
         self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
-        self.tools = [_Tool(name, self) for name in TOOLS]
-        """The tools remember, recall and forget, which work for the user of the session."""
+        if not users and self.memory.team is None:
+            raise InvalidValue("users=False needs a team", hint='pass team="scouts" too')
+        BasePlugin.__init__(self, adapter_name("crdtmem", self.memory, name))
+        self._per_app, self._has_users = per_app, users
+        self.tools = [_Tool(one, self) for one in offered_tools(self.memory, name)]
+        """The tools remember, recall and forget for the session's user, and those of the team."""
         self._recalled = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
+        self._recalled_in_tools = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
         self._running = BoundedDict[str, None](_OPEN_ANSWERS)
         self._first_requests = BoundedDict[tuple[str, str], tuple[list[str], Any]](_OPEN_ANSWERS)
 
-    def _conversation(self, session: Any) -> Conversation:
-        return self.memory.of(session.user_id, session.id, agent=session.app_name)
+    def _of(self, app: str, user: str, conversation: str = "", author: str = "") -> Conversation:
+        user, app = user if self._has_users else "", app if self._per_app else ""
+        return self.memory.of(user, conversation, agent=app, author=author)
+
+    def _conversation(self, session: Any, author: str = "") -> Conversation:
+        return self._of(session.app_name, session.user_id, session.id, author)
 
     async def add_session_to_memory(self, session: Any) -> None:
         """Store the turns of a session that are not stored yet."""
@@ -82,27 +105,28 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         self, *, app_name: str, user_id: str, events: Any, session_id: str | None = None, **_: Any
     ) -> None:
         """Store the turns among some events that are not stored yet."""
-        await self.memory.of(user_id, session_id or "", agent=app_name).astore(_turns(events))
+        await self._of(app_name, user_id, session_id or "").astore(_turns(events))
 
     async def add_memory(self, *, app_name: str, user_id: str, memories: Any, **_: Any) -> None:
         """Store the text of each entry as a fact."""
         for entry in memories:
-            await self.memory.of(user_id, agent=app_name).aremember(_text(entry.content))
+            await self._of(app_name, user_id).aremember(_text(entry.content))
 
     async def search_memory(self, *, app_name: str, user_id: str, query: str) -> Any:
         """Return the best facts and turns, each with its source, date and state in its text."""
-        found = await self.memory.of(user_id, agent=app_name).afind(query)
+        found = await self._of(app_name, user_id).afind(query)
         entries = [MemoryEntry(id=one.id, content=_content(line_of(one))) for one in found]
         return SearchMemoryResponse(memories=entries)
 
     async def delete_memory(self, *, app_name: str, user_id: str, memory_id: Any = None) -> None:
         """Delete a fact with its turn, or a turn with its facts."""
-        await self.memory.of(user_id, agent=app_name).acall_tool("forget", memory_id)
+        await self._of(app_name, user_id).acall_tool("forget", memory_id)
 
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         """Add the memories to the request, but not to the session."""
         run = callback_context
-        chat, is_first = self._conversation(run.session), run.invocation_id not in self._running
+        chat = self._conversation(run.session, run.agent_name)
+        is_first = run.invocation_id not in self._running
         self._running.put(run.invocation_id, None)
         asked = _questions(run)
         if is_first and _is_users(run):
@@ -117,8 +141,8 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         memories = await chat.abefore(said, store=False)
         if memories.text:
             _add_memories(llm_request, placed(memories, self._place), _text(run.user_content))
-        if _is_users(run):
-            self._recalled.put((run.invocation_id, run.agent_name), memories)
+        recalled = self._recalled if _is_users(run) else self._recalled_in_tools
+        recalled.put((run.invocation_id, run.agent_name), memories)
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
         """Store the user's message in the form that the model has accepted."""
@@ -128,15 +152,26 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         if first := self._first_requests.pop(name, None):
             given, request = first
             asked = as_sent(_questions(run), given, user_texts(_said(request)))
-            await self._conversation(run.session)._store_outcome(
+            await self._conversation(run.session, run.agent_name)._store_outcome(
                 asked, "", self._recalled.get(name)
             )
+
+    async def after_tool_callback(
+        self, *, tool: Any, tool_args: Any, tool_context: Any, result: Any
+    ) -> None:
+        """Pass a tool's result to the team, unless it reports an error in ADK's or MCP's form."""
+        fields = result if isinstance(result, dict) else {}
+        has_failed = fields.get("error") or fields.get("isError") or fields.get("status") == "error"
+        if self.memory.team and result is not None and not has_failed:
+            chat = self._conversation(tool_context.session, tool_context.agent_name)
+            await chat.anote_tool_result(tool.name, tool_args, result)
 
     async def on_event_callback(self, *, invocation_context: Any, event: Event) -> None:
         """Store a final response that no later plugin can change: the caller may stop reading."""
         plugins = invocation_context.plugin_manager.plugins
         later = plugins[plugins.index(self) + 1 :]
-        if all(type(one).on_event_callback is BasePlugin.on_event_callback for one in later):
+        harmless = BasePlugin.on_event_callback, CrdtMemory.on_event_callback
+        if all(type(one).on_event_callback in harmless for one in later):
             await self._store_answer(invocation_context.session, event)
 
     async def after_run_callback(self, *, invocation_context: Any) -> None:
@@ -150,23 +185,31 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         if event.is_final_response() and event.content:
             memories = self._recalled.pop((event.invocation_id, event.author), None)
             for answer in _turns([event] if memories else []):
-                await self._conversation(session).aafter(answer, memories)
+                await self._conversation(session, event.author).aafter(answer, memories)
+            if inner := self._recalled_in_tools.pop((event.invocation_id, event.author), None):
+                await note_inner_answer(self._conversation(session, event.author), inner)
 
 
 class _Tool(BaseTool):
-    def __init__(self, name: str, memory: CrdtMemory) -> None:
-        super().__init__(name=name, description=TOOLS[name][1])
+    def __init__(self, tool: OfferedTool, memory: CrdtMemory) -> None:
+        super().__init__(name=tool.name, description=tool.description)
+        self._tool = tool
         self._memory = memory
 
     def _get_declaration(self) -> Any:
-        name, schema = self.name, parameters_of(self.name)
+        name, schema = self.name, self._tool.parameters
         return types.FunctionDeclaration(
             name=name, description=self.description, parameters_json_schema=schema
         )
 
+    async def process_llm_request(self, *, tool_context: Any, llm_request: Any) -> None:
+        chat = self._memory._conversation(tool_context.session, tool_context.agent_name)
+        if self._tool.works_in(chat):
+            await super().process_llm_request(tool_context=tool_context, llm_request=llm_request)
+
     async def run_async(self, *, args: dict[str, Any], tool_context: Any) -> str:
-        chat = self._memory._conversation(tool_context.session)
-        return await chat.acall_tool(self.name, args.get(TOOLS[self.name][0]))
+        chat = self._memory._conversation(tool_context.session, tool_context.agent_name)
+        return await chat.acall_tool(self._tool.inner_name, args)
 
 
 def _add_memories(request: Any, memories: Memories, question: str) -> None:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractContextManager
 from typing import Any
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
 from langchain_core.language_models import BaseChatModel
-from langchain_core.messages import BaseMessage, SystemMessage
+from langchain_core.messages import BaseMessage, SystemMessage, ToolMessage
 from langchain_core.tools import StructuredTool
 from langgraph.config import get_config
 from langgraph.runtime import get_runtime
+from langgraph.types import Command
 
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
+from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import Conversation
 from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun
@@ -27,7 +28,6 @@ from crdtmem.integrations.memories import (
     prepended,
     tagged,
 )
-from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.outcome import running_tool
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
@@ -48,6 +48,9 @@ class CrdtMemory(AgentMiddleware):
     ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
     ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+
+    With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
+    ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
     """
 
     def __init__(
@@ -58,6 +61,7 @@ class CrdtMemory(AgentMiddleware):
         user: str = "",
         tools: bool = True,
         place: Place | None = None,
+        name: str = "",
         **options: Any,
     ) -> None:
         if isinstance(extractor, BaseChatModel):
@@ -65,47 +69,73 @@ class CrdtMemory(AgentMiddleware):
         self._place = place
         self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
-        self.tools = [self._tool(name) for name in TOOLS] if tools else []
+        self._offered = [
+            (one, self._tool(one)) for one in offered_tools(self.memory, name) if tools
+        ]
+        self.tools = [tool for _, tool in self._offered]
         self._user = user
+        self._own_name = name
+
+    @property
+    def name(self) -> str:
+        """The middleware's name, which LangChain requires to be unique within an agent."""
+        usual, space = type(self).__name__, self.memory._space
+        # A subclass may add nodes to the graph, whose names are in checkpoints.
+        if type(self) is CrdtMemory and space != ("memories",):
+            usual = "-".join([usual, *space])
+        return adapter_name(usual, self.memory, self._own_name)
 
     def _conversation(self) -> Conversation:
         configured, context = get_config().get("configurable", {}), get_runtime().context
         if not isinstance(context, Mapping):
             context = {"user_id": getattr(context, "user_id", None)}
         users = (context.get("user_id"), configured.get("user_id"), self._user)
-        user = next((one for one in users if one not in (None, "")), None)
-        if user is None:
+        user = next((one for one in users if one not in (None, "")), "")
+        if user == "" and self.memory.team is None:
             raise InvalidValue(
                 "this run of the agent names no user",
                 hint='pass {"configurable": {"user_id": "alice"}}, or CrdtMemory(…, user="alice")',
             )
-        return self.memory.of(str(user), configured.get("thread_id") or "")
+        author = get_config().get("metadata", {}).get("lc_agent_name", "")
+        return self.memory.of(str(user), configured.get("thread_id") or "", author=author)
 
-    def _tool(self, name: str) -> StructuredTool:
-        argument, description = TOOLS[name]
-
+    def _tool(self, tool: OfferedTool) -> StructuredTool:
         def call(**given: Any) -> str:
-            return self._conversation().call_tool(name, given.get(argument))
+            return self._conversation().call_tool(tool.inner_name, given)
 
         async def acall(**given: Any) -> str:
-            return await self._conversation().acall_tool(name, given.get(argument))
+            return await self._conversation().acall_tool(tool.inner_name, given)
 
         return StructuredTool.from_function(
-            call, acall, name, description, args_schema=parameters_of(name)
+            call, acall, tool.name, tool.description, args_schema=tool.parameters
         )
 
     def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
         """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""
-        with self._turn_of(request), running_tool():
-            return handler(request)
+        chat, call = self._conversation(), request.tool_call
+        with chat._during(request.state["messages"]), running_tool():
+            result = handler(request)
+            if self.memory.team and (text := _result_text(result, call["id"])):
+                chat.note_tool_result(call["name"], call["args"], text)
+        return result
 
     async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
         """Do the same as ``wrap_tool_call`` on an event loop."""
-        with self._turn_of(request), running_tool():
-            return await handler(request)
+        chat, call = self._conversation(), request.tool_call
+        with chat._during(request.state["messages"]), running_tool():
+            result = await handler(request)
+            if self.memory.team and (text := _result_text(result, call["id"])):
+                await chat.anote_tool_result(call["name"], call["args"], text)
+        return result
 
-    def _turn_of(self, request: Any) -> AbstractContextManager[None]:
-        return self._conversation()._during(request.state["messages"])
+    def _prepared(self, request: ModelRequest, memories: Memories) -> ModelRequest:
+        """Return a request with the memories, and without the tools that this run cannot use."""
+        chat = self._conversation()
+        if useless := {id(tool) for one, tool in self._offered if not one.works_in(chat)}:
+            request = request.override(
+                tools=[one for one in request.tools if id(one) not in useless]
+            )
+        return _with_memories(request, placed(memories, self._place))
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
@@ -115,7 +145,7 @@ class CrdtMemory(AgentMiddleware):
         spoken = _spoken(request)
         memories = run.recall(spoken)
         with run.calling_model(spoken, memories):
-            response = handler(_with_memories(request, placed(memories, self._place)))
+            response = handler(self._prepared(request, memories))
         run.note_response(response)
         return response
 
@@ -127,7 +157,7 @@ class CrdtMemory(AgentMiddleware):
         spoken = _spoken(request)
         memories = await run.arecall(spoken)
         with run.calling_model(spoken, memories):
-            response = await handler(_with_memories(request, placed(memories, self._place)))
+            response = await handler(self._prepared(request, memories))
         await run.anote_response(response)
         return response
 
@@ -145,6 +175,16 @@ def _extractor_of(model: BaseChatModel) -> ModelExtractor:
         return str(answer.text)
 
     return ModelExtractor.using(complete, str(name))
+
+
+def _result_text(result: Any, call_id: str) -> str:
+    """Return the text of a tool's result, also within a ``Command``; empty after a failure."""
+    if isinstance(result, Command) and isinstance(result.update, Mapping):
+        result = result.update.get("messages")
+    for one in result if isinstance(result, list) else [result]:
+        if isinstance(one, ToolMessage) and one.tool_call_id == call_id and one.status != "error":
+            return str(one.text)
+    return ""
 
 
 def _spoken(request: ModelRequest) -> list[BaseMessage]:

@@ -22,7 +22,13 @@ from langgraph.errors import GraphBubbleUp
 from crdtmem.api.facts.messages import Message
 from crdtmem.integrations.conversation import Conversation, unanswered
 from crdtmem.integrations.memories import Memories
-from crdtmem.integrations.outcome import as_sent, is_broken_off, is_in_tool, user_texts
+from crdtmem.integrations.outcome import (
+    as_sent,
+    is_broken_off,
+    is_in_tool,
+    note_inner_answer,
+    user_texts,
+)
 from crdtmem.integrations.reach import sync_method
 
 _log = logging.getLogger("crdtmem.agent")
@@ -108,6 +114,8 @@ class AsyncRun(BaseCallbackHandler):
 
     async def _store(self, *, is_answered: bool) -> None:
         memories, self._memories = self._memories, None
+        if memories is not None and is_answered and not self._stores:
+            await note_inner_answer(self._chat, memories)
         if memories is None or not self._stores:
             return
         final = {one.id: one for one in self._messages()}

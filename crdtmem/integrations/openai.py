@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
+from uuid import uuid4
+from weakref import WeakKeyDictionary
 
 from agents import (
     FunctionTool,
@@ -34,17 +35,18 @@ from agents.memory import (
 )
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
-from crdtmem.api.facts.messages import USER, Message, message_of
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
+from crdtmem.integrations.adapter_names import offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
 from crdtmem.integrations.memories import Memories, Place, message_index, placed, tagged
-from crdtmem.integrations.memory_tools import TOOLS, parameters_of
 from crdtmem.integrations.openai_guardrails import WatchedGuardrails
-from crdtmem.integrations.outcome import as_sent, is_in_tool, user_texts
+from crdtmem.integrations.openai_results import is_failure, last_results, parsed
+from crdtmem.integrations.outcome import as_sent, is_in_tool, note_inner_answer, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
@@ -54,6 +56,9 @@ from crdtmem.recall.model_extractor import ModelExtractor
 from crdtmem.synchronous import Shared
 
 T = TypeVar("T")
+
+_users_of_tools = WeakKeyDictionary[Any, str]()
+"""The user of each running tool, by its span: hooks cannot set a tool's context variables."""
 
 
 class CrdtMemory:
@@ -68,6 +73,9 @@ class CrdtMemory:
     ``extractor`` is a ``Model``, the name of one, or an ``Extractor``. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
     ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+
+    With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
+    ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
     """
 
     def __init__(
@@ -76,6 +84,7 @@ class CrdtMemory:
         extractor: Model | str | Extractor | None = None,
         *,
         place: Place | None = None,
+        name: str = "",
         **options: Any,
     ) -> None:
         if isinstance(extractor, str):
@@ -86,14 +95,19 @@ class CrdtMemory:
         self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
         self.tools = [
-            FunctionTool(name, description, parameters_of(name), partial(_call_tool, name))
-            for name, (_, description) in TOOLS.items()
+            FunctionTool(
+                one.name,
+                one.description,
+                one.parameters,
+                partial(_call_tool, self.memory, one.inner_name),
+            )
+            for one in offered_tools(self.memory, name)
         ]
-        """The tools remember, recall and forget, which work for the user of the run."""
+        """The tools remember, recall and forget for the run's user, and those of the team."""
 
     def for_run(
         self,
-        user: str,
+        user: str = "",
         conversation: str = "",
         *,
         run_config: RunConfig | None = None,
@@ -106,8 +120,10 @@ class CrdtMemory:
         an edit or a regeneration, and replaces the turn.
         """
         config = run_config or RunConfig()
-        chat = self.memory.of(user, conversation or config.group_id or "")
-        run = _Run(chat, config, hooks or RunHooks(), self._place, message_id)
+        if user == "" and self.memory.team and (span := get_current_span()):
+            user = _users_of_tools.get(span, "")  # A sub-agent's order may quote the user.
+        chat_of = partial(self.memory.of, user, conversation or config.group_id or "")
+        run = _Run(chat_of, config, hooks or RunHooks(), self._place, message_id)
         config = replace(config, call_model_input_filter=run)
         config.input_guardrails, config.output_guardrails = run.input_guards, run.output_guards
         return {"run_config": config, "hooks": run}
@@ -117,19 +133,22 @@ class _Run(RunHooks):
     """The input filter and the hooks of one run.
 
     The run of an agent that serves as a tool inherits the filter, but no hooks. So its input, which
-    a model has written, is not stored.
+    a model has written, is not stored, and the filter takes the results of its tools from there.
     """
 
     def __init__(
         self,
-        chat: Conversation,
+        chat_of: Callable[..., Conversation],
         config: RunConfig,
         hooks: RunHooks[Any],
         place: Place | None,
         message_id: str,
     ) -> None:
         self._place = place
-        self.chat = chat
+        self.chat_of = chat_of
+        self.chat = chat_of()
+        self._agent: object = None
+        self._recalled_in_tools: dict[str, Memories] = {}
         self._filter = config.call_model_input_filter
         self._message_id = message_id
         span = get_current_span()
@@ -139,7 +158,8 @@ class _Run(RunHooks):
             config.output_guardrails, self._store, is_input=False
         )
         self._filtered: tuple[list[str], list[str]] = [], []
-        self._outcome: tuple[list[Message], str] | None = None
+        self._outcome: tuple[list[Message], Message] | None = None
+        self._turn_id = ""
         self._hooks = hooks
         self._usage: object = None
         self._input: list[Any] = []
@@ -155,17 +175,37 @@ class _Run(RunHooks):
         data = await data if inspect.isawaitable(data) else data
         if not any(one.text in self._filtered[0] for one in unanswered(self._input)):
             self._filtered = given, user_texts(data.input)
-        # If the server keeps the conversation, a call after a tool lacks the user's message.
-        said = ending_with(data.input, self._questions())
-        said += [] if self._memories.began is None else [TURN_GOES_ON]
-        memories = await self.chat._recall_for_run(said, is_users=self._stores)
-        self._memories = placed(memories, self._place)
-        if self._memories.text and (at := message_index(self._memories, data.input)) is not None:
+        chat = self.chat_of(author=call.agent.name)
+        if chat._member is not None and self._agent is not None and call.agent is not self._agent:
+            memories = await self._recall_in_tool(call.agent, data.input)
+        else:
+            # If the server keeps the conversation, a call after a tool lacks the user's message.
+            said = ending_with(data.input, self._questions())
+            said += [] if self._memories.began is None else [TURN_GOES_ON]
+            memories = self._memories = await chat._recall_for_run(said, is_users=self._stores)
+        memories = placed(memories, self._place)
+        if memories.text and (at := message_index(memories, data.input)) is not None:
             # An item of its own, since the SDK tracks the user's item by its identity.
-            item = {"role": USER, "content": tagged(self._memories)}
+            item = {"role": USER, "content": tagged(memories)}
             return replace(data, input=[*data.input[:at], item, *data.input[at:]])
-        instructions = "\n\n".join(filter(None, (data.instructions, self._memories.text)))
+        instructions = "\n\n".join(filter(None, (data.instructions, memories.text)))
         return replace(data, instructions=instructions or None)
+
+    async def _recall_in_tool(self, agent: Any, items: list[Any]) -> Memories:
+        """Share the results of a team's agent within ``as_tool``, and recall for its own order."""
+        for result in last_results(items):
+            await self._note_result(agent, *result)
+        chat = self.chat_of(author=agent.name)
+        with chat._during(self._memories):
+            memories = await chat.abefore([*items, TURN_GOES_ON], store=False)
+        self._recalled_in_tools[agent.name] = memories
+        return memories
+
+    async def _note_result(self, agent: Any, tool: str, arguments: str, result: Any) -> None:
+        if not is_failure(tool, result):
+            chat = self.chat_of(author=agent.name)
+            with chat._during(self._memories):
+                await chat.anote_tool_result(tool, parsed(arguments), result)
 
     def _questions(self) -> list[Message]:
         """Return the user's new messages, as the program's filter has left them."""
@@ -174,6 +214,15 @@ class _Run(RunHooks):
             asked[-1] = asked[-1]._replace(id=self._message_id)
         # A session keeps a message that a guardrail has blocked, directly before the next message.
         return as_sent(asked[-1:] if self.input_guards.are_expected else asked, *self._filtered)
+
+    def _turn(self) -> tuple[list[Message], Message]:
+        """Return questions and answer. Nested adapters share ids, so a space stores each once."""
+        name, said = self._turn_id, [*self._questions(), Message(ASSISTANT, self._answer)]
+        if isinstance(self._hooks, _Run):
+            name = self._hooks._turn_id = name or uuid4().hex
+        if name:
+            said = [one._replace(id=one.id or f"{name}-{at}") for at, one in enumerate(said)]
+        return said[:-1], said[-1]
 
     async def _store(self) -> None:
         """Store the outcome once the agent has ended and all guardrails have passed."""
@@ -192,16 +241,26 @@ class _Run(RunHooks):
     async def on_agent_start(self, context: Any, agent: Any) -> None:
         if context.usage is not self._usage:
             self.input_guards.expect(agent.input_guardrails)
+        self._agent = agent
         self._note_input(context, is_new=True)
         await self._hooks.on_agent_start(context, agent)
 
     async def on_tool_start(self, context: Any, agent: Any, tool: Any) -> None:
-        if self._memories.began is None:
+        self._agent = agent
+        if (span := get_current_span()) and span.span_data.type == "function":
+            _users_of_tools[span] = self.chat._user
+        if self.chat._user and self._memories.began is None:
             # After an approval the tool runs first, and it may erase the user.
             self._note_input(context)
             said = [*self._questions(), TURN_GOES_ON]
             self._memories = await self.chat.abefore(said, store=False)
         await self._hooks.on_tool_start(context, agent, tool)
+
+    async def on_tool_end(self, context: Any, agent: Any, tool: Any, result: Any) -> None:
+        span = get_current_span()
+        if isinstance(tool, FunctionTool) and not (span and span.error):
+            await self._note_result(agent, tool.name, context.tool_arguments, result)
+        await self._hooks.on_tool_end(context, agent, tool, result)
 
     async def on_llm_end(self, context: Any, agent: Any, response: Any) -> None:
         self._note_input(context)  # A run that goes on after an approval starts no agent.
@@ -211,24 +270,30 @@ class _Run(RunHooks):
     async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
         self._note_input(context)
         self.output_guards.expect(agent.output_guardrails)
+        self.chat = self.chat_of(author=agent.name)
+        if not self._stores:
+            await note_inner_answer(self.chat, self._memories)
+        while self._recalled_in_tools:
+            author, memories = self._recalled_in_tools.popitem()
+            with self.chat._during(self._memories):
+                await note_inner_answer(self.chat_of(author=author), memories)
         # ``output`` may be that of a tool.
-        self._outcome = (self._questions(), self._answer) if self._stores else None
+        self._outcome = self._turn() if self._stores else None
         await self._store()
         await self._hooks.on_agent_end(context, agent, output)
 
 
-async def _call_tool(name: str, context: Any, arguments: str) -> str:
+async def _call_tool(memory: AgentMemory, name: str, context: Any, arguments: str) -> str:
     run = context.run_config and context.run_config.call_model_input_filter
     if not isinstance(run, _Run):
         raise InvalidValue(
             "this run of the agent names no user", hint='pass **memory.for_run("alice") to the run'
         )
-    try:
-        argument = json.loads(arguments)[TOOLS[name][0]]
-    except (ValueError, LookupError, TypeError):
-        argument = None
-    with run.chat._during(run._memories):
-        return await run.chat.acall_tool(name, argument)
+    while run.chat._memory is not memory and isinstance(run._filter, _Run):
+        run = run._filter
+    chat = run.chat_of(author=context.agent.name if context.agent else "")
+    with chat._during(run._memories):
+        return await chat.acall_tool(name, parsed(arguments))
 
 
 def _extractor_of(model: Model) -> ModelExtractor:

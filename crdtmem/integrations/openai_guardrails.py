@@ -19,6 +19,8 @@ class WatchedGuardrails(list[Any]):
         self, given: list[Any] | None, on_pass: Callable[[], Awaitable[None]], *, is_input: bool
     ) -> None:
         super().__init__(given or ())
+        # The configuration may come from ``for_run`` of another ``CrdtMemory``.
+        self._inner = given if isinstance(given, WatchedGuardrails) else None
         self._on_pass = on_pass
         self._is_input = is_input
         self._unpassed: set[int] = set()
@@ -48,9 +50,11 @@ class WatchedGuardrails(list[Any]):
         return [*map(self._reporting, [*of_agent, *self])]
 
     def _reporting(self, guardrail: Any) -> Any:
+        watched = guardrail if self._inner is None else self._inner._reporting(guardrail)
+
         async def run(*given: Any, **named: Any) -> Any:
             self._unpassed.add(id(guardrail))
-            result = await guardrail.run(*given, **named)
+            result = await watched.run(*given, **named)
             if not result.output.tripwire_triggered:
                 self._unpassed.discard(id(guardrail))
                 await self._on_pass()

@@ -9,7 +9,8 @@ from typing import Any
 
 from crdtmem.api.facts.messages import USER, Message, message_of
 from crdtmem.errors import InvalidValue, Unreachable
-from crdtmem.integrations.memories import without_memories
+from crdtmem.integrations.conversation import Conversation
+from crdtmem.integrations.memories import Memories, without_memories
 from crdtmem.recall.model_errors import check_finish
 
 _in_tool: ContextVar[bool] = ContextVar("crdtmem_in_tool", default=False)
@@ -28,6 +29,12 @@ def running_tool() -> Iterator[None]:
 def is_in_tool() -> bool:
     """Return whether the caller runs within ``running_tool``."""
     return _in_tool.get()
+
+
+async def note_inner_answer(chat: Conversation, memories: Memories) -> None:
+    """Record the findings behind a sub-agent's answer, which is no turn and is not stored."""
+    if chat._member is not None:
+        await chat._member.note_answer("", memories)
 
 
 def is_broken_off(*finish_reasons: object) -> bool:

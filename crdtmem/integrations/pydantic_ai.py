@@ -18,6 +18,7 @@ from pydantic_ai.messages import (
     ModelRequest,
     ModelResponse,
     SystemPromptPart,
+    ToolReturn,
     UserPromptPart,
 )
 from pydantic_ai.models import Model, ModelRequestContext, infer_model
@@ -25,11 +26,17 @@ from pydantic_ai.models import Model, ModelRequestContext, infer_model
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content, time_us
 from crdtmem.api.learning.extractor import Extractor
 from crdtmem.errors import InvalidValue
+from crdtmem.integrations.adapter_names import OfferedTool, offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, unanswered
 from crdtmem.integrations.memories import Memories, Place, placed
-from crdtmem.integrations.memory_tools import TOOLS, parameters_of
-from crdtmem.integrations.outcome import as_sent, is_in_tool, running_tool, user_texts
+from crdtmem.integrations.outcome import (
+    as_sent,
+    is_in_tool,
+    note_inner_answer,
+    running_tool,
+    user_texts,
+)
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
@@ -59,6 +66,9 @@ class CrdtMemory(AbstractCapability[Any]):
     ``tools=False`` withholds the tools remember, recall and forget. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
     ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+
+    With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
+    ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
     """
 
     def __init__(
@@ -69,6 +79,7 @@ class CrdtMemory(AbstractCapability[Any]):
         user: str = "",
         tools: bool = True,
         place: Place | None = None,
+        name: str = "",
         **options: Any,
     ) -> None:
         super().__init__()
@@ -77,7 +88,8 @@ class CrdtMemory(AbstractCapability[Any]):
         self._place = place
         self.memory = AgentMemory.given(memory, extractor, place=place, **options)
         """The ``AgentMemory``, by which to wait for learning, and to close."""
-        self._toolset = FunctionToolset([self._tool(name) for name in TOOLS]) if tools else None
+        self._offered = [one for one in offered_tools(self.memory, name) if tools]
+        self._toolset = FunctionToolset([*map(self._tool, self._offered)]) if tools else None
         self._user = user
         self._stores = True
         self._memories: Memories | None = None
@@ -85,23 +97,31 @@ class CrdtMemory(AbstractCapability[Any]):
         self._questions: list[Message] | None = None
 
     def _conversation(self, ctx: RunContext[Any]) -> Conversation:
-        if not (user := ctx.user_id or self._user):
+        if not (user := ctx.user_id or self._user) and self.memory.team is None:
             raise InvalidValue(
                 "this run of the agent names no user",
                 hint='pass user_id="alice" to the run, or CrdtMemory(…, user="alice")',
             )
-        return self.memory.of(user, ctx.conversation_id or "")
+        author = (ctx.agent and ctx.agent.name) or ""
+        return self.memory.of(user, ctx.conversation_id or "", author=author)
 
-    def _tool(self, name: str) -> Tool[Any]:
-        argument, description = TOOLS[name]
-
+    def _tool(self, tool: OfferedTool) -> Tool[Any]:
         async def call(ctx: RunContext[Any], /, **given: Any) -> str:
-            return await self._conversation(ctx).acall_tool(name, given.get(argument))
+            return await self._conversation(ctx).acall_tool(tool.inner_name, given)
 
-        return Tool.from_schema(call, name, description, parameters_of(name), takes_ctx=True)
+        async def if_usable(ctx: RunContext[Any], definition: Any) -> Any:
+            """Hide a tool that the run cannot use, or whose name a later ``CrdtMemory`` has."""
+            if self.memory.team and not tool.works_in(self._conversation(ctx)):
+                return None
+            same = [one for its in _adapters(ctx) for one in its._offered if one.name == tool.name]
+            return None if any(one is tool for one in same[:-1]) else definition
+
+        made = Tool.from_schema(call, tool.name, tool.description, tool.parameters, takes_ctx=True)
+        made.prepare = if_usable
+        return made
 
     def get_toolset(self) -> FunctionToolset[Any] | None:
-        """Return the tools remember, recall and forget."""
+        """Return the tools remember, recall and forget, and those of the team."""
         return self._toolset
 
     def get_ordering(self) -> CapabilityOrdering:
@@ -114,10 +134,17 @@ class CrdtMemory(AbstractCapability[Any]):
         run._stores = not is_in_tool()
         return run
 
-    async def wrap_tool_execute(self, ctx: Any, *, args: Any, handler: Any, **_: Any) -> Any:
-        """Run a tool, and mark the runs that it starts."""
-        with self._conversation(ctx)._during(self._memories), running_tool():
-            return await handler(args)
+    async def wrap_tool_execute(
+        self, ctx: Any, *, args: Any, handler: Any, call: Any = None, **_: Any
+    ) -> Any:
+        """Run a tool, mark the runs that it starts, and pass its result to the team."""
+        chat = self._conversation(ctx)
+        with chat._during(self._memories), running_tool():
+            result = await handler(args)
+            if call is not None and self.memory.team:
+                value = result.return_value if isinstance(result, ToolReturn) else result
+                await chat.anote_tool_result(call.tool_name, call.args_as_dict(), value)
+        return result
 
     async def wrap_output_process(self, ctx: Any, *, output: Any, handler: Any, **_: Any) -> Any:
         """Run an output function like a tool, since it may hand off to another agent."""
@@ -168,8 +195,17 @@ class CrdtMemory(AbstractCapability[Any]):
         result = await handler()
         if self._stores and self._memories is not None:
             chat = self._conversation(ctx)
-            await chat._store_outcome(self._questions or (), _answer(result), self._memories)
+            # With an id, several adapters of one space store the answer once.
+            name = (len(_adapters(ctx)) > 1 and ctx.run_id) or ""
+            answer = Message(ASSISTANT, _answer(result), name)
+            await chat._store_outcome(self._questions or (), answer, self._memories)
+        elif self._memories is not None:
+            await note_inner_answer(self._conversation(ctx), self._memories)
         return result
+
+
+def _adapters(ctx: RunContext[Any]) -> list[CrdtMemory]:
+    return [one for one in ctx.capabilities.values() if isinstance(one, CrdtMemory)]
 
 
 def _answer(result: Any) -> str:

@@ -4,6 +4,7 @@
   subscribers.
 - ``tools`` defines each tool: its arguments, its description for the model, and its result.
 - ``graph`` keeps the knowledge graph of MCP's reference memory server as facts.
+- ``team`` adds the tools of a team of agents.
 """
 
 from __future__ import annotations

@@ -38,6 +38,7 @@ from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.integrations.mcp.tasks import AgentTasks
+from crdtmem.integrations.mcp.team import ServedTeam
 from crdtmem.integrations.mcp.tools import (
     TOOLS,
     ToolContext,
@@ -88,6 +89,8 @@ class ServedSpace:
     """Which tasks the agent of a user gets: see ``AgentTasks``."""
     spread: bool = False
     """Whether the user's memories and events lie in a group: see ``crdt.user_groups``."""
+    team: str = ""
+    """The team whose findings the agent shares: see ``ServedTeam``."""
 
     @property
     def memories(self) -> SpaceName:
@@ -101,6 +104,7 @@ class MemoryServer:
     def __init__(self, open_memory: Open, served: ServedSpace) -> None:
         self._open = open_memory
         self._served = served
+        self._team = ServedTeam(served.team, served.scopes.get("user", "")) if served.team else None
         self._memory: MemoryProtocol | None = None
         self._opening = asyncio.Lock()
         self._turns = asyncio.Lock()
@@ -112,7 +116,7 @@ class MemoryServer:
             "crdtmem",
             version=__version__,
             title="crdtmem",
-            instructions=_INSTRUCTIONS,
+            instructions=_INSTRUCTIONS + (self._team.instructions if self._team else ""),
             on_list_tools=self._list_tools,
             on_call_tool=self._call_tool,
             on_list_resources=self._list_resources,
@@ -148,9 +152,12 @@ class MemoryServer:
     # ------------------------------------------------------------------ tools
 
     async def _list_tools(self, ctx: Any, params: Any) -> types.ListToolsResult:
-        return types.ListToolsResult(tools=[_described(spec) for spec in TOOLS.values()])
+        of_team = self._team.tools.values() if self._team else ()
+        return types.ListToolsResult(tools=[*map(_described, TOOLS.values()), *of_team])
 
     async def _call_tool(self, ctx: Any, params: Any) -> types.CallToolResult:
+        if self._team and params.name in self._team.tools:
+            return await self._call_team(self._team, ctx, params)
         spec = TOOLS.get(params.name)
         if spec is None:
             return _failed(f"Unknown tool: {params.name:.200} (there are {', '.join(TOOLS)})")
@@ -165,6 +172,14 @@ class MemoryServer:
             content=[types.TextContent(type="text", text=_text_of(shown))],
             structured_content=result,
         )
+
+    async def _call_team(self, team: ServedTeam, ctx: Any, params: Any) -> types.CallToolResult:
+        author, arguments = self._served.author or _client_name(ctx), params.arguments or {}
+        try:
+            text = await team.call(await self._opened(), author, params.name, arguments)
+        except CrdtmemError as error:
+            return _failed(_explained(error))
+        return types.CallToolResult(content=[types.TextContent(type="text", text=text)])
 
     async def _run(self, ctx: Any, spec: ToolSpec, arguments: Mapping[str, Any]) -> Any:
         """Run a tool for the client that calls it; raises ``CrdtmemError``, ``ValidationError``.

@@ -13,8 +13,10 @@ from google.adk.sessions import InMemorySessionService
 from google.adk.tools import AgentTool, LongRunningFunctionTool
 from google.genai.types import FunctionResponse, ModelContent, Part, UserContent
 
+from crdtmem import AgentMemory
 from crdtmem.integrations.adk import CrdtMemory
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
 
 MAY = {"user_id": "alice", "session_id": "may"}
 CALLS = {
@@ -94,3 +96,38 @@ def test_memory_holds_only_the_outcome(name, order):
     # The plugin stores the user's message as soon as the model has accepted it.
     kept = ["Hi"] if name == "output guard" else None
     check_situation(name, lambda *given: asyncio.run(play(order, sessions, *given)), kept)
+
+
+def work(memories, user, route, call, **options):
+    def calling(name, args):
+        return Model(replies=[Part.from_function_call(name=name, args=args), ANSWER])
+
+    plugins = [CrdtMemory(one, users=bool(user), **options) for one in memories]
+    agent = scout = Agent(
+        name="scout", model=calling(*call), tools=[port_status, *plugins[-1].tools]
+    )
+    if route == "hand-off":
+        model = calling("transfer_to_agent", {"agent_name": "scout"})
+        agent = Agent(name="chief", model=model, sub_agents=[scout])
+    elif route == "sub-agent":
+        model = calling("scout", {"request": QUESTION})
+        agent = Agent(name="chief", model=model, tools=[AgentTool(scout)])
+    app = App(name="shop", root_agent=agent, plugins=plugins)
+    runner = Runner(app=app, session_service=InMemorySessionService())
+    asyncio.run(runner.run_debug(QUESTION, **MAY, quiet=True))
+    return scout.model.seen
+
+
+@pytest.mark.parametrize("name", TEAMWORK)
+def test_agent_works_in_a_team(name):
+    check_teamwork(name, work)
+
+
+@pytest.mark.parametrize("per_app", [True, False])
+def test_app_sees_memories_of_other_frameworks_only_on_request(per_app):
+    with AgentMemory("memory:", timeout_ms=60_000) as memory:
+        memory.of("alice").remember("Likes the port of Oslo.")
+        call = "own_recall", {"question": "port"}
+        first, _ = work([memory], "alice", "direct", call, per_app=per_app, name="own")
+        assert ("Oslo" in first) != per_app
+        assert memory.of("alice", agent="another app").find("port") == []

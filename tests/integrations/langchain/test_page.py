@@ -1,13 +1,16 @@
-"""The page about LangChain, the tutorial and the README's agent run as they stand."""
+"""The page about LangChain, the tutorial, the fleet and the README's agent run as they stand."""
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from crdtmem import AgentMemory, ModelExtractor
 from tests.support.capabilities import ROOT
+from tests.support.cluster import clients_of, converge
+from tests.support.linked import LinkedNodes, linked_nodes
 from tests.support.readme import blocks, extra_of, run_page
 from tests.support.scripted_model import ScriptedModel, whole_completion
 from tests.support.waiting import wait_until
@@ -22,6 +25,30 @@ def test_page_runs(tmp_path: Path) -> None:
 @pytest.mark.timeout(240)
 def test_tutorial_runs(short_folder: Path) -> None:
     assert run_page((ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"), short_folder) > 10
+
+
+@pytest.mark.timeout(240)
+def test_planner_of_the_fleet_gets_both_findings_after_a_partition(short_folder: Path) -> None:
+    page = [*blocks((ROOT / "docs" / "fleets.md").read_text(encoding="utf-8"))]
+    (shown,) = [block.text for block in page if block.text.startswith("$ python planner.py")]
+
+    def run(name: str, fleet: LinkedNodes, output: str = "") -> None:
+        (program,) = [block.text for block in page if f"file={name}.py" in block.marks]
+        program = program.replace("eu.sock", fleet.a.url).replace("us.sock", fleet.b.url)
+        (folder := short_folder / name).mkdir()
+        assert run_page(f"```python\n{program}```\n```text output\n{output}```\n", folder) == 1
+
+    async def play() -> None:
+        async with linked_nodes(short_folder, ["eu-west", "us-east"]) as fleet:
+            fleet.part()
+            for scout in ("scout_eu", "scout_us"):
+                await asyncio.to_thread(run, scout, fleet)
+            fleet.join()
+            async with clients_of([fleet.a, fleet.b]) as clients:
+                await converge(clients)
+            await asyncio.to_thread(run, "planner", fleet, shown.partition("\n")[2])
+
+    asyncio.run(play())
 
 
 @pytest.mark.timeout(120)

@@ -20,6 +20,7 @@ from crdtmem.integrations import langchain_run
 from crdtmem.integrations.langchain import CrdtMemory
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
 
 
 class Model(GenericFakeChatModel):
@@ -115,3 +116,32 @@ def test_message_whose_response_a_content_filter_ends_is_not_stored():
         middleware = [CrdtMemory(shared, user="alice")]
         create_agent(Model(messages=iter([reply])), middleware=middleware).invoke({"messages": RAW})
         assert stored(shared) == []
+
+
+def work(is_async, memories, user, route, call):
+    middleware = [*map(CrdtMemory, memories)]
+
+    def calling(name, args):
+        first = AIMessage("", tool_calls=[{"name": name, "args": args, "id": name}])
+        return Model(messages=iter([first, ANSWER]))
+
+    def delegate():
+        """Pass the work to the scout."""
+        if route == "hand-off":
+            return Command(goto="scout", graph=Command.PARENT)
+        return scout.invoke({"messages": QUESTION})["messages"][-1].text
+
+    model = calling(*call)
+    scout = create_agent(model, [port_status], middleware=middleware, name="scout")
+    chief = create_agent(calling("delegate", {}), [delegate], middleware=middleware, name="chief")
+    graph = StateGraph(MessagesState).add_node(chief).add_node(scout)
+    agent = scout if route == "direct" else graph.set_entry_point("chief").compile()
+    given = {"messages": QUESTION}, {"configurable": {"user_id": user}}
+    asyncio.run(agent.ainvoke(*given)) if is_async else agent.invoke(*given)
+    return model.seen
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
+@pytest.mark.parametrize("name", TEAMWORK)
+def test_agent_works_in_a_team(name, is_async):
+    check_teamwork(name, partial(work, is_async))

@@ -16,6 +16,7 @@ from crdtmem import Shared
 from crdtmem.integrations.openai import CrdtMemory
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
 
 TRIPWIRES = (agents.InputGuardrailTripwireTriggered, agents.OutputGuardrailTripwireTriggered)
 
@@ -94,3 +95,41 @@ def test_blocked_message_that_a_session_keeps_is_not_stored_by_the_next_run():
         run = Runner.run(agent, history, **CrdtMemory(shared).for_run("alice"))
         asyncio.get_event_loop().run_until_complete(run)
         assert stored(shared) == ["Fine.", "Hi"]
+
+
+def work(memories, user, route, call):
+    def calling(name, args):
+        return ScriptedModel(
+            [[function_call(name, args, call_id=name)], [assistant_message(ANSWER)]]
+        )
+
+    adapters, options = [*map(CrdtMemory, memories)], {}
+    for adapter in adapters:
+        options = adapter.for_run(user, **options)
+    tools = [agents.function_tool(port_status), *adapters[-1].tools]
+    guard = agents.OutputGuardrail(lambda *_: GuardrailFunctionOutput(None, False))
+    agent = scout = Agent("scout", model=calling(*call), tools=tools, output_guardrails=[guard])
+    if route == "hand-off":
+        agent = Agent("chief", model=calling("transfer_to_scout", {}), handoffs=[scout])
+    elif route == "sub-agent":
+        model = calling("ask", {"input": QUESTION})
+        agent = Agent("chief", model=model, tools=[scout.as_tool("ask", "Ask the scout.")])
+    elif route == "own run":
+
+        @agents.function_tool
+        async def ask() -> str:
+            return (await Runner.run(scout, QUESTION, **adapters[0].for_run())).final_output
+
+        agent = Agent("chief", model=calling("ask", {}), tools=[ask])
+    asyncio.get_event_loop().run_until_complete(Runner.run(agent, QUESTION, **options))
+    return scout.model.last_call.system_instructions
+
+
+@pytest.mark.parametrize("name", TEAMWORK)
+def test_agent_works_in_a_team(name):
+    check_teamwork(name, work)
+
+
+@pytest.mark.parametrize("name", [name for name in TEAMWORK if "sub-agent" in name])
+def test_run_that_a_tool_starts_without_a_user_counts_as_sub_agent(name):
+    check_teamwork(name, lambda memories, user, _, call: work(memories, user, "own run", call))

@@ -13,6 +13,7 @@ from pydantic_ai.models.function import FunctionModel
 
 from crdtmem.integrations.pydantic_ai import CrdtMemory
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
+from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
 
 
 class Guard(AbstractCapability):
@@ -71,3 +72,28 @@ def play(order, memory, run):
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order):
     check_situation(name, partial(play, order))
+
+
+def work(memories, user, route, call):
+    capabilities, seen = [*map(CrdtMemory, memories)], []
+
+    def agent_calling(name, tool, *call):
+        def respond(messages, _):
+            seen.append(messages)
+            return ModelResponse([TextPart(ANSWER) if messages[1:] else ToolCallPart(*call)])
+
+        return Agent(FunctionModel(respond), name=name, tools=[tool], capabilities=capabilities)
+
+    async def delegate() -> str:
+        return (await scout.run(QUESTION)).output
+
+    # In a hand-off of Pydantic AI, the program itself runs the next agent.
+    scout = agent_calling("scout", port_status, *call)
+    agent = agent_calling("chief", delegate, "delegate") if route == "sub-agent" else scout
+    agent.run_sync(QUESTION, user_id=user or None)
+    return seen
+
+
+@pytest.mark.parametrize("name", TEAMWORK)
+def test_agent_works_in_a_team(name):
+    check_teamwork(name, work)
