@@ -93,6 +93,8 @@ def test_spread_server_keeps_its_user_in_that_users_group(tmp_path: Path) -> Non
             await result_of(client, "remember", text="Alice likes tea.")
             await result_of(client, "log_event", text="Alice called.")
             assert len((await result_of(client, "as_of", moment="now"))["memories"]) == 1
+        async with connected("--node", url, "--user", "alice") as client:
+            assert "--spread" in (await result_of(client, "recall", question="tea"))["degraded"]
         async with await attach(url) as memory:
             spread = memory.space("memory").spread_facts
             assert await spread.of(user="alice").count() == 1
