@@ -101,7 +101,10 @@ ToolSpec
 ToolSpec: description parameters
 UndoneAgent
 UndoneAgent: answers undone
-crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call wrap_tool_call
+crdtmem.integrations.adk.CrdtMemory: after_run_callback after_tool_callback
+crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call name wrap_tool_call
+crdtmem.integrations.pydantic_ai.CrdtMemory: after_model_request get_ordering wrap_output_process
+crdtmem.integrations.pydantic_ai.CrdtMemory: wrap_run
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 
