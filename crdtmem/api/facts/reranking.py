@@ -26,7 +26,6 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
-from statistics import fmean, pstdev
 from typing import Any, Final, TypeAlias
 
 from crdtmem.api.facts.cross_encoder import EXAMPLE, cross_encoder_logits
@@ -165,6 +164,8 @@ def _checked(answer: Any, count: int) -> list[float]:
 
 def _standardised(values: Sequence[float]) -> list[float]:
     """Return how many standard deviations each value lies above the mean."""
+    from statistics import fmean, pstdev
+
     mean, deviation = fmean(values), pstdev(values) or 1
     return [(value - mean) / deviation for value in values]
 
