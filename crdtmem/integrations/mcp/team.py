@@ -9,7 +9,6 @@ from mcp import types
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.team_tools import SEARCH, SHARE, TEAM_TOOLS
 
 _FAILED: Final = "That failed: "
@@ -28,6 +27,9 @@ class ServedTeam:
         self, memory: MemoryProtocol, author: str, tool: str, arguments: Mapping[str, Any]
     ) -> str:
         """Carry out a tool, and return its answer; raises ``CrdtmemError``."""
+        # Imported with the first call, so that the server answers sooner.
+        from crdtmem.integrations.agent_memory import AgentMemory
+
         async with AgentMemory(memory, team=self._name, budget_tokens=_BUDGET_TOKENS) as agents:
             answer = await agents.of(self._user, author=author).acall_tool(tool, arguments)
         if answer.startswith(_FAILED):
