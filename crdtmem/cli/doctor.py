@@ -29,6 +29,7 @@ from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import (
     ConfigError,
+    CrdtmemError,
     Forbidden,
     MalformedFrame,
     NotCaughtUp,
@@ -40,6 +41,7 @@ from crdtmem.errors import (
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
+    from crdtmem.crdt.batch import SpaceName
 
 CHECKS: Final = MappingProxyType({
     "node": ("defect", "halted", "mesh", "isolated"),
@@ -123,12 +125,14 @@ def _examine(
     For a store without a node, also return which process has it open. Adds to ``notes`` what
     needs a person's attention, and is no problem of the node, and to ``links`` their trials.
     """
+    spaces: list[SpaceName] = []
 
     async def read(client: Client) -> tuple[dict[str, Any], list[dict[str, Any]] | None]:
         health: dict[str, Any] = await client.call("health", ())
         notes[:] = await _old_erasure_warnings(client)
         notes.extend(await _language_notes(client, has_node="host" not in health))
-        health = {**health, "alarms": [*health["alarms"], *await _learning_problems(client, notes)]}
+        stuck = await _learning_problems(client, notes, spaces)
+        health = {**health, "alarms": [*health["alarms"], *stuck]}
         if "host" in health:
             return health, []  # A store without a node has no members.
         try:
@@ -147,8 +151,14 @@ def _examine(
             health |= {"shards": await _problems_of_shards(client, where, notes)}
         return health, members
 
+    async def read_all(client: Client) -> tuple[dict[str, Any], list[dict[str, Any]] | None]:
+        found = await read(client)
+        # Last, since its many requests may use up the rate of an API key.
+        notes.extend(await _storage_notes(client, spaces))
+        return found
+
     try:
-        health, members = ask(read, **where)
+        health, members = ask(read_all, **where)
         host = health.get("host")
         if host is not None:
             return checks_of(health["alarms"], HOST_CHECKS), host
@@ -192,13 +202,14 @@ async def _old_erasure_warnings(client: Client) -> list[str]:
     return [f"{said}: {one['unmarked']}" for one in earlier[:1]]
 
 
-async def _learning_problems(client: Client, notes: list[str]) -> list[dict[str, Any]]:
-    """Return the failed and the stuck turns of all learners, in the form of alarms."""
+async def _learning_problems(
+    client: Client, notes: list[str], spaces: list[SpaceName]
+) -> list[dict[str, Any]]:
+    """Return the failed and the stuck turns of all learners as alarms, and fill ``spaces``."""
     found = []
     try:
-        queues = {
-            one[: one.index(LEARNING, 1)] for one in await client.spaces() if LEARNING in one[1:]
-        }
+        spaces[:] = await client.spaces()
+        queues = {one[: one.index(LEARNING, 1)] for one in spaces if LEARNING in one[1:]}
         for space in sorted(queues):
             name, tasks = space_text(space), client.space(*space, LEARNING).tasks
             if failed := await failed_summary(client, [space]):
@@ -212,6 +223,16 @@ async def _learning_problems(client: Client, notes: list[str]) -> list[dict[str,
     except (Forbidden, NotCaughtUp, Unreachable) as error:
         notes.append(f"the turns of agents were not checked: {error.message}")
     return [{"name": "learning", "message": words, "remedy": how} for words, how in found]
+
+
+async def _storage_notes(client: Client, spaces: list[SpaceName]) -> list[str]:
+    """Return the notes on ``facts_per_user`` and ``store_once``, or the reason for having none."""
+    from crdtmem.cli.storage_notes import storage_notes
+
+    try:
+        return [note async for note in storage_notes(client, spaces)]
+    except CrdtmemError as error:
+        return [f"the sizes of spaces were not checked: {error.message}"]
 
 
 async def _language_notes(client: Client, *, has_node: bool) -> list[str]:
