@@ -10,6 +10,8 @@ from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.policies import find_policy, turn_on_facts_per_user
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.space_names import space_text
+from crdtmem.errors import Forbidden
 
 _CHECKS: Final = 100
 """The empty prompts that cost a further read. A wrong ``spread`` shows at the first known user."""
@@ -35,8 +37,18 @@ class Layout:
             # The shard of a user's group knows the policy too, so no other has to answer.
             policy, _ = await find_policy(session._backend, used)
             if not policy.facts_per_user:
-                await turn_on_facts_per_user(session._backend, self._space)
+                await self._turn_policy_on(session)
             self._needs_policy = False
+
+    async def _turn_policy_on(self, session: Session) -> None:
+        try:
+            await turn_on_facts_per_user(session._backend, self._space)
+        except Forbidden as error:
+            name = space_text(self._space)
+            raise Forbidden(
+                f"the agent's API key may not turn facts_per_user on in {name}",
+                hint=f"run `crdtmem policy {name} --facts-per-user` as an admin",
+            ) from error
 
     async def check_empty_prompt(self, facts: Facts) -> None:
         """Warn if the user has facts in the other layout. A warning or failure ends the checks."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem import AgentMemory, Policy
+from crdtmem import AgentMemory, Policy, connect_sync
+from crdtmem.errors import Forbidden
 from crdtmem.testing import Regions
+from tests.support.processes import NodeProcess
 
 pytestmark = pytest.mark.parametrize("spread", [False, True])
 
@@ -30,3 +32,20 @@ def test_agent_turns_facts_per_user_on_and_keeps_other_settings(spread):
         agent = AgentMemory(regions.shared("eu"), spread=spread, facts_per_user=True)
         assert "I keep bees." in agent.of("alice").before("Any bees?").text
         assert space.policy() == Policy(history_days=3, facts_per_user=True)
+
+
+@pytest.mark.slow
+def test_agent_whose_key_may_not_set_policies_is_refused_until_the_policy_is_on(spread, tmp_path):
+    with NodeProcess(tmp_path) as node, connect_sync(node.url) as owner:
+        wanted = {"name": "bot", "author": "bot", "role": "write", "spaces": (("memories",),)}
+        key, space = owner.call("create_api_key", (wanted,))["key"], owner.space("memories")
+        stored = (space.spread_facts if spread else space.facts).of(user="alice")
+        with AgentMemory(
+            node.url, key=key, spread=spread, facts_per_user=True, timeout_ms=60_000
+        ) as agent:
+            with pytest.raises(Forbidden, match="may not turn facts_per_user on in memories"):
+                agent.of("alice").remember("I keep bees.")
+            assert (stored.count(), space.policy()) == (0, Policy())
+            space.set_policy(Policy(facts_per_user=True))
+            agent.of("alice").remember("I keep bees.")
+            assert stored.count() == 1
