@@ -189,7 +189,7 @@ def prompt_command(
         raise click.UsageError("a prompt is made for one user: pass --user")
 
     async def build(facts: Facts) -> Assembled:
-        made = await facts.prompt(
+        made = await facts._prompt(
             messages, conversation=conversation, budget_tokens=budget, rerank=rerank
         )
         if not made.text:

@@ -229,7 +229,7 @@ class Conversation:
             if memory._team is not None:
                 budget -= memory._team.shared_tokens
                 said = [one._replace(text=without_tokens(one.text)) for one in said]
-            prompt = await facts.prompt(
+            prompt = await facts._prompt(
                 said,
                 conversation=self._name,
                 budget_tokens=budget,

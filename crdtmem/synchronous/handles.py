@@ -930,7 +930,8 @@ class SyncFacts(SyncFactsRead):
         - ``conversation`` is the session in which their turns are stored.
         - ``rerank`` is that of ``recall``, for the search among both facts and turns.
 
-        Raises ``InvalidValue`` without a scope, and for a budget below 1.
+        If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
+        ``degraded`` says so. Raises ``InvalidValue`` without a scope, and for a budget below 1.
         """
 
     @overload
@@ -1056,7 +1057,8 @@ class SyncFacts(SyncFactsRead):
 
         The result replaces all claims that this replica holds, or with ``expect``, the ``observed``
         of the fact as it was read, only those. A claim that was not replaced is a new conflict, and
-        claims of higher trust stay.
+        claims of higher trust stay. A new statement is about the persons of all claims that it
+        settles, unless ``about`` is given.
 
         A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
         and none is deleted. ``dot`` may be that of a rival, and a new statement becomes a new fact

@@ -41,6 +41,7 @@ from crdtmem.api.facts.linked import deletion_record, highest_trust, linked_to
 from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.orphans import was_deleted_as_linked
+from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.prompt import Assembled, assembled
 from crdtmem.api.facts.reader import FactsRead, missing
@@ -68,7 +69,13 @@ from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExc
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.facts.index import Position, check_scopes
-from crdtmem.replica.transaction import Committed, Operation, Options, made_from
+from crdtmem.replica.transaction import (
+    Committed,
+    Operation,
+    Options,
+    made_from,
+    with_added_subjects,
+)
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import CommitSteps, InternalBackend
@@ -238,8 +245,25 @@ class Facts(FactsRead):
         - ``conversation`` is the session in which their turns are stored.
         - ``rerank`` is that of ``recall``, for the search among both facts and turns.
 
-        Raises ``InvalidValue`` without a scope, and for a budget below 1.
+        If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
+        ``degraded`` says so. Raises ``InvalidValue`` without a scope, and for a budget below 1.
         """
+        made = await self._prompt(
+            messages, conversation=conversation, budget_tokens=budget_tokens, rerank=rerank
+        )
+        if made.text or made.degraded or self._in_transaction:
+            return made
+        return replace(made, degraded=await note_on_other_layout(self, "spread_facts") or "")
+
+    async def _prompt(
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        conversation: str,
+        budget_tokens: int,
+        rerank: Reranker | None = None,
+    ) -> Assembled:
+        """Carry out ``prompt`` for an interface that checks the other layout itself."""
         from crdtmem.api.facts.choice.reads import CandidateReader
 
         given = [messages] if isinstance(messages, str | Mapping) else messages
@@ -839,7 +863,8 @@ class Facts(FactsRead):
 
         The result replaces all claims that this replica holds, or with ``expect``, the ``observed``
         of the fact as it was read, only those. A claim that was not replaced is a new conflict, and
-        claims of higher trust stay.
+        claims of higher trust stay. A new statement is about the persons of all claims that it
+        settles, unless ``about`` is given.
 
         A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
         and none is deleted. ``dot`` may be that of a rival, and a new statement becomes a new fact
@@ -902,7 +927,10 @@ class Facts(FactsRead):
         chosen = fact if dot is None else claims[dot]
         for other_id in [name for name, rival in fact.rivals.items() if rival.dot == dot]:
             fact = await self._require(other_id)
-        winner, steps = await self._holding(fact, chosen, said, seen, has_rivals=len(losers) > 1)
+        sides = [one for one in claims.values() if parse_dot(one.dot) in seen.dots]
+        winner, steps = await self._holding(
+            fact, chosen, said, seen, sides, has_rivals=len(losers) > 1
+        )
         if winner is not None:
             losers.pop(winner[0], None)
             steps += await self._verdicts().settlement(winner, losers)
@@ -918,7 +946,14 @@ class Facts(FactsRead):
         return done
 
     async def _holding(
-        self, fact: Fact, chosen: Claim, said: Said, seen: Observed, *, has_rivals: bool
+        self,
+        fact: Fact,
+        chosen: Claim,
+        said: Said,
+        seen: Observed,
+        sides: Sequence[Claim],
+        *,
+        has_rivals: bool,
     ) -> tuple[Side | None, list[Operation]]:
         """Return the id and the claim that hold after a settlement, and the write of that claim.
 
@@ -932,6 +967,12 @@ class Facts(FactsRead):
         }
         operation = self._update_of(fact, chosen, upon, _own_claims(seen, fact))
         assert operation is not None
+        if "about" not in said and said.keys() & _PARTS:
+            # A statement that no side has made may quote any of them.
+            content = content_of(operation.arguments[0]["claim"])
+            sources = [one for one in sides if content_of(one.as_value()) == content] or sides
+            persons = {person for one in sources for person in one.about}
+            operation = with_added_subjects(operation, persons)
         assert operation.options is not None
         # A claim that arrived meanwhile stays beside it, as a new conflict.
         options, written = (

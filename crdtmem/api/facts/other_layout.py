@@ -11,7 +11,7 @@ import asyncio
 import logging
 from typing import Final
 
-from crdtmem.api.facts.facts import Facts
+from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError
@@ -21,7 +21,9 @@ _LOOK_S: Final = 0.5
 _log = logging.getLogger("crdtmem.facts")
 
 
-async def note_on_other_layout(facts: Facts, option: str, wait_s: float = _LOOK_S) -> str | None:
+async def note_on_other_layout(
+    facts: FactsRead, option: str, wait_s: float = _LOOK_S
+) -> str | None:
     """Return a note if the other layout has facts of the scope, and an empty text if it has none.
 
     ``option`` is the interface's spelling of ``spread``. ``None`` means that the other layout could
@@ -32,9 +34,10 @@ async def note_on_other_layout(facts: Facts, option: str, wait_s: float = _LOOK_
         return ""
     is_spread = len(space) > 1 and space == group_of(space[:-1], user)
     other = space[:-1] if is_spread else group_of(space, user)
+    there = FactsRead(facts._backend, other, facts.instructions, facts.scopes)
     try:
         async with asyncio.timeout(min(wait_s, _LOOK_S)):
-            found = await facts._with(other).get_all(limit=1)
+            found = await there.get_all(limit=1)
     except (CrdtmemError, TimeoutError) as error:
         _log.debug("%s was not checked for a user's facts: %r", space_text(other), error)
         return None

@@ -410,7 +410,7 @@ async def _prompt(caller: ToolContext, given: Any) -> Any:
             "a prompt is made for one user, and this server has none",
             hint="use recall, or start the server with --user",
         )
-    made = await caller.facts.prompt(
+    made = await caller.facts._prompt(
         given.messages, conversation=given.conversation, budget_tokens=given.budget_tokens
     )
     notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}

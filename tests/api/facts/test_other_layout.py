@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem import attach_sync
+from crdtmem import SyncMemory, attach_sync, connect
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.testing import Regions
 from tests.support.processes import crdtmem
+from tests.support.serving import run
 
 
 def test_note_names_the_layout_that_has_the_users_facts():
@@ -33,3 +34,45 @@ def test_command_with_empty_answer_names_the_other_layout(tmp_path, command):
         memory.space("app").facts.of(user="alice").add("Alice likes tea.")
         done = crdtmem(*command.split(), "--user", "alice", "--spread", "--node", store)
     assert "only read without --spread" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("opened", [SyncMemory.open, attach_sync])
+def test_only_an_empty_prompt_names_the_other_layout(tmp_path, opened):
+    with opened(f"sqlite:///{tmp_path}/app.db") as memory:
+        app = memory.space("app")
+        app.spread_facts.of(user="alice").add("Alice likes tea.")
+        assert "only read with spread_facts" in app.facts.of(user="alice").prompt("Tea?").degraded
+        assert not app.facts.of(user="chen").prompt("Tea?").degraded
+        app.facts.of(user="alice").add("Alice likes green tea.")
+        assert not app.facts.of(user="alice").prompt("Tea?").degraded
+
+
+@pytest.mark.slow
+def test_empty_http_answer_names_the_other_layout_if_the_key_reaches_it(tmp_path):
+    group, filters = "/v1/spaces/app,users-17/facts", {"filters": {"user_id": "alice"}}
+    requests = {
+        f"{group}/recall": {"user": "alice", "question": "tea"},
+        f"{group}/assemble": {"user": "alice", "question": "tea", "budget_tokens": 99},
+        f"{group}/prompt": {"user": "alice", "messages": "tea"},
+        "/mem0-spread/app/v3/memories/": filters,
+        "/mem0-spread/app/v3/memories/search/": {"query": "tea", **filters},
+    }
+
+    async def scene(served):
+        async def answers(*space):
+            wanted = {"name": space[-1], "author": "bot", "role": "read", "spaces": (space,)}
+            async with connect(str(tmp_path / "node.sock")) as owner:
+                key = (await owner.call("create_api_key", (wanted,)))["key"]
+            return [
+                await served.good("POST", path, body, Authorization=f"Bearer {key}")
+                for path, body in requests.items()
+            ]
+
+        await served.node.memory.space("app").facts.of(user="alice").add("Alice likes tea.")
+        for answer in await answers("app"):
+            assert "facts in app, which are only read without" in answer["note"]
+            assert not answer.get("degraded")
+        assert not any("note" in answer for answer in await answers("app", "users-17"))
+
+    run(tmp_path, scene)

@@ -26,6 +26,7 @@ from aiohttp import web
 from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us, time_us
+from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
 from crdtmem.api.learning.dated_writes import unless_erased
@@ -259,6 +260,7 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
         "next": url_of(asked.page + 1) if first + asked.page_size < count else None,
         "previous": url_of(asked.page - 1) if asked.page > 1 else None,
         "results": [_memory_of(exchange, fact) for fact in found],
+        **({} if count else await _layout_note(exchange, body.conditions())),
     })  # fmt: skip
 
 
@@ -294,7 +296,19 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
     )
     rows = [{**_memory_of(exchange, hit.fact), "score": hit.score} for hit in recalled.hits]
     degraded = {"degraded": recalled.degraded} if recalled.degraded else {}
-    return exchange.reply({"results": rows, **degraded})
+    note = {} if rows else await _layout_note(exchange, body.conditions())
+    return exchange.reply({"results": rows, **degraded, **note})
+
+
+async def _layout_note(exchange: HttpExchange, conditions: dict[str, Any]) -> dict[str, str]:
+    """Return the ``note`` of an empty answer, if the user has memories in the other layout."""
+    scopes, _ = scoped(conditions)
+    if "user" not in scopes:
+        return {}
+    # By a copy of the request, so that its context does not wait for the other layout's shard.
+    facts = facts_of(exchange.lasting(), _space_of_user(exchange, scopes["user"])).of(**scopes)
+    note = await note_on_other_layout(facts, f"{_SPREAD} in the host")
+    return {"note": note} if note else {}
 
 
 def _spaces_of(facts: Facts | SpreadFacts, where: Any) -> list[SpaceName]:

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.errors import InvalidValue
@@ -27,6 +28,9 @@ ScorePart: TypeAlias = Literal[
 ]
 Count: TypeAlias = Annotated[
     int, Field(ge=1, le=HITS_AT_MOST, description="The most facts to return.")
+]
+LayoutNote: TypeAlias = Annotated[
+    str, Field(description="Only in an empty answer: the user has facts with another `spread`.")
 ]
 FoldTurns: TypeAlias = Annotated[
     bool, Field(description="Return a turn within the fact that was learned from it.")
@@ -153,6 +157,7 @@ class RecalledAnswer(AnswerModel):
     behind: int = Field(description="The number of changed facts that the index lacks.")
     model: str = Field(description="The embedding model.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
+    note: LayoutNote = ""
     filtered: list[str] = Field(
         [], description="The ids of facts that replace or contradict a hit, but fail the filter."
     )
@@ -183,6 +188,7 @@ class AssembledAnswer(AnswerModel):
     quoted: list[FactAnswer] = Field([], description="The facts in the line of another fact.")
     left_out: list[LeftOutAnswer] = Field([], description="The hits that the text lacks.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
+    note: LayoutNote = ""
     standing_left_out: int = Field(
         description="The number of facts of the kind `always` that a conversation's prompt lacks."
     )
@@ -221,11 +227,17 @@ class IndexesAnswer(AnswerModel):
     indexes: list[IndexAnswer]
 
 
+async def _layout_note(exchange: HttpExchange, body: Body) -> dict[str, str]:
+    """Return the ``note`` of an empty answer, if the user has facts in the other layout."""
+    note = await note_on_other_layout(facts_of(exchange, body), "the user's group in the path")
+    return {"note": note} if note else {}
+
+
 async def _recall(exchange: HttpExchange) -> web.StreamResponse:
     """Return the facts that answer a question best."""
     body: RecallFacts = await exchange.body()
     found = await facts_of(exchange, body).recall(body.question, **await body.arguments(exchange))
-    answer = found.as_value()
+    answer = found.as_value() | ({} if found.hits else await _layout_note(exchange, body))
     return exchange.reply(answer, context=answer["context"])
 
 
@@ -244,7 +256,7 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
     made = await facts_of(exchange, body).assemble(
         body.question, budget_tokens=body.budget_tokens, **arguments
     )
-    answer = made.as_value()
+    answer = made.as_value() | ({} if made.facts else await _layout_note(exchange, body))
     # The context of the index need not cover the events.
     return exchange.reply(answer, context=None if made.events else answer["context"])
 
@@ -253,12 +265,13 @@ async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
     """Return the memories for a conversation as one text."""
     body: PromptFacts = await exchange.body()
     await exchange.join_context()
-    made = await facts_of(exchange, body).prompt(
+    made = await facts_of(exchange, body)._prompt(
         exchange.plain(body.messages),
         conversation=body.conversation,
         budget_tokens=body.budget_tokens,
     )
-    return exchange.reply(made.as_value())
+    note = {} if made.text else await _layout_note(exchange, body)
+    return exchange.reply(made.as_value() | note)
 
 
 async def _indexes(exchange: HttpExchange) -> web.StreamResponse:
