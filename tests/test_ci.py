@@ -194,6 +194,11 @@ def test_slice_fails_if_it_leaves_out_its_own_test_or_one_without_a_slice(
     assert ("no step has run 1 of them" in text) is failed
 
 
+def test_slice_ignores_the_tests_that_a_release_leaves_out(tmp_path: Path) -> None:
+    outcomes.write_left_out(tmp_path / "last-release.released", {"tests/test_old.py::test": False})
+    assert outcomes.close_slice(tmp_path, "last-release") == []
+
+
 @pytest.mark.slow
 def test_pytest_runs_a_slice_and_lists_the_tests_that_it_leaves_out(tmp_path: Path) -> None:
     (tmp_path / "test_planted.py").write_text(PLANTED)

@@ -69,11 +69,13 @@ def write_left_out(step: Path, tests: Mapping[str, list[str]]) -> None:
 def never_run(steps: Iterable[Path]) -> dict[str, list[str]]:
     """Return the tests that a step has left out and none has run, as ``write_left_out`` takes them.
 
-    A step without such a list runs the tests of a release, whose names say nothing about today's.
+    The step ``released`` runs the tests of a release, whose names say nothing about today's.
     """
     left_out: dict[str, list[str]] = {}
     ran: set[str] = set()
     for step in steps:
+        if step.suffix == ".released":
+            continue
         for path in step.glob(f"*{_LEFT_OUT}"):
             left_out |= json.loads(path.read_text(encoding="utf-8"))
         if any(step.glob(f"*{_LEFT_OUT}")):
