@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.membership.deduplication import Retries
+from tests.support.kernel_node import KernelNode, operation
 from tests.support.stepped_cluster import Cluster, act
 
 
@@ -35,3 +37,40 @@ def test_retry_at_another_node_ends_as_a_single_write(datatype, steps, has_past,
     assert values[0] == values[1]
     stamp = cluster["a"].log[cluster["b"].id][-1].segments[0].stamp
     assert (stamp.author, stamp.trust, stamp.metadata["i"][:6]) == ("ann", 2, b"retry/")
+
+
+def compensations(order, *steps, window=9):
+    """Return replica 3's compensations after the copies of some replicas; 0 is another write."""
+    own, retries = KernelNode(3), Retries(3, window=window)
+    for at, replica in enumerate(order):
+        node = own if replica == 3 else KernelNode(replica or 9)
+        if replica:
+            node.commit(*steps, operation_id=b"id")
+        else:
+            node.put("k", 1, operation_id=bytes([at]))
+        retries.note(node.log, own.replica.state)
+        for made in retries.due(own.replica.state):
+            yield from [(step.key, step.name, *step.arguments) for step in made.steps]
+            own.commit(made)
+            retries.note(own.log[-1:], own.replica.state)
+
+
+@pytest.mark.parametrize(
+    ("order", "count"),
+    [
+        ((1, 3, 2), 1),
+        ((4, 3, 2, 1), 1),
+        ((3, 4), 0),
+        ((4, 3), 0),
+        ((0, 3, 0, 0, 1), 1),
+        ((0, 3, 0, 0, 0, 1), 0),
+    ],
+)
+def test_copy_is_taken_back_once_if_an_earlier_one_is_in_the_window(order, count):
+    found = compensations(order, operation("counter", "n", "increment", 1), window=3)
+    assert list(found) == [("n", "decrement", 1)] * count
+
+
+def test_retry_that_appends_to_several_logs_is_removed_from_each():
+    found = compensations((1, 3), *[operation("log", key, "append", 1) for key in "ab"])
+    assert [step[:2] for step in found] == [("a", "remove"), ("b", "remove")]

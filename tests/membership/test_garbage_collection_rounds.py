@@ -6,9 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from crdtmem.crdt.datatypes.codes import SET
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.membership.garbage_collection import WHOLE_TABLE
+from crdtmem.membership.garbage_collection import WHOLE_TABLE, _Trial
+from tests.support.kernel_node import KernelNode, operation
+from tests.support.sketches import entry
 from tests.support.stepped_cluster import SPACE, Cluster, act
 
 
@@ -57,3 +60,25 @@ def test_packed_table_that_is_queued_as_a_whole_is_collected():
     pack_table(node.replica.state.table(SPACE, steps[0].datatype))
     node.replica.collectible[SPACE, steps[0].datatype] = {WHOLE_TABLE: None}
     assert [node.collect(), node.collect(), len(node.collector)] == [2, 0, 0]
+
+
+def test_trial_counts_deltas_and_needs_the_trust_of_replaced_entries_only_to_write():
+    table = KernelNode().replica.state.table(SPACE, SET)
+    slots = table.slots["k"] = {"a": entry(1, 1, trust=2), "b": entry(1, 2, trust=3)}
+    trial = _Trial(table, "k", slots)
+    for field, trust, size in ("new", 0, 25), ("a", 2, 48):
+        trial.put_each({field: "x"})
+        assert (trial.trust, trial.size_bytes) == (trust, size)
+    trial = _Trial(table, "k", slots)
+    trial.remove_each([*trial.fields(), ("empty", ())])
+    assert (trial.trust, trial.deltas, trial.size_bytes, [*trial.touched]) == (0, 2, 42, ["a", "b"])
+
+
+def test_round_decodes_at_most_twenty_packed_tables():
+    node = Cluster("a")["a"]
+    steps = [operation("set_remove_wins", "k", "remove", 1, space=(str(one),)) for one in range(21)]
+    node.write(*steps)
+    for step in steps:
+        assert pack_table(node.replica.state.table(step.space, step.datatype))
+    (made,) = round_of(node)
+    assert (len(made.steps), node.collector.has_more) == (20, True)

@@ -7,11 +7,16 @@ from dataclasses import astuple
 import pytest
 
 from crdtmem.crdt.features import FEATURES
-from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE
+from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.subjects import ERASURE, record_value
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
-from crdtmem.membership.members import identity_operation, require_features
+from crdtmem.membership.members import (
+    Epoch,
+    announcement_operation,
+    identity_operation,
+    require_features,
+)
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
 from tests.support.kernel_node import KernelNode, operation
@@ -257,3 +262,33 @@ def test_newcomer_that_took_too_much_of_an_evicted_replica_retires_before_it_wri
     node.membership.is_covered = lambda: True
     assert ending(node.membership.published(True, 0)) == ({3: 0}, True)
     assert f"{3:016x}" in node.replica.halted
+
+
+@pytest.mark.parametrize(
+    ("other", "features", "version"), [(3, FEATURES, 2), (1, FEATURES, 1), (3, (), 1)]
+)
+def test_lowest_member_upgrades_a_policy_once_all_read_by_trust(other, features, version):
+    node = Node(2)
+    node.greet(other, features=tuple(features))
+    node.put(
+        policy_key(("s",)),
+        Policy(trust_ordered=True, resolver_version=1).as_stored(),
+        space=SYSTEM_SPACE,
+    )
+    before = node.replica.state.vector[2]
+    node.carry_out(node.membership.published(True, 0))
+    assert node.replica.policy(("s",)).resolver_version == version
+    assert node.replica.state.vector[2] - before == version - 1
+
+
+def test_upgraded_member_announces_its_features_and_key_once():
+    node = Node(1, identity=KEY)
+    node.commit(announcement_operation(1, ()), identity_operation(1, "cd" * 32))
+    before = node.replica.state.vector[1]
+    node.carry_out(node.membership.published(True, 0))
+    assert (node.epoch.records[1].features, node.epoch.identities()) == (FEATURES, {1: KEY})
+    assert node.replica.state.vector[1] == before + 2
+
+
+def test_new_epoch_excludes_no_peer():
+    assert not Epoch(1).excludes(2, KEY)

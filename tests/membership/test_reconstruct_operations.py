@@ -8,6 +8,7 @@ import pytest
 
 from crdtmem.crdt.policy import AUDIT_SPACE, ERASURES_SPACE
 from crdtmem.crdt.subjects import ERASURE, SEEN, record_value
+from crdtmem.errors import HistoryGap
 from crdtmem.membership.rescue import RESCUE_PREFIX, LostWrite, Rescue
 from tests.membership.text_updates import UPDATES
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation
@@ -159,3 +160,33 @@ def test_listing_describes_writes_and_removals():
         LostWrite(f"{1:016x}:2", SPACE, "log", "k", first, True, None, *rest),
     ]
     assert [lost.last for lost in rescue.transactions] == [1, 2]
+
+
+@pytest.mark.parametrize("holds_total", [False, True])
+def test_lost_count_needs_the_total_before_it_from_the_state(holds_total):
+    origin, successor = KernelNode(1), KernelNode(2)
+    do(origin, "counter", [("increment", 5)])
+    successor.join(*[origin] * holds_total)
+    origin.commit(operation("counter", "k", "decrement", 2, metadata={"m": 1}))
+    rescue = Rescue(1, 1, origin.log[1:])
+    if holds_total:
+        (made,) = rescue.rescue(*rescue.transactions, successor.replica.state)
+        assert made.steps[0] == operation(
+            "counter", "k", "decrement", 2, metadata={"m": 1, "o": f"{1:016x}:2"}
+        )
+    else:
+        with pytest.raises(HistoryGap):
+            rescue.rescue(*rescue.transactions, successor.replica.state)
+
+
+@pytest.mark.parametrize("datatype", STORIES)
+def test_one_transaction_with_many_steps_is_rescued_without_its_budget(datatype):
+    for end in range(2, len(STORIES[datatype]) + 1):
+        origin, successor = KernelNode(1), KernelNode(2)
+        origin.commit(
+            operation("bounded_counter", "b", "mint", 1),
+            *[operation(datatype, "k", *step) for step in STORIES[datatype][:end]],
+        )
+        rescue_into(successor, origin)
+        assert shown(successor, datatype) == shown(origin, datatype), end
+        assert not successor.read("b", "bounded_counter").exists

@@ -9,14 +9,19 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.policy import ERASURES_SPACE
+from crdtmem.crdt.subjects import ERASURE, SEEN
 from crdtmem.errors import HistoryGap, LocalError
 from crdtmem.membership.rescue import PART_DELTAS, Rescue, is_rescued
 from crdtmem.replica.fact_move import FactMove
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.membership.text_updates import UPDATES
 from tests.support.depth import examples
+from tests.support.erasure_sketches import ANN, record
+from tests.support.kernel_node import KernelNode
 from tests.support.stepped_cluster import Cluster, Node, act
 
 PLACES = (
@@ -339,3 +344,20 @@ def test_writes_to_facts_are_rescued_across_a_move_and_the_lost_move_is_not() ->
     assert (p, q, r["text"], r["tags"], r["contested"], s["text"]) == (
         None, None, "two", ["t"], False, "one",
     )  # fmt: skip
+
+
+def test_erasure_during_a_rescue_takes_what_the_origin_wrote_before_seeing_it() -> None:
+    origin, node = KernelNode(2), KernelNode()
+    for key, about in ("marked", ANN), ("named", {}), ("plain", {}):
+        origin.put(key, 1, metadata=about)
+    origin.put(f"{SEEN}e {2:016x}", True, space=ERASURES_SPACE)
+    origin.put("returned", 1, metadata=ANN)
+    origin.put("imported", 1, metadata=ANN | {"o": "1:1"})
+    rescue = Rescue(2, 0, origin.log)
+    before = {one.key for one in rescue.listing(node.replica.state)}
+    node.put(ERASURE + "e", record((REGISTER, "named")), space=ERASURES_SPACE)
+    assert before - {one.key for one in rescue.listing(node.replica.state)} == {
+        "marked",
+        "named",
+        "imported",
+    }

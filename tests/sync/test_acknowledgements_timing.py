@@ -98,3 +98,9 @@ def test_probes_compare_wall_clocks():
     assert sent(probes.ping(session, Ping(7), 100)) == [Pong(7, 70)]
     probes.pong(session, Pong(100, 75), 110)
     assert (session.round_trip_us, session.clock_offset_us) == (10, 0)
+
+
+def test_replica_without_writes_acknowledges_none_of_its_own():
+    acks, session = greeted({3: 1}, owes_own=True)
+    acks.acknowledge(session, SECOND)
+    assert session.acknowledged.get(1, 0) == 0

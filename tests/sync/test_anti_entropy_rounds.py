@@ -163,3 +163,23 @@ def test_backlog_of_the_leader_keeps_a_round_until_a_write():
     assert sent(repair.handle_timeout(40 * SECOND)) == [SnapshotBatches(7, ())]
     write(host, "other")
     assert repair.handle_timeout(50 * SECOND) == []
+
+
+def test_follower_forgets_a_refused_round_and_ignores_its_late_reads():
+    _, repair, leader = following()
+    repair.refused(leader, 7)
+    assert (
+        repair.rederived(("follow", 1), True, 0)
+        == repair.evidence_found(("follow", 1), [], 0)
+        == []
+    )
+    assert not repair.active
+
+
+def test_refusal_names_the_transfer_and_gives_a_reason():
+    host, repair, leader = following()
+    answers = repair.rederived(("follow", 1), False, 0)[1:]
+    answers += repair.start(leader, replace(start_of(host), vector_hash=bytes(8)), 0)
+    answers += repair.find(leader, RepairFind(7, ()), 0)
+    answers += repair.settle(leader, RepairSettle(7, (), (), ()), 0)
+    assert [(one.transfer, bool(one.reason)) for one in sent(answers)] == [(7, True)] * 4

@@ -141,3 +141,8 @@ def test_evicted_peer_is_told_its_cut_once():
     host, session = host_at(), session_to(2)
     host.evicted_from[2] = 0
     assert [sent(eviction_notice(host, session)) for _ in range(2)] == [[Evicted(0)], []]
+
+
+def test_error_of_an_old_copy_names_the_way_out():
+    error, _ = judged(host_at(), hello_of(2, {1: 1}))
+    assert "needs a new replica id" in error.hint

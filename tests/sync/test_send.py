@@ -109,3 +109,8 @@ def test_nothing_is_forwarded_behind_a_queue_or_beside_a_snapshot():
     for state in {"is_sent_state": True}, {"outbox": deque([(1, 1, bytes(9_000))])}:
         session = session_to(2, **state)
         assert (sender_at({}).forward(session, [batch(3, 1)]), session.forwarded) == ([], {})
+
+
+def test_served_range_of_a_replica_that_is_no_longer_held_is_dropped():
+    session = session_to(2, serving={3: (1, 4)})
+    assert (sender_at({}).pump(session), session.serving) == ([], {})

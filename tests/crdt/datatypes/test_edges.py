@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.counter import advance
+from crdtmem.crdt.datatypes import map as maps
+from crdtmem.crdt.datatypes.counter import _most_trusted, advance
+from crdtmem.crdt.datatypes.yjs_updates import MERGE_GROUP, _groups
 from crdtmem.crdt.slices import SLICE
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
 from tests.membership.text_updates import UPDATES
 from tests.support.datatype_fleet import Fleet
 from tests.support.kernel_node import NOW_US, KernelNode, operation
+from tests.support.sketches import entry
 
 
 @pytest.mark.parametrize(
@@ -97,3 +102,62 @@ def test_budget_keeps_a_total_for_each_trust():
 def test_total_keeps_its_birth_and_leaves_out_a_trailing_zero():
     found = [advance(held, 2, 1, 0) for held in ((3, 5), (3, 5, 0), (3, 5, 7))]
     assert found == [(5, 6), (5, 6), (5, 6, 7)]
+
+
+@pytest.mark.parametrize(("trust", "chosen"), [(1, 1), (2, 0), (3, 3)])
+def test_count_continues_the_most_trusted_own_total_and_never_a_baseline(trust, chosen):
+    held = [entry(1, at, (0, 1, 1), trust=one) for at, one in enumerate((2, 1, 0, 3), 1)]
+    held += [entry(1, 5, (1, 1, 1, 1), trust=trust), entry(2, 1, (0, 1), trust=trust)]
+    view = SimpleNamespace(
+        slot=lambda: held,
+        supersede_all=lambda some: [dot for dot, _, stamp in some if stamp.trust <= trust],
+    )
+    assert _most_trusted(view, 1) is held[chosen]
+
+
+def test_updates_are_merged_in_groups_of_bounded_size_and_number():
+    groups = _groups([bytes(size) for size in (2, 2, 1, 1, 2, 1, 9)], 4)
+    assert [list(map(len, group)) for group in groups] == [[2, 2], [1, 1, 2], [1], [9]]
+    assert list(map(len, _groups([b""] * (MERGE_GROUP + 1), 4))) == [MERGE_GROUP, 1]
+
+
+def test_plain_members_are_read_and_deleted_without_decoding_their_fields(monkeypatch):
+    node = KernelNode()
+    node.commit(operation("map", "k", "update", {"a": 1, "b": [2]}))
+    monkeypatch.setattr(maps.MapType, "_put_in", None)
+    monkeypatch.setattr(maps.MapType, "_members_of", None)
+    assert node.value("k", "map") == {"a": 1, "b": [2]}
+    node.commit(operation("map", "k", "delete"))
+    assert node.value("k", "map") == {}
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "contested", "touched"),
+    [
+        ("set", ("a", 0), ["k/a"], [1]),
+        ("update", ({"c": 0}, "b"), ["k/b/c"], [2]),
+        ("apply", ("a", "register", "delete"), ["k/a"], [1]),
+        ("apply", ("s", "set", "remove", "x"), [], [True]),
+        ("apply", ("s", "set", "remove", "y"), [], []),
+        ("delete", ("b",), ["k/b/c"], [2]),
+        ("delete", (), ["k/a", "k/b/c"], [1, 2, True]),
+    ],
+)
+def test_map_operation_addresses_only_its_members(name, arguments, contested, touched):
+    fleet, kind = Fleet(1), DATATYPES["map"]
+    for step in ("set", "a", 1), ("set", ["b", "c"], 2), ("apply", "s", "set", "add", "x"):
+        fleet.act(0, "map", *step)
+
+    def check(view):
+        assert [
+            one.replace(view.key, "k", 1) for one, _ in kind.contests(view, name, arguments)
+        ] == contested
+        assert [value for _, value, _ in kind.touches(view, name, arguments)] == touched
+
+    fleet.write(0, kind, check)
+
+
+def test_member_of_several_slices_is_read_whole():
+    node, lines = KernelNode(), list(range(SLICE + 1))
+    node.commit(operation("map", "k", "apply", "l", "log", "extend", lines))
+    assert node.value("k", "map") == {"l": lines}

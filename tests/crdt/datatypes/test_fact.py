@@ -8,6 +8,7 @@ import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES, fact
 from crdtmem.crdt.datatypes.fact import KIND, checked_claim, claim_digest, part_of, repeats
+from crdtmem.crdt.moves import MARK, MOVED
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, settle
 from tests.support.sketches import entry, segment
@@ -181,3 +182,18 @@ def test_decision_of_a_delete_replaces_the_earlier_one_while_a_claim_stays():
         write(node, author, claim=TEA, decision="added")
     node.commit(operation("fact", "k", "delete", "wrong", observed=frozenset({node.dot(1)})))
     assert (node.value("k", "fact")["authors"], fields(node)["decision"][1]) == (["bo"], "wrong")
+
+
+def test_decision_of_a_delete_never_expires():
+    node = KernelNode()
+    write(node, claim=TEA)
+    node.commit(operation("fact", "k", "delete", "wrong", expires_at_us=NOW_US + 5))
+    assert fields(node)["decision"][2].expires_at_us is None
+
+
+@pytest.mark.parametrize("is_move", [False, True])
+def test_labels_and_removals_are_left_to_the_collector_unless_they_move(is_move):
+    metadata = {MOVED: {MARK: is_move}}
+    for field, value, is_left in ("claim", TEA, False), ("claim", None, True), ("tag:t", 1, True):
+        written = segment("fact", entry(1, 1, value, metadata=metadata), field=field)
+        assert FACT.leaves_behind(written) is (is_left and not is_move)

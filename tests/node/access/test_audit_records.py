@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from itertools import count
 from unittest.mock import Mock
 
@@ -155,3 +156,33 @@ def test_first_outcome_of_a_request_is_recorded_and_passed_on(way, outcome, resu
     log.note.assert_called_once_with("backup", "path", request.grant)
     log.note.return_value.assert_called_once_with(result)
     getattr(request, way).assert_called_once_with(outcome)
+
+
+@pytest.mark.parametrize(("space", "is_named"), [("b", True), ("a/x", False)])
+def test_record_does_not_name_a_space_of_another_shard(space, is_named):
+    memory = Mock(replica_id=1)
+    memory.engine.replica.state.find.return_value = None
+    shard, log = memory.engine.replica.shard, Audit(memory, "n", 2)
+    shard.number, shard.map.holders, log._write = 1, lambda spaces: {int(spaces == [B])}, Mock()
+    log.note("policy", space, None)
+    key, record = log._write.call_args.args
+    assert (key, record["details"], record["author"]) == (
+        f"{1:016x}:0000",
+        space if is_named else ELSEWHERE,
+        "",
+    )
+
+
+@pytest.mark.parametrize("result", ["done", "forbidden"])
+def test_outcome_of_asynchronous_work_is_recorded(result):
+    async def work():
+        if result != "done":
+            raise Forbidden("no")
+
+    log = Audit(None, "n", 2)
+    log.note = Mock()
+    with nullcontext() if result == "done" else pytest.raises(Forbidden):
+        log.watch({"stop": lambda request, _: request.run(work())})["stop"](
+            Mock(run=asyncio.run), ()
+        )
+    log.note.return_value.assert_called_once_with(result)

@@ -80,3 +80,19 @@ def test_last_place_is_not_passed_on_to_a_key_that_holds_one() -> None:
         await second
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("steps", ["cancel", "cancel give", "give cancel"])
+def test_cancelled_wait_loses_no_place_whenever_its_turn_comes(steps: str) -> None:
+    async def scenario() -> None:
+        places = Places(1)
+        await places.take("a")
+        wait = asyncio.create_task(places.take("b"))
+        await eventually(lambda: places.waiting, "the wait")
+        for step in steps.split():
+            {"cancel": wait.cancel, "give": lambda: places.give_back("a")}[step]()
+        with pytest.raises(asyncio.CancelledError):
+            await wait
+        assert (places.free, places.waiting) == (steps.count("give"), 0)
+
+    asyncio.run(scenario())

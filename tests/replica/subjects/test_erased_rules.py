@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.codes import REGISTER, SET
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.datatypes.member import member_field
 from crdtmem.crdt.entries import Siblings, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS
@@ -31,16 +31,12 @@ from crdtmem.replica.subjects.erased import ErasedSubjects, chosen_entries, drop
 from crdtmem.replica.subjects.eraser import LATE, SubjectEraser
 from crdtmem.replica.tasks import new_request, new_task
 from crdtmem.replica.transaction import ORIGIN, RESCUE
+from tests.support.erasure_sketches import ANN, note
 from tests.support.kernel_node import KernelNode, operation, puts, transaction_of
 from tests.support.sketches import SPACE, batch, entry, segment
 
-ANN = {"s": ("ann",)}
 SECRET = b"secret"
 PLACES = place_hash(SECRET, SPACE, REGISTER, "named"), place_hash(SECRET, SPACE, SET, "k", "x")
-
-
-def note(erased, replica, sequence, key, value=True):
-    erased.note(segment("register", entry(replica, sequence, value), key, space=ERASURES_SPACE))
 
 
 def record(name="ann", at_us=100, secret=SECRET):
@@ -232,3 +228,52 @@ def test_result_gets_the_persons_of_its_task_unless_that_is_erased(erased, perso
     refusal = check_sources(write, erased, Overlay(node.replica.state))
     assert bool(refusal) is (person == "ann")
     assert refusal or write.steps[0].options.metadata == {"s": ("bo", "cy")}
+
+
+@pytest.mark.parametrize(
+    ("datatype", "key", "is_renamed"),
+    [(FACT, "f", True), (REGISTER, "request/r", True), (REGISTER, "task/t", False)],
+)
+def test_decision_and_moved_fact_get_the_pseudonym_of_their_author(
+    erased, datatype, key, is_renamed
+):
+    write = DerivedWrite([(SPACE, key, entry(3, 5, metadata={"s": ("bo",)}))], datatype)
+    write.author = "ann"
+    write.add_with_subjects(operation("register", "k", "set", 1))
+    assert check_sources(write, erased, Overlay(KernelNode().replica.state)) is None
+    assert write.author == (erased.pseudonym("ann") if is_renamed else "ann")
+    assert write.steps[0].options.metadata == {"s": ("bo",)}
+
+
+@pytest.mark.parametrize(
+    ("key", "number", "is_refused"),
+    [("k", 99, True), ("k", 100, False), ("k", 50, False), ("k", None, False), ("", 99, False)],
+)
+def test_claim_from_before_an_erasure_cannot_finish_a_new_task_of_its_key(
+    erased, key, number, is_refused
+):
+    node, space = KernelNode(), ("team", "tasks")
+    node.put("task/t", new_task(1, 1, key=key, added=key) | {"number": 50}, space=space)
+    request = new_request("done", 1, task="task/t", number=number)
+    write = transaction_of(
+        operation("register", "request/r", "set", request, space=space), metadata=ANN
+    )
+    assert bool(check_sources(write, erased, Overlay(node.replica.state))) is is_refused
+
+
+def test_claims_imports_and_other_writes_have_no_sources():
+    def write(do="done", datatype="register", key="request/r", space=("a", "b", "tasks"), **more):
+        return transaction_of(
+            operation(datatype, key, "set", new_request(do, 1, task="task/t"), space=space, **more)
+        )
+
+    assert has_sources(write())
+    others = (
+        write("claim"),
+        write(datatype="multi_value"),
+        write(key="k"),
+        write(space=SPACE),
+        write(metadata={ORIGIN: "1:1"}),
+        transaction_of(*write().steps * 2),
+    )
+    assert not any(map(has_sources, others))

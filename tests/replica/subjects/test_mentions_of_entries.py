@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import pycrdt
 import pytest
 
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
 from crdtmem.crdt.slices import finish
+from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica.subjects.erased import search
-from crdtmem.replica.subjects.mentions import MentionQuery, mentions
+from crdtmem.replica.subjects.mentions import EventSearch, MentionQuery, mentions
 from tests.support.kernel_node import NOW_US, KernelNode, operation
 from tests.support.sketches import SPACE, entry
 
@@ -151,3 +153,73 @@ def test_search_pauses_after_32_kib_or_a_hundred_keys(size, keys, slices):
     node.commit(*[operation("register", str(key), "set", "x" * size) for key in range(keys)])
     parts = mentions(node.replica.state, MentionQuery(words="xxxxx"))
     assert [len(part) for part in parts if part] == slices
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        {"words": "absent"},
+        {"author": "bo"},
+        {"about": "bo"},
+        {"sources": frozenset("f")},
+        {"author": "ann", "since_us": NOW_US + 1},
+    ],
+)
+def test_packed_table_that_cannot_match_is_not_decoded(query):
+    node = KernelNode()
+    node.commit(
+        operation("register", "k", "set", 1),
+        operation("fact", "f", "write", {"claim": {"text": "tea"}}),
+        author="ann",
+    )
+    pack_all(state := node.replica.state)
+    assert (found(state, **query), state.packing.decodings) == ([], 0)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_found"),
+    [
+        ("Teds", True),
+        ("userTed", True),
+        ("a_ted\n", True),
+        ("created", False),
+        ("teddy", False),
+        ("ted2", False),
+        ("是ted的", True),
+    ],
+)
+def test_short_name_matches_only_as_a_word(text, is_found):
+    assert MentionQuery(words=" Ted ").is_in(text) is is_found
+
+
+def test_document_is_found_by_an_update_or_else_by_its_present_text():
+    node, document = KernelNode(), pycrdt.Doc({"body": (text := pycrdt.Text())}, client_id=1)
+    for part in "Hello Zan", "zi", "bar":
+        before = document.get_state()
+        text += part
+        node.commit(
+            operation("document", "d", "update", document.get_update(before)), author=str(len(text))
+        )
+    for words, author in ("hello", "9"), ("zanzibar", "14"):
+        (one,) = found(node.replica.state, words=words)
+        assert (one.key, one.text, one.author) == ("d", "Hello Zanzibar", author)
+    assert found(node.replica.state, author="bo") == found(node.replica.state, words="absent") == []
+
+
+@pytest.mark.parametrize(
+    ("values", "kind", "texts"),
+    [
+        (["in ", "Zan", b"zi", "bar", "!"], "", ["Zan", "zi", "bar"]),
+        (["Zan", "zibar"], "note", []),
+        (["in ", "Zanzibar", "!"], "", ["Zanzibar"]),
+        ([*"." * 33, *"Zanzibar"], "", [*"Zanzibar"]),
+        (["x" * 300, "x" * 280 + "Zan", "zibar"], "", ["x" * 280 + "Zan", "zibar"]),
+    ],
+)
+def test_name_that_spans_bare_events_finds_exactly_these(values, kind, texts):
+    node, events = KernelNode(), EventSearch(MentionQuery(words="zanzibar"))
+    node.commit(*[operation("stream", key, "publish", one, kind) for one in values for key in "ef"])
+    events.add(event_rows(node.log))
+    assert [(one.text, one.matched) for one in events.found.values() if one.key == "e"] == [
+        (one, ("value",)) for one in texts
+    ]

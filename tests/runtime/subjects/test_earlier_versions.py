@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
 
 from crdtmem.crdt.features import MARKED_COPIES
 from crdtmem.crdt.policy import ERASURES_SPACE
+from crdtmem.errors import StoreFull
 from crdtmem.membership.members import announcement_operation
 from crdtmem.replica.tasks import TASK_PREFIX
-from crdtmem.runtime.subjects import earlier_versions, unmarked_search
+from crdtmem.runtime.subjects import earlier_versions, requests, unmarked_search
 from crdtmem.runtime.subjects.earlier_versions import (
     CHECKED,
     UNTRACEABLE,
@@ -63,3 +68,24 @@ def test_follow_up_and_new_erasures_take_unmarked_copies(monkeypatch, prompt_pas
         assert not await tasks.all_keys()
 
     with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize(
+    ("done", "writable", "is_tried"),
+    [({"e": {1}}, True, 1), ({"e": {1}}, False, 0), ({"e": {2}}, True, 0), ({}, True, 0)],
+)
+def test_check_waits_for_the_own_pass_and_reports_its_failure(
+    monkeypatch, done, writable, is_tried
+):
+    runtime, pause = Mock(), AsyncMock()
+    runtime.engine.replica_id = 1
+    runtime.engine.replica = SimpleNamespace(writable=writable, erased=SimpleNamespace(done=done))
+    monkeypatch.setattr(requests, "unchecked_erasures", Mock(side_effect=[["e"], []]))
+    monkeypatch.setattr(requests, "unmarked_copies", AsyncMock(side_effect=StoreFull("no room")))
+    monkeypatch.setattr(requests, "asyncio", SimpleNamespace(sleep=pause))
+    asyncio.run(finish_earlier_erasures(runtime))
+    alarms = [call.args[0] for call in runtime.alarm.call_args_list]
+    assert [(one.name, "no room" in one.message, one.details) for one in alarms] == [
+        ("erasure", True, {"code": StoreFull.code})
+    ] * is_tried
+    assert [call.args[0] for call in pause.call_args_list] == [60] * is_tried + [0.5]

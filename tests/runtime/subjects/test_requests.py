@@ -6,14 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtmem import NotCaughtUp
+from crdtmem import InvalidValue, NotCaughtUp
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
+from crdtmem.crdt.subjects import ERASURE, MANY_SUBJECTS, erasure_of, record_value
 from crdtmem.replica.subjects.mentions import MentionQuery
 from crdtmem.runtime.subjects import export, requests
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, find_events
 from tests.api.erasures import is_erasure_complete
+from tests.membership.text_updates import UPDATES
 from tests.support.away import send_snapshot, two_memories
 from tests.support.inside import run
 from tests.support.memories import fresh_url, store_of, with_memory
@@ -163,4 +164,56 @@ def test_export_has_each_version_and_event_of_the_person_in_the_chosen_spaces_on
             assert keys == ["anna", "anna", "annb", "e"]
 
     monkeypatch.setattr(export, "_PLACES_AT_ONCE", 1)
+    with_memory(fresh_url(), body)
+
+
+def test_malformed_request_records_no_erasure():
+    async def body(memory):
+        for wrong in {"reason": 1}, {"requested_by": 1}, {"identity": "1-0123abcd0"}:
+            with pytest.raises(InvalidValue):
+                await erase_subject(
+                    memory.runtime,
+                    memory.turns,
+                    "ann",
+                    **{"reason": "", "requested_by": ""} | wrong,
+                )
+        assert await memory.erasures() == []
+
+    with_memory(fresh_url(), body)
+
+
+def test_erasures_share_a_secret_and_name_documents_and_entries_of_many_as_places():
+    async def body(memory):
+        await memory.session(about="ann").space("s").document("draft").update(UPDATES[0])
+        await memory.session(about="ann").space("s").set("marked").add(1)
+        await memory.session(about=MANY_SUBJECTS).space("s").set("many").add(1)
+        before, erased = memory.engine.state, memory.engine.replica.erased
+        places = [(one.space, one.datatype, key) for one, key, *_ in before.entries()]
+        for name in "ann", "bo":
+            await memory.erase(name, reason="asked")
+        assert {place[2] for place in places if erased.names_key(*place)} == {"draft", "many"}
+        assert (len(erased.secrets), list(await memory.space("s").all_keys())) == (1, [])
+
+    with_memory(fresh_url(), body)
+
+
+def test_results_are_ordered_by_space_datatype_and_key_and_filtered_by_space():
+    async def body(memory):
+        for label in "ts":
+            space = memory.session(about="ann").space(label)
+            await space.set("a").add(1)
+            await space.put_many({"c": 1, "b": 1})
+        given = memory.runtime, memory.turns
+        assert [one[0][0] + one[2] for one in await requests.places_about(*given, "ann")] == [
+            "sb",
+            "sc",
+            "sa",
+            "tb",
+            "tc",
+            "ta",
+        ]
+        for chosen in {"space": ("t",)}, {"among": ("t",).__eq__}:
+            found = await requests.find_mentions(*given, MentionQuery(about="ann"), **chosen)
+            assert [one.space[0] + one.key for one in found] == ["tb", "tc", "ta"]
+
     with_memory(fresh_url(), body)

@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from crdtmem import Memory, Policy
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.slices import finish
 from crdtmem.crdt.streams.publication import KAFKA
+from crdtmem.crdt.verdicts import FIELD_PREFIX
+from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.runtime.subjects import unmarked_search
 from tests.api.erasures import is_erasure_complete, words_left
+from tests.support.erasure_sketches import marker, records_of, store_with
 from tests.support.inside import run
+from tests.support.kernel_node import KernelNode
+from tests.support.memories import fresh_url, with_memory
 from tests.support.waiting import eventually_answered
 
 _ADDRESS = "mira@example.org"
@@ -108,3 +120,45 @@ def test_no_verdict_keeps_the_id_of_a_found_fact(tmp_path: Path, per_user: bool)
         assert words_left(tmp_path, gone.id, kept.id) == {kept.id}
 
     run(play)
+
+
+def test_verdicts_on_a_fact_are_found_in_the_log_and_in_packed_tables() -> None:
+    async def body(memory: Memory) -> None:
+        facts, state = memory.space("s").facts, memory.engine.state
+        gone, kept, deleted = [(await facts.add(one)).id for one in ("Mira", "tea", "rain")]
+        for one, other in (kept, gone), (deleted, gone), (kept, deleted):
+            await facts.relate(one, "compatible", other)
+        await facts.delete(deleted)
+        expected = [(("s",), FACT, one, FIELD_PREFIX + gone) for one in (kept, deleted)]
+        assert (
+            await unmarked_search.copies_of(
+                memory.runtime, memory.turns, await memory.mentions("Mira")
+            )
+            == expected
+        )
+        assert pack_table(state.table(("s",), FACT))
+        assert (
+            finish(unmarked_search._fact_fields(state, {("s",): {FIELD_PREFIX + gone}}))
+            == expected[:1]
+        )
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("limit", ["_SLICE_RECORDS", "_SLICE_BYTES"])
+@pytest.mark.parametrize(("through", "count"), [(VersionVector({1: 1}), 2), (None, 5)])
+def test_log_is_read_until_a_slice_covers_the_vector(monkeypatch, limit, through, count) -> None:
+    node, read = KernelNode(), []
+    for key in "abcde":
+        node.put(key, 1)
+    batches = [one.data for one in node.log]
+    monkeypatch.setattr(
+        unmarked_search, limit, sum(map(len, batches[:2])) if "BYTES" in limit else 2
+    )
+    runtime = SimpleNamespace(
+        store=store_with(*records_of(node), marker("dropped", ())),
+        aside=nullcontext,
+        in_store=AsyncMock(side_effect=lambda work: work()),
+    )
+    run(lambda: unmarked_search._read_log(runtime, read.append, through))
+    assert read == batches[:count]

@@ -1,0 +1,80 @@
+"""Tests which past versions of a person's entries an export reads from the log."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import InvalidValue
+from crdtmem.crdt.datatypes.codes import REGISTER, SET
+from crdtmem.runtime.subjects import export
+from tests.support.erasure_sketches import (
+    ANN,
+    FORMS,
+    marker,
+    records_of,
+    store_with,
+)
+from tests.support.kernel_node import SPACE, KernelNode, operation
+from tests.support.memories import fresh_url, with_memory
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_marked_values_are_read_from_each_form_of_record(form):
+    node = KernelNode()
+    node.put("k", "value", metadata=ANN)
+    node.commit(
+        operation("set", "s", "add", "x"), operation("stream", "e", "publish", 1), metadata=ANN
+    )
+    for key in "unmarked", "deleted":
+        node.put(key, "ann")
+    node.commit(operation("register", "deleted", "delete"), metadata=ANN)
+    found, position = export._read_log(
+        store_with(marker("install", "ann"), *records_of(node, form)), "ann", 0
+    )
+    assert [(*one[:4], one.entry[0]) for one in found] == [
+        (SPACE, REGISTER, "k", None, node.dot(1)),
+        (SPACE, SET, "s", "x", node.dot(2)),
+    ]
+    assert (found[0].entry[1], position) == ("value", None)
+
+
+@pytest.mark.parametrize(("most", "spare_bytes", "last"), [(2, 999, 3), (9, 0, 3), (9, 1, 4)])
+def test_read_of_the_log_ends_at_its_limit_of_records_or_bytes(
+    monkeypatch, most, spare_bytes, last
+):
+    node = KernelNode()
+    for key in "abcde":
+        node.put(key, 1, metadata=ANN)
+    monkeypatch.setattr(export, "_RECORDS_AT_ONCE", most)
+    monkeypatch.setattr(
+        export, "_BYTES_AT_ONCE", sum(len(one.data) for one in node.log[1:3]) + spare_bytes
+    )
+    found, position = export._read_log(store_with(*records_of(node)), "ann", 1)
+    assert ("".join(one.key for one in found), position) == ("abcde"[1:last], last)
+
+
+def test_history_obeys_the_places_and_pseudonyms_of_another_erasure():
+    async def body(memory):
+        space = memory.session(about="ann", author="bo").space("s")
+        for key in "named", "kept", "named", "kept":
+            await space.put(key, 1)
+        fact = await space.facts.add("tea")
+        await memory.erase(
+            "bo", reason="asked", places=await memory.mentions("named"), replace=["bo"]
+        )
+        found = [one async for one in memory.export(about="ann", history=True)]
+        live = [one async for one in memory.export(about="ann")]
+        assert (found[0]["key"], found[1:]) == ("kept", live)
+        assert {one["key"] for one in live} == {"kept", fact.id}
+        assert {one["author"] for one in found} == {memory.engine.replica.erased.pseudonym("bo")}
+
+    with_memory(fresh_url(), body)
+
+
+def test_export_takes_exactly_one_person():
+    async def body(memory):
+        for subject in "", ["ann"]:
+            with pytest.raises(InvalidValue, match="one person"):
+                await anext(export.export_subject(memory.runtime, memory.turns, subject))
+
+    with_memory(fresh_url(), body)
