@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import astuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,6 +21,7 @@ from crdtmem.membership.members import (
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
 from tests.support.kernel_node import KernelNode, operation
+from tests.support.sketches import batch
 from tests.sync.sessions import SECOND, hello_of
 
 KEY = "ab" * 32
@@ -292,3 +294,19 @@ def test_upgraded_member_announces_its_features_and_key_once():
 
 def test_new_epoch_excludes_no_peer():
     assert not Epoch(1).excludes(2, KEY)
+
+
+@pytest.mark.parametrize("replica", [1, 2])
+def test_only_a_remote_batch_is_news_for_stability(replica):
+    epoch = Epoch(1)
+    epoch.has_news = False
+    epoch.note_batch(batch(replica, 1).header)
+    assert epoch.has_news is (replica == 2)
+
+
+def test_newcomer_announces_its_key_at_the_time_of_its_admission():
+    node = Node(2, joins=True, identity=KEY)
+    node.join(founder_with(2))
+    node.membership.is_covered, node.membership._write = lambda: True, Mock(return_value=[])
+    node.membership.published(True, 5)
+    node.membership._write.assert_called_once_with([identity_operation(2, KEY)], 5)

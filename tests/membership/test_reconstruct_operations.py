@@ -9,6 +9,7 @@ import pytest
 from crdtmem.crdt.policy import AUDIT_SPACE, ERASURES_SPACE
 from crdtmem.crdt.subjects import ERASURE, SEEN, record_value
 from crdtmem.errors import HistoryGap
+from crdtmem.membership.reconstruct_operations import joined_baselines, moved
 from crdtmem.membership.rescue import RESCUE_PREFIX, LostWrite, Rescue
 from tests.membership.text_updates import UPDATES
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation
@@ -190,3 +191,23 @@ def test_one_transaction_with_many_steps_is_rescued_without_its_budget(datatype)
         rescue_into(successor, origin)
         assert shown(successor, datatype) == shown(origin, datatype), end
         assert not successor.read("b", "bounded_counter").exists
+
+
+def test_growth_counts_above_the_baselines_and_not_for_transfers():
+    base = joined_baselines([(3, 0, 9, ()), (2, 1, 0, ((2, 1),))], 4)
+    assert (base, moved((1, 2, 0, ()), (5, 5, 5, ((2, 4),)), base)) == ((3, 1, 9, 0), (2, 3, 0, 0))
+
+
+@pytest.mark.parametrize(
+    ("metadata", "room", "sizes"),
+    [({}, 2, [2, 3]), ({"m": 1}, 10, [2, 3]), ({"m": 1}, 9, [1, 1, 1, 2])],
+)
+def test_parts_are_bounded_by_the_bytes_of_values_and_metadata(monkeypatch, metadata, room, sizes):
+    origin = KernelNode(1)
+    origin.commit(
+        *[operation("register", key, "set", 1) for key in "abcd"],
+        operation("register", "a", "delete"),
+        metadata=metadata,
+    )
+    monkeypatch.setattr("crdtmem.membership.rescue.PART_BYTES", room)
+    assert list(map(len, Rescue(1, 0, origin.log).transactions[0].parts)) == sizes

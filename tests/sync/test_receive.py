@@ -85,5 +85,6 @@ def test_fork_is_lost_only_to_a_third_replica_that_holds_more(log, peer, holds, 
     publish(host)
     take(host, session, *log_of(writer(2, "other")))
     assert (host.sync.receiver.forked.details["reason"], host.lost_forks) == (reason, lost)
+    assert peer == 2 or f"{2:016x}" in host.sync.receiver.forked.message
     host.sync.receiver.peer_acknowledged(session, {2: holds}, 0)
     assert host.lost_forks == 2 * lost

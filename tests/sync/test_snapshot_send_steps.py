@@ -130,3 +130,8 @@ def test_published_batch_goes_to_every_transfer():
     host, sender, _ = sending(session_to(2), turn_bytes=1)
     sender.request(session_to(3), REQUEST, 0)
     assert [one.peer for one in sender.published([host.decode(write(host, "a"))], 0)] == [2, 3]
+
+
+def test_first_write_after_a_snapshot_without_own_writes_is_still_due():
+    sender, session = SnapshotSender(writer(1), CONFIG), session_to(2)
+    assert (kinds(sender.request(session, REQUEST, 0))[-1], session.own_sent) == (SnapshotEnd, 0)

@@ -161,3 +161,22 @@ def test_member_of_several_slices_is_read_whole():
     node, lines = KernelNode(), list(range(SLICE + 1))
     node.commit(operation("map", "k", "apply", "l", "log", "extend", lines))
     assert node.value("k", "map") == {"l": lines}
+
+
+def test_competing_member_is_listed_by_its_path_with_a_prime_if_the_name_is_taken():
+    node = KernelNode()
+    node.commit(
+        operation("map", "k", "update", {"n": 1, "n (counter)": 2}, "a"),
+        operation("map", "k", "apply", ["a", "n"], "counter", "increment", 3),
+    )
+    assert node.value("k", "map") == {"a": {"n": 1, "n (counter)": 2, "n (counter)'": 3}}
+    assert node.read("k", "map").also == ("a/n (counter)'",)
+
+
+def test_second_delete_of_a_total_replaces_the_baseline_of_the_first():
+    counting, deleting = KernelNode(1), KernelNode(2)
+    for _ in range(2):
+        counting.commit(operation("counter", "k", "increment", 1))
+        deleting.join(counting)
+        deleting.commit(operation("counter", "k", "delete"))
+    assert [held[1] for *_, held in deleting.replica.state.entries()] == [(1, 1, 2, 0)]

@@ -7,6 +7,7 @@ from itertools import product
 import pycrdt
 import pytest
 
+from crdtmem.crdt.datatypes import yjs_updates
 from crdtmem.crdt.datatypes.yjs_format import (
     Deletions,
     Unreadable,
@@ -55,3 +56,15 @@ def test_number_is_read_as_it_was_written():
 
 def test_client_id_of_several_bytes_is_read_whole():
     assert clients_of(pycrdt.Doc({"body": pycrdt.Text("a")}, client_id=123_456)) == {123_456}
+
+
+def test_incomplete_parts_are_applied_merged_and_not_one_by_one(monkeypatch):
+    document, updates = pycrdt.Doc({"body": (text := pycrdt.Text())}, client_id=1), []
+    for letter in "abcd":
+        before = document.get_state()
+        text += letter
+        updates.append(document.get_update(before))
+    monkeypatch.setattr(yjs_updates, "_APPLIED_BYTES", 1)
+    monkeypatch.setattr(yjs_updates, "absorb", None)
+    shown = yjs_updates.materialise([updates[at] for at in (3, 1, 0)], 7)
+    assert (yjs_updates.plain_value(shown), shown.client_id) == ({"body": "ab"}, 7)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import nullcontext
 from itertools import count
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -186,3 +186,22 @@ def test_outcome_of_asynchronous_work_is_recorded(result):
             Mock(run=asyncio.run), ()
         )
     log.note.return_value.assert_called_once_with(result)
+
+
+def test_sweep_is_repeated_after_an_hour_or_a_new_policy_even_if_it_fails(monkeypatch):
+    async def pause(seconds):
+        clock.return_value += int(seconds * 1_000_000)
+        sweeps.append(retention.settle.call_count)
+        if len(sweeps) == 63:
+            raise asyncio.CancelledError
+
+    retention, sweeps = audit_retention.AuditRetention(None), []
+    retention.kept_us, retention.settle = (
+        lambda: 1 + len(sweeps) // 62,
+        AsyncMock(side_effect=Forbidden("no")),
+    )
+    monkeypatch.setattr(audit_retention, "now_us", clock := Mock(return_value=0))
+    monkeypatch.setattr(audit_retention, "asyncio", Mock(sleep=pause))
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(retention.run())
+    assert sweeps == [1] * 60 + [2, 2, 3]

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from crdtmem.errors import Forbidden, Overloaded
+from crdtmem.errors import Forbidden, Overloaded, Unauthenticated
 from crdtmem.node.access import gate as gates
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.node.access.tokens import draw_token, write_key_file
@@ -102,3 +102,11 @@ def test_key_file_is_read_again_only_every_few_seconds(tmp_path):
 
     write_key_file(path := tmp_path / "admin.key", token := draw_token())
     with_key(body, str(path))
+
+
+def test_empty_key_is_refused_while_the_key_file_is_missing(tmp_path):
+    async def body(gate, *_):
+        with pytest.raises(Unauthenticated):
+            gate.credential_of("")
+
+    with_key(body, str(tmp_path / "missing.key"))

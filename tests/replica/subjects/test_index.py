@@ -9,11 +9,14 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
 from crdtmem.crdt.table import State
 from crdtmem.replica.subjects import index as subject_index
 from tests.support.away import send_batches, send_snapshot, two_memories
+from tests.support.kernel_node import KernelNode
 from tests.support.memories import crash, fresh_url, opened, with_memory
 
 _PERSONS = ("alice", "bob", "Zoe\u0308")
@@ -112,3 +115,14 @@ def test_index_has_no_marks_of_unmarked_writes_and_drops_those_of_deleted_keys()
         assert len(index) < 2 * subject_index._LEAST_SWEPT
 
     with_memory(fresh_url(), scene)
+
+
+def test_sweep_skips_a_table_that_is_packed_meanwhile() -> None:
+    node = KernelNode()
+    for label in "ab":
+        node.put("k", 1, space=(label,), metadata={SUBJECTS: ("ann",)})
+    sweep = node.replica.subjects._sweep_all()
+    next(sweep)
+    assert pack_table(node.replica.state.table(("b",), REGISTER))
+    assert list(sweep) == []
+    assert len(_entries(finish(node.replica.subjects.about("ann")), "ann")) == 2

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from crdtmem import Policy
 from crdtmem.crdt.features import MARKED_COPIES
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.errors import StoreFull
@@ -89,3 +90,21 @@ def test_check_waits_for_the_own_pass_and_reports_its_failure(
         ("erasure", True, {"code": StoreFull.code})
     ] * is_tried
     assert [call.args[0] for call in pause.call_args_list] == [60] * is_tried + [0.5]
+
+
+def test_redacted_entry_is_no_trace_of_an_erasure_where_history_expires(monkeypatch, prompt_passes):
+    async def body(memory):
+        await memory.space("short").set_policy(Policy(history_days=5))
+        for label in "short", "whole":
+            for writer in memory.session(about="ann"), memory:
+                await writer.space(label, "tasks").put(TASK_PREFIX + "t", 1)
+        await memory.erase("ann", reason="asked")
+        await eventually_answered(lambda: is_erasure_complete(memory), "the erasure")
+        monkeypatch.setattr(
+            unmarked_search, "written_by_earlier_versions", lambda engine: engine.state.vector
+        )
+        assert [
+            one.space[0] for one in await unmarked_search.unmarked_copies(memory.runtime, None)
+        ] == ["whole"]
+
+    with_memory(fresh_url(), body)

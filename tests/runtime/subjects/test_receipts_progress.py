@@ -6,6 +6,8 @@ from types import SimpleNamespace
 
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.subjects import BACKUPS, DONE, ERASURE, SEEN
+from crdtmem.runtime.subjects import receipts
+from crdtmem.runtime.subjects.earlier_versions import CHECKED
 from crdtmem.runtime.subjects.receipts import erasures_of, receipt_of, statement_of
 from crdtmem.runtime.subjects.waits import (
     ARCHIVE,
@@ -108,3 +110,14 @@ def test_blocker_is_bounded_and_written_only_when_it_changes():
     executor.closed, executor.mender.failure = True, SimpleNamespace(message="broken")
     note_wait(executor, STORE, "closed")
     assert (len(node.log), own_wait_reason(executor)) == (2, "broken")
+
+
+def test_earlier_erasure_waits_until_all_have_reported_its_follow_up(monkeypatch):
+    engine = engine_of(node := KernelNode(), 1, 2)
+    note(node.replica.erased, 1, 3, ERASURE + "earlier", record())
+    monkeypatch.setattr(receipts, "earlier_erasures", lambda _: ["earlier"])
+    engine.epoch.records = dict.fromkeys((1, 2), SimpleNamespace(features=()))
+    node.put(f"{CHECKED}earlier {1:016x}", ["e"], space=ERASURES_SPACE)
+    for replica, reason in (1, "the erasure e removes them"), (2, None):
+        report(engine, replica)
+        assert receipt_of(engine, "earlier")["waits"].get("copies") == reason

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from crdtmem import InvalidValue, NotCaughtUp
 from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import ERASURE, MANY_SUBJECTS, erasure_of, record_value
 from crdtmem.replica.subjects.mentions import MentionQuery
 from crdtmem.runtime.subjects import export, requests
@@ -16,7 +18,9 @@ from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, fi
 from tests.api.erasures import is_erasure_complete
 from tests.membership.text_updates import UPDATES
 from tests.support.away import send_snapshot, two_memories
+from tests.support.erasure_sketches import ANN, executor_of
 from tests.support.inside import run
+from tests.support.kernel_node import KernelNode
 from tests.support.memories import fresh_url, store_of, with_memory
 from tests.support.waiting import eventually, eventually_answered
 
@@ -217,3 +221,17 @@ def test_results_are_ordered_by_space_datatype_and_key_and_filtered_by_space():
             assert [one.space[0] + one.key for one in found] == ["tb", "tc", "ta"]
 
     with_memory(fresh_url(), body)
+
+
+def test_sibling_with_other_metadata_is_not_about_the_person():
+    async def body():
+        (found,) = await requests.places_about(
+            executor_of(node, 1), SimpleNamespace(run=AsyncMock(side_effect=finish)), "ann"
+        )
+        assert found[3] == {None: [node.dot(1)]}
+
+    node, other = KernelNode(1), KernelNode(2)
+    node.put("k", 1, metadata=ANN)
+    other.put("k", 2, metadata={"m": 1})
+    node.join(other)
+    run(body)

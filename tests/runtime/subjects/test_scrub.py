@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.runtime.subjects import export, scrub
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.runtime.subjects.requests import drop_other_tenants, note_backup
+from crdtmem.runtime.subjects.waits import STORE
 from crdtmem.store import LogRecord
 from tests.api.erasures import is_erasure_complete
 from tests.support.away import send_batches, send_snapshot, two_memories
@@ -132,4 +134,21 @@ def test_report_completes_listing_and_receipt_which_names_only_earlier_backups()
         with pytest.raises(UnknownName):
             await memory.receipt(identity, subject="bo")
 
+    with_memory(fresh_url(), body)
+
+
+def test_waiting_store_reports_the_erasures_that_its_pass_has_found(monkeypatch):
+    async def body(memory):
+        def waiting(_, on_wait):
+            on_wait("a dump runs")
+            yield from ()
+            return 0
+
+        memory.runtime.checkpointer._expiry.scrub = waiting
+        await memory.session(about="ann").space("s").put("k", 1)
+        identity = await memory.erase("ann", reason="asked")
+        await scrubbed_log(memory)
+        noted.assert_any_call(memory.runtime, STORE, "a dump runs", again={identity})
+
+    monkeypatch.setattr(scrub, "note_wait", noted := Mock())
     with_memory(fresh_url(), body)

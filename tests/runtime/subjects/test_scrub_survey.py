@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -219,3 +220,22 @@ def test_pass_is_wanted_until_the_own_report_and_after_a_late_arrival():
     assert not passes.is_wanted
     erased.late_arrivals += 1
     assert passes.is_wanted
+
+
+def test_erasures_by_subject_and_by_author_are_both_found():
+    node, erased = KernelNode(), erased_ann()
+    note(erased, 9, 2, ERASURE + "f", record(authors=["bo"], subject=b"bo"))
+    node.put("a", 1, metadata=ANN)
+    node.put("b", 1, author="bo")
+    assert surveyed(erased, records_of(node)).found == {"e", "f"}
+
+
+def test_pass_holds_commits_only_while_it_notes_the_end_of_the_log():
+    executor = Mock(engine=executor_of(KernelNode(), 1).engine)
+    executor.engine.eraser, executor.engine.replica.erased.late_arrivals = Mock(has_work=False), 1
+    steps = scrub.SubjectScrub(executor, None).run()
+    assert isinstance(next(steps), scrub.Quiet)
+    assert steps.send("hold").work is executor.store.last_ordinal
+    executor.release.assert_not_called()
+    steps.send(5)
+    executor.release.assert_called_once_with("hold")
