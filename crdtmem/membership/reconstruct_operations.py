@@ -246,10 +246,13 @@ def _fact(
             yield operation_at(place, "write", {CLAIM: thaw(delta.value)}, options=options)
         elif gone:
             yield operation_at(place, "delete", options=Options(observed=gone))
+    # A label that is set again after its removal supersedes nothing itself.
+    replaced: set[int] = set()
     # A label needs a claim.
     for delta in labels if claimed else ():
         entries = as_siblings(fields.get(delta.field))
-        is_newer = {entry[0] for entry in entries} - _observed(delta, entries, past, state)
+        replaced |= _observed(delta, entries, past, state)
+        is_newer = {entry[0] for entry in entries} - replaced
         removes = delta.value is REMOVED
         # A label has one value, and a newer one stays.
         if not is_newer and not (removes and delta.field == DECISION):

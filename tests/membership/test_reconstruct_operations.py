@@ -211,3 +211,13 @@ def test_parts_are_bounded_by_the_bytes_of_values_and_metadata(monkeypatch, meta
     )
     monkeypatch.setattr("crdtmem.membership.rescue.PART_BYTES", room)
     assert list(map(len, Rescue(1, 0, origin.log).transactions[0].parts)) == sizes
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_label_that_a_transaction_removes_and_sets_again_is_rescued(has_arrived):
+    origin, successor = KernelNode(1), KernelNode(2)
+    do(origin, "fact", [("write", ONE | {"tags": {"t": True}})])
+    successor.join(*[origin] * has_arrived)
+    origin.commit(*[operation("fact", "k", "write", {"tags": {"t": on}}) for on in (False, True)])
+    rescue_into(successor, origin)
+    assert shown(successor, "fact") == ["one", False, ["t"], {}]
