@@ -56,19 +56,23 @@ async def replies_to(facts: FactsRead, turn: Fact) -> list[Fact]:
     In a session or run, one answer serves all questions in a row. Without these, the next question
     may begin another conversation, so the answer has to follow directly.
     """
-    where = {"source": {"in": [*SPEAKERS]}, "recorded_at_us": {"gte": turn.recorded_at_us}}
+    where = {"source": {"in": [*SPEAKERS]}, "created_at_us": {"gte": _place(turn)[0]}}
+    listed = [one async for one in facts.every(where={**turn.scopes, **where}, everybody=True)]
     replies: list[Fact] = []
-    is_before_question = False
-    # The newest turn comes first.
-    async for later in facts.every(where={**turn.scopes, **where}, everybody=True):
-        if later.order <= turn.order or later.scopes != turn.scopes:
+    for later in sorted(listed, key=_place):
+        if _place(later) <= _place(turn) or later.scopes != turn.scopes:
             continue
+        is_same_message = later.recorded_at_us == turn.recorded_at_us
         if later.source == ASSISTANT_TURN:
-            replies = [later] if is_before_question else [later, *replies]
-            is_before_question = False
-        elif later.recorded_at_us != turn.recorded_at_us:  # Else it is a part of the same message.
-            is_before_question = True
-    return [] if is_before_question and not (turn.session or turn.run) else replies
+            replies.append(later)
+        elif replies or not (turn.session or turn.run or is_same_message):
+            break
+    return replies
+
+
+def _place(turn: Fact) -> tuple[int, ...]:
+    """Return a turn's place in its conversation; an import, undo or update changes ``order``."""
+    return turn.created_at_us or turn.recorded_at_us, *turn.order
 
 
 async def linked_to(facts: FactsRead, deleted: Sequence[Fact], trust: int) -> list[Fact]:

@@ -62,6 +62,8 @@ def _takes(version: Version, fact: Fact, now_us: int) -> bool:
         return _records(version, SPARED) and fact.id not in listed_in(version.value, SPARED)
     if version.removed:
         return UNDOES in version.metadata
+    if not version.superseded:
+        return False  # Only an update shortens a lifetime; an import or undo keeps that of each.
     # A later claim has the turn's lifetime already, or one that its author has chosen.
     is_expired = version.expires_at_us is not None and version.expires_at_us <= now_us
     return is_expired and fact.recorded_at_us <= version.physical_us

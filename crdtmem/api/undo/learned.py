@@ -6,15 +6,20 @@ from crdtmem.api.facts.linked import highest_trust, learned_facts
 from crdtmem.api.facts.orphans import marked_ids, versions_of
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.undo.places import UndoContext
-from crdtmem.api.undo.writes import NotUndone, UndoPlan, UndoStep, new_plan
+from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.replica.transaction import Operation, Options
 
 
-async def plan_learned(facts: FactsRead, turn_id: str, by: UndoContext, plan: UndoPlan) -> None:
+async def plan_learned(
+    facts: FactsRead, turn_id: str, writes: AuthorWrites, by: UndoContext, plan: UndoPlan
+) -> None:
     """Add the deletion of a turn's facts to the plan that takes the turn back."""
-    marked = marked_ids(await versions_of(facts, turn_id))
-    for fact in await learned_facts(facts, turn_id, marked):
+    versions = await versions_of(facts, turn_id)
+    claims = [one for one in versions if one.field == CLAIM and not one.removed]
+    if not (plan.removals or (claims and writes.include(claims[0]))):
+        return  # The author has only corrected a turn whose deletion has spared these facts.
+    for fact in await learned_facts(facts, turn_id, marked_ids(versions)):
         outcome = plan.learned[fact.id] = new_plan()
         if reason := by.refusal([highest_trust(fact)]):
             outcome.left.append(NotUndone(CLAIM, reason))

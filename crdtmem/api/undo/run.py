@@ -313,7 +313,7 @@ class _Run:
         given = by, memory.replica_id, memory.draw_number
         plan = await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
         if plan.ends_turn:
-            await plan_learned(self._session.space(*space).facts, key, by, plan)
+            await plan_learned(self._session.space(*space).facts, key, self.writes, by, plan)
         return plan
 
     async def _is_decided_by_home(self, space: SpaceName, key: str) -> bool:

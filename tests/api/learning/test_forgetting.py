@@ -281,3 +281,47 @@ def test_undo_of_a_removal_restores_turn_fact_and_reply(verb):
         assert FACT in await prompt(memory)
 
     play(scene)
+
+
+@pytest.mark.parametrize("rewrite", ["undo", "update"])
+def test_rewritten_turn_takes_only_its_own_reply(rewrite):
+    async def scene(regions, memory):
+        scopes, turns = {"user": "alice", "session": "may"}, []
+        for at, text in enumerate([TURN, REPLY, *[f"Remark {number}." for number in range(12)]]):
+            message = Message("assistant" if at % 2 else "user", text)
+            turns.append(await store_turn(memory, SPACE, scopes, text, message, learn=at == 0))
+            await regions.advance(10)
+        await learn(memory, turns[0])
+        names, facts = await ids(memory), facts_of(memory.session(author="ops"))
+        if rewrite == "undo":
+            await facts.delete_all()
+            await memory.undo(author="ops", since=1)
+        else:
+            await facts.update(names[TURN], confidence=0.5)
+        await facts.delete(names[FACT])
+        assert set(names) - set(await ids(memory)) == {TURN, REPLY, FACT}
+
+    play(scene)
+
+
+def test_prolonged_fact_outlives_its_turn_after_both_are_restored():
+    async def scene(regions, memory):
+        names = await talk(memory, ttl_ms=60_000)
+        await facts_of(memory.session(author="vet")).update(names[FACT], ttl_ms=600_000)
+        await facts_of(memory.session(author="ops")).delete(names[FACT])
+        await memory.undo(author="ops", since=1)
+        await regions.advance(61_000)
+        assert FACT in await prompt(memory)
+
+    play(scene)
+
+
+def test_undo_of_a_correction_of_a_deleted_turn_keeps_the_spared_fact():
+    async def scene(_, memory):
+        await learn(memory, turn := await say(memory, "I have a cat. I have a dog."))
+        await facts_of(memory.session(author="editor")).update(turn.id, confidence=0.5)
+        await facts_of(memory).delete((await ids(memory))[FACT])
+        await memory.undo(author="editor", since=1)
+        assert "has a dog" in await prompt(memory)
+
+    play(scene)
