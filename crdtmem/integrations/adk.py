@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing
+from contextvars import ContextVar
 from typing import Any, Final
 
 from google.adk.events import Event, get_active_events
@@ -27,6 +28,7 @@ from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offere
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
 from crdtmem.integrations.memories import Memories, Place, placed, tagged
+from crdtmem.integrations.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
 from crdtmem.integrations.outcome import (
     as_sent,
     is_broken_off,
@@ -40,6 +42,10 @@ from crdtmem.recall.model_errors import check_finish
 from crdtmem.recall.model_extractor import ModelExtractor
 
 _OPEN_ANSWERS: Final = 1_000
+
+_turn_of_tool: ContextVar[UsersTurn] = ContextVar("crdtmem_adk_turn", default=NO_TURN)
+"""Needs no reset: ADK calls a tool and its callbacks in a task that is not the caller's."""
+TURN_FINDERS.append(_turn_of_tool.get)
 
 
 class CrdtMemory(BaseMemoryService, BasePlugin):
@@ -155,6 +161,12 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
             await self._conversation(run.session, run.agent_name)._store_outcome(
                 asked, "", self._recalled.get(name)
             )
+
+    async def before_tool_callback(self, *, tool: Any, tool_args: Any, tool_context: Any) -> None:
+        """Mark a tool as part of the user's turn, so that its sub-agents share no user's words."""
+        if self._has_users and _turn_of_tool.get() == NO_TURN:
+            memories = self._recalled.get((tool_context.invocation_id, tool_context.agent_name))
+            _turn_of_tool.set((tool_context.session.user_id, memories.began if memories else None))
 
     async def after_tool_callback(
         self, *, tool: Any, tool_args: Any, tool_context: Any, result: Any

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple
@@ -89,27 +89,48 @@ class OpenTurns:
         return self._prompts.get(turn.number)
 
 
-_enclosing: ContextVar[tuple[str, Context] | None] = ContextVar("crdtmem_turn", default=None)
+UsersTurn = tuple[str, Context | None]
+"""A user, and the turn's first context. A resumed run or an unreachable memory leaves that open."""
+
+NO_TURN: Final[UsersTurn] = "", None
+
+TURN_FINDERS: Final[list[Callable[[], UsersTurn]]] = []
+"""Functions that return the calling tool's turn, from adapters that cannot wrap a tool's call."""
+
+_enclosing: ContextVar[UsersTurn] = ContextVar("crdtmem_turn", default=NO_TURN)
 
 
 @contextmanager
 def part_of_turn(user: str, began: Context | None) -> Iterator[None]:
     """Let a block, such as a tool that asks a sub-agent, count as part of a user's turn."""
-    token = _enclosing.set(_enclosing.get() if began is None else (user, earliest(user, began)))
+    turn = _enclosing.get()
+    if began is not None:
+        turn = user, earliest(user, began)
+    elif not turn[0]:
+        turn = user, None
+    token = _enclosing.set(turn)
     try:
         yield
     finally:
         _enclosing.reset(token)
 
 
-def enclosing_turn() -> tuple[str, Context | None]:
+def enclosing_turn() -> UsersTurn:
     """Return the arguments of ``part_of_turn`` that carry the caller's turn to another thread."""
-    return _enclosing.get() or ("", None)
+    return _enclosing.get()
+
+
+def calling_turn() -> UsersTurn:
+    """Return the user's turn whose tool has started the caller, in any framework."""
+    turns = (find() for find in (enclosing_turn, *TURN_FINDERS))
+    return next((turn for turn in turns if turn[0]), NO_TURN)
 
 
 def earliest(user: str, context: Context) -> Context:
     """Return a context, lowered to the beginning of the user's turn that encloses the caller."""
-    outer_user, began = _enclosing.get() or (user, context)
+    outer_user, began = _enclosing.get()
+    if began is None:
+        return context
     # The contexts of two different memories have no write in common.
     common = began.vector.meet(context.vector)
     is_same_memory = bool(common) or not began.vector

@@ -33,7 +33,7 @@ from agents.memory import (
     coerce_session_settings,
     resolve_session_limit,
 )
-from agents.tracing import TracingProcessor, get_current_span, get_current_trace
+from agents.tracing import Span, TracingProcessor, get_current_span, get_current_trace
 
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.learning.extractor import Extractor
@@ -44,6 +44,7 @@ from crdtmem.integrations.adapter_names import offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
 from crdtmem.integrations.memories import Memories, Place, message_index, placed, tagged
+from crdtmem.integrations.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
 from crdtmem.integrations.openai_guardrails import WatchedGuardrails
 from crdtmem.integrations.openai_results import is_failure, last_results, parsed
 from crdtmem.integrations.outcome import as_sent, is_in_tool, note_inner_answer, user_texts
@@ -57,8 +58,23 @@ from crdtmem.synchronous import Shared
 
 T = TypeVar("T")
 
-_users_of_tools = WeakKeyDictionary[Any, str]()
-"""The user of each running tool, by its span: hooks cannot set a tool's context variables."""
+_turns_of_tools = WeakKeyDictionary[Any, UsersTurn]()
+"""The turn of each running tool, by its span: hooks cannot set a tool's context variables."""
+
+
+def _turn_of_tool() -> UsersTurn:
+    """Return the user's turn of the nearest tool among the spans around the caller."""
+    span, seen = get_current_span(), set()
+    while isinstance(span, Span) and span not in seen:
+        if turn := _turns_of_tools.get(span):
+            return turn
+        seen.add(span)
+        # The SDK has no public link to the outer span: without tracing, ``parent_id`` is ``None``.
+        span = getattr(getattr(span, "_prev_span_token", None), "old_value", None)
+    return NO_TURN
+
+
+TURN_FINDERS.append(_turn_of_tool)
 
 
 class CrdtMemory:
@@ -121,7 +137,7 @@ class CrdtMemory:
         """
         config = run_config or RunConfig()
         if user == "" and self.memory.team and (span := get_current_span()):
-            user = _users_of_tools.get(span, "")  # A sub-agent's order may quote the user.
+            user = _turns_of_tools.get(span, NO_TURN)[0]  # A sub-agent's order may quote the user.
         chat_of = partial(self.memory.of, user, conversation or config.group_id or "")
         run = _Run(chat_of, config, hooks or RunHooks(), self._place, message_id)
         config = replace(config, call_model_input_filter=run)
@@ -247,13 +263,13 @@ class _Run(RunHooks):
 
     async def on_tool_start(self, context: Any, agent: Any, tool: Any) -> None:
         self._agent = agent
-        if (span := get_current_span()) and span.span_data.type == "function":
-            _users_of_tools[span] = self.chat._user
         if self.chat._user and self._memories.began is None:
             # After an approval the tool runs first, and it may erase the user.
             self._note_input(context)
             said = [*self._questions(), TURN_GOES_ON]
             self._memories = await self.chat.abefore(said, store=False)
+        if self.chat._user and (span := get_current_span()) and span.span_data.type == "function":
+            _turns_of_tools[span] = self.chat._user, self._memories.began
         await self._hooks.on_tool_start(context, agent, tool)
 
     async def on_tool_end(self, context: Any, agent: Any, tool: Any, result: Any) -> None:

@@ -24,7 +24,7 @@ from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.integrations.memories import TEAM_HEADING, Memories
 from crdtmem.integrations.memory_tools import FILTERED, UNREACHED, ToolSpec
-from crdtmem.integrations.open_turns import enclosing_turn
+from crdtmem.integrations.open_turns import calling_turn
 from crdtmem.integrations.team_state import TeamState
 from crdtmem.integrations.team_tools import SEARCH, SETTLE, SHARE, TEAM_TOOLS
 
@@ -67,7 +67,7 @@ class TeamMember:
 
     @property
     def _may_write(self) -> bool:
-        return self._team.from_users or not (self._chat._user or enclosing_turn()[0])
+        return self._team.from_users or not (self._chat._user or calling_turn()[0])
 
     @property
     def tool_specs(self) -> dict[str, ToolSpec]:
@@ -102,7 +102,7 @@ class TeamMember:
         self, call: Callable[[Session], Awaitable[T]], memories: Memories | None = None
     ) -> T | None:
         """Call a function with the agent's session; ``None`` if the agent goes on without it."""
-        chat, (outer_user, began) = self._chat, enclosing_turn()
+        chat, (outer_user, began) = self._chat, calling_turn()
 
         async def write(session: Session) -> T | None:
             persons = filter(None, (*session.options.about, chat._user, outer_user))

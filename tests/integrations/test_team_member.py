@@ -321,3 +321,10 @@ def test_api_key_for_the_teams_space_is_author_of_findings(tmp_path):
             chat.after("No.", memories)
     found = {(one.author, one.trust, one.contested) for one in memories.findings.facts}
     assert found == {("bot", 0, False), ("bot", -1, False)}
+
+
+def test_sub_agent_shares_nothing_in_a_turn_that_another_process_began():
+    with AgentMemory("memory:", team="scouts", timeout_ms=60_000) as memory:
+        resumed = memory.of("alice")._during(["I am ill."])
+        with resumed, pytest.raises(InvalidValue, match="nothing of a user's conversation"):
+            memory.of(author="scout").share("Alice is ill.")

@@ -16,7 +16,15 @@ from google.genai.types import FunctionResponse, ModelContent, Part, UserContent
 from crdtmem import AgentMemory
 from crdtmem.integrations.adk import CrdtMemory
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
-from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
+from tests.integrations.teamwork import (
+    ANSWER,
+    LOOK,
+    QUESTION,
+    SCOUTS,
+    TEAMWORK,
+    check_teamwork,
+    port_status,
+)
 
 MAY = {"user_id": "alice", "session_id": "may"}
 CALLS = {
@@ -121,6 +129,28 @@ def work(memories, user, route, call, **options):
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name):
     check_teamwork(name, work)
+
+
+def test_separate_runner_shares_only_outside_a_users_tool():
+    async def run(tool, args, *, users):
+        model = Model(replies=[Part.from_function_call(name=tool.__name__, args=args), ANSWER])
+        agent = Agent(name="scout", model=model, tools=[tool])
+        app = App(name="shop", root_agent=agent, plugins=[CrdtMemory(memory, users=users)])
+        runner = Runner(app=app, session_service=InMemorySessionService())
+        await runner.run_debug(QUESTION, **MAY, quiet=True)
+
+    async def ask() -> str:
+        """Ask the scout."""
+        await run(port_status, LOOK[1], users=False)
+        return ANSWER
+
+    async def both():
+        for users in (True, False):
+            await run(ask, {}, users=users)
+            assert ("strike" in (await memory.of().abefore(QUESTION)).text) != users
+
+    with AgentMemory("memory:", team=SCOUTS, timeout_ms=60_000) as memory:
+        asyncio.run(both())
 
 
 @pytest.mark.parametrize("per_app", [True, False])

@@ -12,11 +12,19 @@ import pytest
 from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 
-from crdtmem import Shared
+from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.openai import CrdtMemory
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
-from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
+from tests.integrations.teamwork import (
+    ANSWER,
+    LOOK,
+    QUESTION,
+    SCOUTS,
+    TEAMWORK,
+    check_teamwork,
+    port_status,
+)
 
 TRIPWIRES = (agents.InputGuardrailTripwireTriggered, agents.OutputGuardrailTripwireTriggered)
 
@@ -97,12 +105,11 @@ def test_blocked_message_that_a_session_keeps_is_not_stored_by_the_next_run():
         assert stored(shared) == ["Fine.", "Hi"]
 
 
-def work(memories, user, route, call):
-    def calling(name, args):
-        return ScriptedModel(
-            [[function_call(name, args, call_id=name)], [assistant_message(ANSWER)]]
-        )
+def calling(name, args):
+    return ScriptedModel([[function_call(name, args, call_id=name)], [assistant_message(ANSWER)]])
 
+
+def work(memories, user, route, call):
     adapters, options = [*map(CrdtMemory, memories)], {}
     for adapter in adapters:
         options = adapter.for_run(user, **options)
@@ -133,3 +140,26 @@ def test_agent_works_in_a_team(name):
 @pytest.mark.parametrize("name", [name for name in TEAMWORK if "sub-agent" in name])
 def test_run_that_a_tool_starts_without_a_user_counts_as_sub_agent(name):
     check_teamwork(name, lambda memories, user, _, call: work(memories, user, "own run", call))
+
+
+@pytest.mark.parametrize("is_traced", [True, False])
+@pytest.mark.parametrize("is_nested", [True, False])
+def test_run_in_a_custom_span_shares_only_outside_a_users_tool(is_traced, is_nested):
+    @agents.function_tool
+    async def ask() -> str:
+        scout = Agent("scout", model=calling(*LOOK), tools=[agents.function_tool(port_status)])
+        with agents.custom_span("research"):
+            return (await Runner.run(scout, QUESTION, **CrdtMemory(memory).for_run())).final_output
+
+    async def both():
+        for user in ("alice", ""):
+            agent = Agent("clerk", model=calling("ask", {}), tools=[ask])
+            if is_nested:
+                model = calling("clerk", {"input": QUESTION})
+                agent = Agent("chief", model=model, tools=[agent.as_tool("clerk", "Ask.")])
+            config = RunConfig(tracing_disabled=not is_traced)
+            await Runner.run(agent, QUESTION, **CrdtMemory(memory).for_run(user, run_config=config))
+            assert ("strike" in (await memory.of().abefore(QUESTION)).text) != bool(user)
+
+    with AgentMemory("memory:", team=SCOUTS, timeout_ms=60_000) as memory:
+        asyncio.get_event_loop().run_until_complete(both())
