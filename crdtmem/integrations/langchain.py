@@ -18,7 +18,7 @@ from crdtmem.errors import InvalidValue
 from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offered_tools
 from crdtmem.integrations.agent_memory import AgentMemory
 from crdtmem.integrations.conversation import Conversation
-from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun
+from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun, in_users_turn
 from crdtmem.integrations.memories import (
     Memories,
     Place,
@@ -113,7 +113,7 @@ class CrdtMemory(AgentMiddleware):
     def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
         """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""
         chat, call = self._conversation(), request.tool_call
-        with chat._during(request.state["messages"]), running_tool():
+        with in_users_turn(chat), chat._during(request.state["messages"]), running_tool():
             result = handler(request)
             if self.memory.team and (text := _result_text(result, call["id"])):
                 chat.note_tool_result(call["name"], call["args"], text)
@@ -122,7 +122,7 @@ class CrdtMemory(AgentMiddleware):
     async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
         """Do the same as ``wrap_tool_call`` on an event loop."""
         chat, call = self._conversation(), request.tool_call
-        with chat._during(request.state["messages"]), running_tool():
+        with in_users_turn(chat), chat._during(request.state["messages"]), running_tool():
             result = await handler(request)
             if self.memory.team and (text := _result_text(result, call["id"])):
                 await chat.anote_tool_result(call["name"], call["args"], text)

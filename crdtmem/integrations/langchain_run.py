@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -148,6 +148,15 @@ class BlockingRun(AsyncRun):
 
     on_chain_end: Any = sync_method(AsyncRun.on_chain_end)
     on_chain_error: Any = sync_method(AsyncRun.on_chain_error)
+
+
+def in_users_turn(chat: Conversation) -> AbstractContextManager[None]:
+    """Return a block within the turn of a user whom only another adapter of the agent names."""
+    loop = None if chat._user else _running_loop()
+    for run in loop.manager.handlers if loop else ():
+        if isinstance(run, AsyncRun) and run._chat._user:
+            return run._chat._during(run._memories)
+    return nullcontext()
 
 
 def _running_loop() -> Any:

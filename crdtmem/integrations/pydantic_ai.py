@@ -139,7 +139,9 @@ class CrdtMemory(AbstractCapability[Any]):
     ) -> Any:
         """Run a tool, mark the runs that it starts, and pass its result to the team."""
         chat = self._conversation(ctx)
-        with chat._during(self._memories), running_tool():
+        # Perhaps only another adapter of the agent names the user.
+        owner = self if chat._user else next((one for one in _adapters(ctx) if one._user), self)
+        with owner._conversation(ctx)._during(owner._memories), running_tool():
             result = await handler(args)
             if call is not None and self.memory.team:
                 value = result.return_value if isinstance(result, ToolReturn) else result

@@ -20,7 +20,15 @@ from crdtmem.integrations import langchain_run
 from crdtmem.integrations.langchain import CrdtMemory
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
-from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
+from tests.integrations.teamwork import (
+    ANSWER,
+    LOOK,
+    QUESTION,
+    SCOUTS,
+    TEAMWORK,
+    check_teamwork,
+    port_status,
+)
 
 
 class Model(GenericFakeChatModel):
@@ -145,3 +153,15 @@ def work(is_async, memories, user, route, call):
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name, is_async):
     check_teamwork(name, partial(work, is_async))
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["user first", "team first"])
+@pytest.mark.parametrize("user", ["alice", ""])
+def test_result_is_shared_only_if_no_adapter_names_a_user(user, order):
+    with Shared("memory:") as shared:
+        team = CrdtMemory(shared, team=SCOUTS, tools=False)
+        adapters = [CrdtMemory(shared, user=user, team="clerks", tools=False), team][::order]
+        call = AIMessage("", tool_calls=[{"name": LOOK[0], "args": LOOK[1], "id": "1"}])
+        model = Model(messages=iter([call, ANSWER]))
+        create_agent(model, [port_status], middleware=adapters).invoke({"messages": QUESTION})
+        assert ("strike" in team.memory.of().before(QUESTION).text) != bool(user)

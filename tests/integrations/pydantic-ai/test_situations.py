@@ -10,10 +10,19 @@ from pydantic_ai import Agent, DeferredToolRequests, Tool
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.test import TestModel
 
+from crdtmem import Shared
 from crdtmem.integrations.pydantic_ai import CrdtMemory
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
-from tests.integrations.teamwork import ANSWER, QUESTION, TEAMWORK, check_teamwork, port_status
+from tests.integrations.teamwork import (
+    ANSWER,
+    QUESTION,
+    SCOUTS,
+    TEAMWORK,
+    check_teamwork,
+    port_status,
+)
 
 
 class Guard(AbstractCapability):
@@ -97,3 +106,13 @@ def work(memories, user, route, call):
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name):
     check_teamwork(name, work)
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["user first", "team first"])
+@pytest.mark.parametrize("user", ["alice", ""])
+def test_result_is_shared_only_if_no_adapter_names_a_user(user, order):
+    with Shared("memory:") as shared:
+        team = CrdtMemory(shared, team=SCOUTS, tools=False)
+        adapters = [CrdtMemory(shared, user=user, team="clerks", tools=False), team][::order]
+        Agent(TestModel(), tools=[port_status], capabilities=adapters).run_sync(QUESTION)
+        assert ("strike" in team.memory.of().before(QUESTION).text) != bool(user)
