@@ -84,6 +84,9 @@ class Released(Door):
         # Clients before 0.5.0 show a turn and the fact that was learned from it as two hits.
         if method == "recall" and parts_of(call).space == CHATS and self.name < "0.5":
             raise NotOffered
+        # Clients before 0.6.0 delete a turn or its learned fact without the other.
+        if method == "delete" and parts_of(call).space == CHATS and self.name < "0.6":
+            raise NotOffered
         # ``add`` and ``update`` take any keyword, but know ``kind`` only since 0.6.0.
         if parts_of(call).name.startswith("facts.") and "kind" in options and self.name < "0.6":
             raise NotOffered

@@ -73,7 +73,7 @@ def compare_concurrent_facts(step: Step) -> None:
     for fact in stored:
         step.author = fact.author
         note_fact(step, fact.id, fact.text)
-    (conflict,) = step.read(facts.conflicts())
+    (conflict,) = step.read(facts.conflicts_page())
     learned = sorted(f"The user was born in {town}" for town in towns)
     step.expect(sorted(map(str, conflict.claims)), learned)
     page = open_page(step, path_to("facts", CHATS, conflict.id))

@@ -89,6 +89,11 @@ def inspect_node(step: Step) -> None:
     step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
     for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
+    if not cluster.is_sharded:
+        ids = step.product.door(Socket, step.region).perform(
+            MEMORY.call("member_ids", (step.labels,))
+        )
+        assert {one.memory.replica_id for one in cluster.nodes.values()} <= set(ids), ids
     _check_history(step)
     step.write(MEMORY.call("checkpoint", ()))
     status = step.read(MEMORY.call("status", ()), view=outline)
