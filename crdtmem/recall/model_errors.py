@@ -160,7 +160,7 @@ def outcome_of(raised: Exception, label: str, question: str) -> Response | Crdtm
     if _FILTER_ERRORS.search(names) or _FILTERED.search(ascii(raised).encode()):
         return _filtered(label, name)
     if _LENGTH_ERRORS.search(names):
-        return InvalidValue(f"{label} runs out of tokens: {name}", hint="allow it more tokens")
+        return InvalidValue(f"{label} has run out of tokens ({name})", hint="allow it more tokens")
     if _NETWORK_ERRORS.search(names):
         reason = provider_reason(str(raised).encode(errors="replace"), [question])
         return Unreachable(

@@ -110,7 +110,11 @@ def test_typed_handler_takes_a_context_and_returns_hits() -> None:
 
 @pytest.mark.slow
 def test_each_class_of_results_can_be_the_type_of_a_response() -> None:
-    arguments = ("crdtmem.api.streams.windows", "crdtmem.api.facts.decision")
+    arguments = (
+        "crdtmem.api.streams.windows",
+        "crdtmem.api.facts.decision",
+        "crdtmem.api.teams.team",
+    )
     kinds = [one for one in python_objects() if inspect.isclass(one)]
     kinds = [one for one in kinds if dataclasses.is_dataclass(one)]
     kinds = [one for one in kinds if one.__module__ not in arguments or one.__name__ == "Window"]

@@ -8,21 +8,19 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from crdtmem.api.facts import Assembled
 from crdtmem.api.learning.turns import ANSWERS
 from crdtmem.api.session import Session
 from crdtmem.api.teams.lines import claims_of, persons_of
 from crdtmem.api.teams.team import Team
+from crdtmem.api.undo.run import Undone
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.timestamps import Moment, microseconds
 from crdtmem.crdt.turns import ANSWER
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import NotCaughtUp
-
-if TYPE_CHECKING:
-    from crdtmem.api.undo.run import Undone
 
 _ANSWER_CHARACTERS: Final = 1_000
 

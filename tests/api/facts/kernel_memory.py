@@ -20,6 +20,7 @@ from crdtmem.crdt import slices
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import HistoryGap
 from crdtmem.replica.facts.index import FactPage, FactQuery
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -128,7 +129,7 @@ class KernelMemory:
         after: str | None = None,
         limit: int = 100,
     ) -> KeyHistory:
-        raise AssertionError("here is no log")
+        raise HistoryGap("here is no log")
 
     async def moment(
         self, *, at_us: int | None = None, region: str | None = None, dot: str | None = None
