@@ -192,6 +192,10 @@ class CrdtMemory(AbstractCapability[Any]):
             self._questions = as_sent(unanswered(self._said), user_texts(self._said), sent)
         return response
 
+    async def after_run(self, ctx: RunContext[Any], *, result: Any) -> Any:
+        """Return the result. A subclass may change it here, since ``wrap_run`` stores it later."""
+        return result
+
     async def wrap_run(self, ctx: RunContext[Any], *, handler: Any) -> Any:
         """Store the user's message and the output that the caller gets."""
         result = await handler()

@@ -105,6 +105,7 @@ crdtmem.integrations.adk.CrdtMemory: after_run_callback after_tool_callback
 crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call name wrap_tool_call
 crdtmem.integrations.pydantic_ai.CrdtMemory: after_model_request get_ordering wrap_output_process
 crdtmem.integrations.pydantic_ai.CrdtMemory: wrap_run
+crdtmem.integrations.adk.CrdtMemory: before_tool_callback
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 

@@ -33,7 +33,7 @@ with connect_sync(sys.argv[1], timeout_ms=60_000) as memory:
 """
 
 
-def test_released_client_finds_all_facts_also_after_it_dropped_the_setting(tmp_path: Path) -> None:
+def test_released_client_finds_all_facts_and_does_not_drop_the_setting(tmp_path: Path) -> None:
     needs("releases")
     with NodeProcess(tmp_path) as node, connect_sync(node.url, timeout_ms=60_000) as memory:
         app = memory.space("app")
@@ -47,7 +47,7 @@ def test_released_client_finds_all_facts_also_after_it_dropped_the_setting(tmp_p
             text=True,
         )
         assert done.stdout.splitlines() == ["update Oslo Rome", "2 2 [('app',)]"], done.stderr
-        assert not app.policy().facts_per_user
+        assert app.policy().facts_per_user
 
 
 def test_setting_is_refused_at_and_beside_a_released_node(tmp_path: Path) -> None:
