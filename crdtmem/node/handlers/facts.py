@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import astuple
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.api.wire.values import encode_context, require
@@ -25,6 +26,7 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import Context
 from crdtmem.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
+from crdtmem.node.handlers.prompt_queue import PromptQueue
 from crdtmem.node.handlers.request import (
     ConnectedRequest,
     Handler,
@@ -69,6 +71,7 @@ class _FactVerbs:
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
         self._languages = LanguageCheck()
+        self._prompts = PromptQueue()
 
     def facts(self, request: VerbRequest, body: Any) -> None:
         from crdtmem.api.wire.queries import decode_fact_query
@@ -147,13 +150,13 @@ class _FactVerbs:
         from crdtmem.node.handlers.steps import answer_step
 
         step = decode_step(sent)
-        answering = answer_step(self._memory, request, space, step, commit)
+        answer = partial(answer_step, self._memory, request, space, step, commit)
         if step.prompt is None:
-            return await answering
+            return await answer()
         asked = [one.text for one in step.prompt.messages if one.role == USER]
         if asked and step.prompt.kept is None:
             self._note_question(request, space, as_question(asked[-1]))
-        return await self._while_indexing(request, answering)
+        return await self._while_indexing(request, self._prompts.run(answer))
 
     def _has_joined(self, context: Context) -> bool:
         joined: bool = self._memory.engine.replica.state.vector.dominates(context.vector)
