@@ -115,6 +115,11 @@ def test_settlers_come_to_rest_and_count_each_write_once(kind, steps, thinking, 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("writers", "expected"), [("", 11), ("eu", 111), ("eu us", 1111)])
 def test_rule_is_asked_again_only_about_settlements_that_overlap(kind, writers, expected):
+    def decide(numbers):
+        # The write of 100 may arrive before its settlement, and then is a conflict of its own.
+        assert writers == "eu us" or sorted(numbers) == [11, 100]
+        return sum(numbers)
+
     async def main():
         await space_in(regions, "eu").set_policy(Policy(facts_per_user=True))
         await write(regions, "eu", kind, 1)
@@ -125,7 +130,6 @@ def test_rule_is_asked_again_only_about_settlements_that_overlap(kind, writers, 
             await write(regions, name, kind, 10**digit)
         for name in regions:
             assert await settle(regions, name, kind, sum, follow=False) == 1
-        decide = sum if writers == "eu us" else pytest.fail
         settlers = [asyncio.create_task(settle(regions, name, kind, decide)) for name in regions]
         await check_rest(regions, settlers)
         assert await held(regions, "us", kind) == [expected]
