@@ -13,7 +13,11 @@ from tests.support.waiting import Scenario
 
 
 def run(scenario):
-    return asyncio.run(asyncio.wait_for(scenario, Scenario.limit_s))
+    async def bounded():
+        async with asyncio.timeout(Scenario.limit_s):
+            return await scenario
+
+    return asyncio.run(bounded())
 
 
 def test_prompts_do_not_overlap_while_the_processor_is_busy():
