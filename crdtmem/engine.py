@@ -40,7 +40,7 @@ from crdtmem.membership.durability import (
     KeptAcknowledgements,
 )
 from crdtmem.membership.garbage_collection import Collector
-from crdtmem.membership.members import require_features
+from crdtmem.membership.members import greeting_features, require_features
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.causal_delivery import OfferResult
@@ -598,7 +598,7 @@ class Engine:
             predecessor=node.predecessor or 0,
             predecessor_last=node.predecessor_last,
             peers=node.peers,
-            features=tuple(sorted(FEATURES)),
+            features=greeting_features(FEATURES, short_lived=self.membership.node.short_lived),
             identity=node.identity,
         )
 

@@ -88,6 +88,15 @@ KAFKA_TOPICS: Final = "kafka-topics"
 FOLLOWS: Final = "follows"
 """The field in which the record of a Kafka writer names the writer that it follows."""
 
+SHORT_LIVED_MEMBERS: Final = "short-lived-members"
+"""Announced by members that read compact votes, in which short-lived members have no weight."""
+
+FORMER_PREFIX: Final = "former:"
+"""The key prefix, before a replica id, of the final cut of a former member."""
+
+RETIRE_PREFIX: Final = "retire:"
+"""The key prefix, before a replica id, of a member's proposal to be evicted itself."""
+
 
 class Feature(NamedTuple):
     """A row of the table of features."""
@@ -154,6 +163,11 @@ def _names_key_author(key: str, value: Any) -> bool:
 
 def _follows_writer(key: str, value: Any) -> bool:
     return key.startswith("kafka-writer:") and type(value) is dict and FOLLOWS in value
+
+
+def _is_compact_vote(key: str, value: Any) -> bool:
+    is_promise = key.startswith("promise:") and type(value) is tuple
+    return is_promise or key.startswith((FORMER_PREFIX, RETIRE_PREFIX))
 
 
 _TOPIC_SETTINGS: Final = Trace(
@@ -245,6 +259,11 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.5.0",
         "applies the settings of Kafka's topics, and continues the partitions of an evicted node",
         [_TOPIC_SETTINGS, _record(SYSTEM_SPACE, _follows_writer)],
+    ),
+    SHORT_LIVED_MEMBERS: Feature(
+        "0.6.0",
+        "counts short-lived and retiring members in no majority, and reads compact votes",
+        [_record(SYSTEM_SPACE, _is_compact_vote)],
     ),
 }
 """The features that this program reads, by name."""

@@ -48,6 +48,8 @@ IDENTITY_PREFIX: Final = "identity:"
 EXCLUDED_PREFIX: Final = "excluded:"
 """The key prefix, before a replica id, of a member's exclusion; the value is its public key."""
 
+SHORT_LIVED_MARK: Final = "is-short-lived"
+"""Listed among a newcomer's features, which a sponsor of any version copies into the admission."""
 
 _KEY_DIGITS: Final = 64
 
@@ -61,6 +63,7 @@ class Member:
     id of a restored or copied replica, and ``predecessor_last`` the last sequence that it is known
     to have written under that id. ``features`` are those that it announced (see ``crdt.features``).
     ``identity`` is the public key of its node, in hexadecimal digits; empty if it announced none.
+    ``is_short_lived`` is fixed by the admission, since majorities depend on it. A founder never is.
     """
 
     replica: int
@@ -74,6 +77,7 @@ class Member:
     order: int
     features: frozenset[str] = frozenset()
     identity: str = ""
+    is_short_lived: bool = False
 
     @property
     def is_founder(self) -> bool:
@@ -130,6 +134,11 @@ def founding_operations(
     replica, region = identity
     former = (predecessor, predecessor_last)
     return [_admission((replica, region, node), replica, replica, former, features)]
+
+
+def greeting_features(features: Iterable[str], *, short_lived: bool) -> tuple[str, ...]:
+    """Return the features that a node lists in its greeting, with the mark of its kind."""
+    return tuple(sorted([*features, SHORT_LIVED_MARK] if short_lived else features))
 
 
 def announcement_operation(replica: int, features: Iterable[str]) -> Operation:
@@ -250,6 +259,7 @@ def _member(replica: int, entries: list[Entry]) -> Member:
     region, node = record.get("region"), record.get("node")
     last = record.get("predecessor_last")
     sponsor = dot >> SEQUENCE_BITS
+    features = _features(record.get("features"))
     return Member(
         replica,
         region if type(region) is str else "",
@@ -260,7 +270,8 @@ def _member(replica: int, entries: list[Entry]) -> Member:
         last if type(last) is int else 0,
         tuple(entry[0] for entry in entries),
         stamp.order,
-        _features(record.get("features")),
+        features - {SHORT_LIVED_MARK},
+        is_short_lived=SHORT_LIVED_MARK in features,
     )
 
 
@@ -372,6 +383,12 @@ class Epoch:
     def members(self) -> frozenset[int]:
         """All admitted replicas, except those whose eviction is final."""
         return frozenset(self.records.keys() - self.settled.keys())
+
+    @property
+    def voters(self) -> frozenset[int]:
+        """The members that count in majorities: the lasting ones, or all if none is lasting."""
+        members = self.members
+        return frozenset(one for one in members if not self.records[one].is_short_lived) or members
 
     @property
     def is_member(self) -> bool:

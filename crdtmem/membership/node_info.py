@@ -22,7 +22,8 @@ class NodeInfo:
     ``earlier_ids``: the former replica ids of this same store, without those that it had before it
     was copied or restored. ``account``: what the last of them wrote to bounded counters, if the
     store has all of it (an encoded ``coordination.stranded.Account``). ``shard``: the shard that
-    the store must belong to; ``None`` takes that of the store.
+    the store must belong to; ``None`` takes that of the store. ``short_lived``: the node asks to be
+    admitted as a short-lived member.
     """
 
     name: str = ""
@@ -42,3 +43,4 @@ class NodeInfo:
     earlier_ids: tuple[int, ...] = ()
     account: bytes | None = None
     shard: int | None = None
+    short_lived: bool = False

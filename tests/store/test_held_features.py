@@ -72,8 +72,8 @@ def test_each_feature_with_data_has_traces_and_an_example() -> None:
     traced = {name for name, feature in FEATURE_TABLE.items() if feature.traces}
     named = {one.feature for one in (*DATATYPES.values(), *RESOLVERS.values())} - {""}
     assert named | {*SETTING_FEATURES.values()} <= traced
-    # Shards need nodes, and have a test of their own.
-    assert (traced | {"prolonging", PLAIN}) - {"shards"} == USES.keys()
+    # Shards and members need nodes, and have tests of their own.
+    assert (traced | {"prolonging", PLAIN}) - {"shards", "short-lived-members"} == USES.keys()
     assert not later_than(__version__, FEATURES)
 
 
