@@ -375,7 +375,7 @@ class MemoryStore(StoreEngine):
         kept = (
             b.first_sequence for b in batches if b.last_sequence >= below or b.ordinal > covered
         )
-        wanted = max(next(kept, self.heads()[replica] + 1), floors[which])
+        wanted = max(next(kept, max(batches[-1].last_sequence + 1, *floors)), floors[which])
         raised = (wanted, floors[1]) if which == SYNC else (floors[0], wanted)
         if raised != floors:
             self.disk.floors[replica] = raised

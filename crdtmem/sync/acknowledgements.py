@@ -69,10 +69,11 @@ class Acknowledger:
         changed = VersionVector(
             {
                 replica: last
-                for replica, last in self.host.state.vector.items()
+                for replica, last in session.advanced.items()
                 if last > acknowledged(replica, 0)
             }
         )
+        session.advanced.clear()
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
         if changed or to_forward or self._hides_backlog(session, now_us):

@@ -177,14 +177,15 @@ class BatchReceiver:
     def return_credit(self) -> list[Effect]:
         """Return the credit of batches that are published, and of those that can no longer be."""
         vector = self.host.state.vector
-        self.arriving.join(vector)
         settled: list[tuple[PeerSession, int]] = []
-        for replica, held in self._unsettled.items():
+        for replica, held in list(self._unsettled.items()):
             # Also those that an installation has brought, which are in no flight.
             for first in list(takewhile(vector.get(replica, 0).__ge__, held)):
                 settled += held.pop(first)
+            if not held:
+                del self._unsettled[replica]
         if any(
-            held and self.host.take_through(replica) < next(reversed(held))
+            self.host.take_through(replica) < next(reversed(held))
             for replica, held in self._unsettled.items()
         ):
             # An accepted batch was fenced or cut off since, and batches may depend on it.

@@ -150,8 +150,8 @@ class Requests:
 
     def cancel(self, session: PeerSession, replica: int | None = None) -> None:
         """Forget the requests to a session, for all origins or for ``replica``."""
-        for origin, gap in self._gaps.items():
-            if gap.session is session and replica in (None, origin):
+        for gap in self._gaps.values() if replica is None else [self._gaps.get(replica)]:
+            if gap is not None and gap.session is session:
                 gap.session = None
 
     def plan(

@@ -22,12 +22,16 @@ from collections.abc import Sequence
 from typing import Final
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.features import HISTORY_ON_REQUEST
 from crdtmem.errors import CrdtmemError, HistoryGap, MalformedFrame, StoreCorrupt
 from crdtmem.replica.effects import Alarm, Effect, ReadLog
-from crdtmem.sync.messages import Gap, Request
+from crdtmem.sync.messages import Gap, Hello, Request
 from crdtmem.sync.session import PeerSession, StoredBatch, SyncConfig, SyncHost
 
 _RANGES: Final = 100_000
+
+REPLAYED_FORMER_MEMBERS: Final = 32
+"""A newcomer joins by the log if the cluster has at most so many former members."""
 
 
 class BatchSender:
@@ -37,6 +41,20 @@ class BatchSender:
         self.host = host
         self.config = config
         self._serial = 0
+
+    def greeted(self, session: PeerSession, hello: Hello) -> list[Effect]:
+        """Begin to serve a peer, or make a newcomer request a snapshot.
+
+        From the log, a newcomer would replay every admission and vote in a commit of its own. So
+        after many former members it is refused our first delta, and fetches the history later.
+        """
+        host = self.host
+        if not hello.vector and HISTORY_ON_REQUEST in hello.features:
+            former = sum(host.eviction_cut(one) is not None for one in host.state.vector)
+            if former > REPLAYED_FORMER_MEMBERS:
+                session.own_floor = 2
+                return [session.send(Gap(host.replica_id, session.own_floor))]
+        return self.pump(session)
 
     def push(self, session: PeerSession, own: Sequence[Batch]) -> list[Effect]:
         """Send this replica's new batches if the peer keeps up; else serve it from the log."""

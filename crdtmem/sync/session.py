@@ -278,6 +278,8 @@ class PeerSession:
     # The part of ``vector`` that is known from the peer's batches, not yet from acknowledgements.
     shown: VersionVector = field(default_factory=VersionVector)
     acknowledged: VersionVector = field(default_factory=VersionVector)
+    # The published sequences that rose since the last acknowledgement.
+    advanced: dict[int, int] = field(default_factory=dict)
     forwarded_vectors: dict[int, VersionVector] = field(default_factory=dict)
     # Log ranges still to be read and sent: per replica, the next and the last sequence.
     serving: dict[int, tuple[int, int]] = field(default_factory=dict)

@@ -121,6 +121,7 @@ class Sync:
         self.is_excluded = False
         # Whether no connection was ever open: then nothing is due, and nothing waits here.
         self._never_connected = True
+        self._published: dict[int, int] = {}
         self.broadcast_tree = BroadcastTree(host, self.by_replica)
         self.requests = Requests(config, self.broadcast_tree.source, host.limits)
         numbers = count(1)
@@ -369,7 +370,7 @@ class Sync:
         if self.inbound.active:
             is_accepted = self.state_source.accepts_from(session)
             effects += self.inbound.greeted(session, now_us, is_accepted=is_accepted)
-        return effects + self.sender.push(session, [])
+        return effects + self.sender.greeted(session, hello)
 
     def _close(self, session: PeerSession, error: RemoteError, now_us: int) -> list[Effect]:
         """Send the error to the peer, and close the connection."""
@@ -416,6 +417,7 @@ class Sync:
             return []
         own = [batch for batch in batches if batch.header.replica == self.host.replica_id]
         self._changed(at_one_vector=not batches)
+        self._note_advanced(batches)
         self.requests.published()
         effects = self.receiver.return_credit()
         for session, others in self.broadcast_tree.batches_to_forward(batches).items():
@@ -431,6 +433,19 @@ class Sync:
         effects += self.repair.published()
         effects += self.outbound.published(batches, now_us)
         return effects + self._plan(now_us)
+
+    def _note_advanced(self, batches: Sequence[Batch]) -> None:
+        """Note the sequences that a flight has raised.
+
+        The vector names every former member, so it is walked only after an installation.
+        """
+        advanced = {batch.header.replica: batch.header.last for batch in batches}
+        if not batches and self._published != self.host.state.vector:
+            advanced = self.host.state.vector
+        self._published.update(advanced)
+        self.receiver.arriving.join(advanced)
+        for session in self.sessions.values():
+            session.advanced.update(advanced)
 
     def close_foreign_connections(self, now_us: int) -> list[Effect]:
         """Close the connections to other clusters, once this replica knows its own.

@@ -38,6 +38,7 @@ SUITES = (
     "console",
     "replacement",
     "fetching",
+    "members",
     "bounds",
     "wan",
 )

@@ -19,6 +19,7 @@ def greeted(vector, **state):
     acknowledger = Acknowledger(host_at(), SyncConfig(), {2: session})
     assert sent(acknowledger.acknowledge(session, 0)) == [Hears({2}, set())]
     acknowledger.host.state.vector.update(vector)
+    session.advanced.update(vector)
     return acknowledger, session
 
 

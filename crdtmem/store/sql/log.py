@@ -69,13 +69,14 @@ class SqlLog:
     def heads(self) -> dict[int, int]:
         """Return, by replica, the highest sequence held or cut."""
         found = {replica: max(floors) - 1 for replica, floors in self._floors.items()}
-        for replica in self._replicas():
-            last = self._database.value(
-                "SELECT max(last_sequence) FROM log WHERE kind = 0 AND replica = ?",
-                (signed(replica),),
-            )
-            found[replica] = max(last, found.get(replica, 0))
-        return found
+        return found | {replica: self._head(replica) for replica in self._replicas()}
+
+    def _head(self, replica: int) -> int:
+        """Return the highest sequence held or cut of a replica that has a batch in the log."""
+        last = self._database.value(
+            "SELECT max(last_sequence) FROM log WHERE kind = 0 AND replica = ?", (signed(replica),)
+        )
+        return max(int(last), max(self._floors.get(replica, (0, 0))) - 1)
 
     def floors(self, which: int) -> dict[int, int]:
         """Return, by replica, the lowest sequence served; ``which``: 0 for sync, 1 for history."""
@@ -298,7 +299,7 @@ class SqlLog:
             "AND (last_sequence >= ? OR ordinal > ?) ORDER BY last_sequence LIMIT 1",
             (signed(replica), min(below, MAX_SEQUENCE), covered),
         )
-        return self.heads()[replica] + 1 if kept is None else int(kept)
+        return self._head(replica) + 1 if kept is None else int(kept)
 
     def _delete_slice(self, replica: int, below: int, covered: int) -> bool:
         """Delete some batches below a sequence; returns ``False`` once none is left."""

@@ -1,0 +1,134 @@
+"""Measures what former members cost: a cluster that has had many, beside a new one.
+
+Both clusters have three lasting nodes, which are real processes. Their logs come from
+``tests.support.former_members``. A fourth node joins each cluster and takes single writes. A time
+is the processor time of all four nodes together, and the clusters take turns at writing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any, Final, Self
+
+import psutil
+
+from crdtmem import connect
+from crdtmem.crdt.snapshot import encode_chunks, encode_header
+from tests.bench.report import Row, show_progress
+from tests.support.cluster import clients_of, converge, make_cluster, member_in
+from tests.support.engines import World
+from tests.support.former_members import add_former_members, copy_to_file
+from tests.support.processes import NodeProcess
+
+_REGIONS: Final = "abc"
+_NO_MODEL: Final = "--set=recall.model="
+_PATIENCE_MS: Final = 120_000
+_HOUR_US: Final = 3_600_000_000
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The former members, and the single writes in each round."""
+
+    former: int = 1_000
+    writes: int = 500
+    rounds: int = 5
+
+    @classmethod
+    def quick(cls) -> Self:
+        """Return a plan that takes under a minute."""
+        return cls(100, 300, 1)
+
+
+class _Cluster:
+    """Three lasting nodes with some former members, and the figures measured on them."""
+
+    def __init__(self, folder: Path, former: int) -> None:
+        folder.mkdir()
+        self._folder = folder
+        self._nodes = make_cluster(folder, _REGIONS, _NO_MODEL)
+        world = World(1)
+        world.now_us = time.time_ns() // 1_000 - _HOUR_US
+        lasting = world.cluster(_REGIONS)
+        add_former_members(lasting, former)
+        for engine_node, node in zip(lasting, self._nodes, strict=True):
+            copy_to_file(engine_node, node.folder / "store.db")
+        engine = lasting[0].engine
+        checkpoint = encode_header(engine.snapshot_header()), *encode_chunks(engine.state)
+        self.checkpoint_bytes = sum(map(len, checkpoint))
+        self.log_bytes = (self._nodes[0].folder / "store.db").stat().st_size
+        self.writes_us: dict[str, list[float]] = {"local": [], "majority": []}
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """Start the lasting nodes, and let a fourth one join and write."""
+        for node in self._nodes:
+            # The second start is from a checkpoint.
+            stack.enter_context(node).stop()
+            self.start_s = _processor_s([node.start()])
+        async with clients_of(self._nodes) as clients:
+            await converge(clients)
+        before_s = _processor_s(self._nodes)
+        address = self._nodes[0].ready["listen"]
+        new = member_in(self._folder / "new", "a", _NO_MODEL, f"--join={address}")
+        self._nodes.append(stack.enter_context(new))
+        self.memory = await stack.enter_async_context(connect(new.url, timeout_ms=_PATIENCE_MS))
+        await self.memory.session(timeout_ms=_PATIENCE_MS).space("load").put("key", 0)
+        self.join_s = _processor_s(self._nodes) - before_s
+
+    async def write(self, durability: Any, count: int) -> None:
+        """Measure one round of single writes at the fourth node."""
+        space = self.memory.session(durability=durability, timeout_ms=_PATIENCE_MS).space("load")
+        before_s = _processor_s(self._nodes)
+        for number in range(count):
+            await space.put("key", number)
+        self.writes_us[durability].append((_processor_s(self._nodes) - before_s) * 1e6 / count)
+
+
+def _processor_s(nodes: Sequence[NodeProcess]) -> float:
+    return sum(sum(psutil.Process(node.pid).cpu_times()[:2]) for node in nodes)
+
+
+async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
+    async with AsyncExitStack() as stack:
+        for cluster in old, new:
+            await cluster.start(stack)
+        for durability in [*old.writes_us] * plan.rounds:
+            for cluster in old, new:
+                await cluster.write(durability, plan.writes)
+        context = await old.memory.joined()
+    beside, wanted = partial(Row, peer="a new cluster"), partial(Row, peer="the bound")
+    checkpoint = (old.checkpoint_bytes - new.checkpoint_bytes) / plan.former
+    log = (old.log_bytes - new.log_bytes) / plan.former
+    return [
+        *(
+            beside(
+                f"a write, durability {name}",
+                median(times_us),
+                "us",
+                peer_value=median(new.writes_us[name]),
+                target=1 / 1.2,
+            )
+            for name, times_us in old.writes_us.items()
+        ),
+        beside("a join, until the first write", old.join_s, "s", peer_value=new.join_s, target=0.5),
+        beside("a start", old.start_s, "s", peer_value=new.start_s, target=0.5),
+        wanted("a context", len(str(context)), "characters", peer_value=300),
+        wanted("a former member in a checkpoint", checkpoint, "B", peer_value=1_024),
+        wanted("with its log and history", checkpoint + log, "B", peer_value=1_024),
+    ]
+
+
+def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
+    """Run the suite; return its rows, and what they were measured on."""
+    with tempfile.TemporaryDirectory() as name:
+        show_progress(f"{plan.former} members come and go")
+        old, new = _Cluster(Path(name, "old"), plan.former), _Cluster(Path(name, "new"), 0)
+        return asyncio.run(_measured(old, new, plan)), {"former members": plan.former}
