@@ -653,10 +653,8 @@ class Engine:
     def _dismiss_former_members(self, now_us: int) -> list[Effect]:
         """Close the connections of evicted and excluded peers, and notify them."""
         effects = self.sync.close_foreign_connections(now_us)
-        for gone in self.epoch.settled:
-            session = self.sync.by_replica.get(gone)
-            if session is not None:
-                effects += eviction_notice(self, session)
+        for gone in sorted(self.epoch.settled.keys() & self.sync.by_replica.keys()):
+            effects += eviction_notice(self, self.sync.by_replica[gone])
         return effects
 
     def acknowledged(self) -> Mapping[int, VersionVector]:

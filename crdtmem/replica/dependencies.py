@@ -2,7 +2,7 @@
 
 A batch names the sequences of other replicas that rose since the batch before it. They are noted as
 they rise, because the version vector has an entry for every former member and is too long to
-compare at each write. The first batch after a start or a failed commit names the whole vector.
+compare at each write. The first batch after a start, a snapshot or a failed commit names them all.
 """
 
 from __future__ import annotations

@@ -40,9 +40,10 @@ from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import MADE_FROM, SUBJECTS
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, ForkDetected, LocalError
 from crdtmem.replica.causal_delivery import NO_TIP, Inbox, OfferResult, Tip, written_elsewhere
+from crdtmem.replica.dependencies import Dependencies
 from crdtmem.replica.derived_state import (
     Collectible,
     KnownOperations,
@@ -143,7 +144,7 @@ class Replica(ReadSide):
         self.superseded = SupersededDots()
         self.erased = ErasedSubjects(identity.replica, limits)
         self.operations = KnownOperations(self.erased.secrets, limits.operation_ids)
-        self._dependencies_sent: VersionVector = VersionVector()
+        self.dependencies = Dependencies(identity.replica)
         self.packer = Packer(self.state)
         self._shelver = Shelver(self.state)
         self.state.packing.on_pack.append(self.log_orders.drop)
@@ -314,6 +315,7 @@ class Replica(ReadSide):
                 if self.state.packing.packed_tables:
                     packed.update(self._packed_tables_of(batch))
                 self.superseded.note(batch.segments, self.state)
+                self.dependencies.note(batch.header.replica, batch.header.last)
                 flight.batches.append(batch)
                 flight.weight += batch.header.count
                 flight.size += len(batch.data)
@@ -355,8 +357,6 @@ class Replica(ReadSide):
     ) -> Generator[None, None, None]:
         """Stage queued transactions in local batches, in slices, up to a weight of the flight."""
         replica = self.identity.replica
-        remote = VersionVector(flight.vector)
-        remote.pop(replica, None)
         self.operations.expect(flight.batches)
         batch: LocalBatch | None = None
         slice_ends = flight.weight + _STAGED_WEIGHT
@@ -402,12 +402,12 @@ class Replica(ReadSide):
                 self._queue.appendleft(pending)
             elif batch.size <= _BATCH_SOFT_BYTES:
                 continue
-            self._close(flight, batch, tips, remote)
+            self._close(flight, batch, tips)
             batch = None
             if self.shard is not None and flight.touches_system:
                 break
         if batch is not None:
-            self._close(flight, batch, tips, remote)
+            self._close(flight, batch, tips)
 
     def _refusal_by_erasure(self, pending: Pending, flight: Flight) -> CrdtmemError | None:
         """Return the refusal of a write whose data has been erased since it was read."""
@@ -440,19 +440,12 @@ class Replica(ReadSide):
         is_open = batch is not None and batch.next > batch.first and ERASURES_SPACE in batch.spaces
         return is_open or brings_erasure(own)
 
-    def _close(
-        self, flight: Flight, batch: LocalBatch, tips: dict[int, Tip], remote: VersionVector
-    ) -> None:
+    def _close(self, flight: Flight, batch: LocalBatch, tips: dict[int, Tip]) -> None:
         """Encode a local batch and add it to the flight, unless it is empty."""
         if batch.next == batch.first:
             return
         replica = self.identity.replica
-        changed: dict[int, int] = {}
-        if remote != self._dependencies_sent:
-            beyond = remote.beyond(self._dependencies_sent)
-            changed = {other: last for other, (_, last) in beyond.items()}
-            self._dependencies_sent = remote
-        closed = batch.close(tips.get(replica, NO_TIP)[1], changed)
+        closed = batch.close(tips.get(replica, NO_TIP)[1], self.dependencies.take(flight.vector))
         flight.vector[replica] = last = batch.next - 1
         tips[replica] = (last, closed.hash)
         flight.batches.append(closed)
@@ -643,7 +636,7 @@ class Replica(ReadSide):
         for staged in flight.local:
             for identity in staged.transaction.operation_ids():
                 self.operations.forget(identity)
-        self._dependencies_sent = VersionVector()
+        self.dependencies.forget()
         # The replica's own transactions have no caller that would retry them.
         for staged in reversed(flight.local):
             if staged.ticket is None:
@@ -671,6 +664,7 @@ class Replica(ReadSide):
     def note_installed(self, installation: Installation) -> None:
         """Update the clock, caches and indexes after an installation was published."""
         self.clock.receive(installation.header.clock[0])
+        self.dependencies.forget()
         self.state.expiring |= installation.state.expiring
         self.state.prolonged |= installation.state.prolonged
         self.latest_order = max(self.latest_order, installation.header.latest_order)
@@ -860,8 +854,9 @@ class Replica(ReadSide):
             overlay.join(segment)
         self.superseded.note(batch.segments, self.state)
         header = batch.header
-        vector = {**self.state.vector, header.replica: header.last}
-        self.facts.note_updates(batch.segments, vector)
+        if any(segment.datatype == FACT for segment in batch.segments):
+            vector = {**self.state.vector, header.replica: header.last}
+            self.facts.note_updates(batch.segments, vector)
         overlay.publish(digests=False)
         if header.last > self.state.vector.get(header.replica, 0):
             self.state.vector[header.replica] = header.last
