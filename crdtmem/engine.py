@@ -43,6 +43,7 @@ from crdtmem.membership.garbage_collection import Collector
 from crdtmem.membership.members import greeting_features, require_features
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
+from crdtmem.membership.silence import SilenceWatch
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Alarm, Effect, FindEvidence, Notify, Persist, Rederive, Reply
 from crdtmem.replica.group_commit import Flight, idle_flight
@@ -103,6 +104,7 @@ class Engine:
             identity.replica, self.replica.erased, self.replica.subjects, limits
         )
         self.durability = DurabilityWaits(self.epoch, identity.region)
+        self.silence = SilenceWatch(self.epoch, self.node.evict_after_us)
         self.skew = SkewWatch(identity.replica, self.node.skew_alarm_us, self._name_of)
         self.sync = Sync(self, sync)
         self.sync.is_excluded = self.node.excluded
@@ -143,6 +145,7 @@ class Engine:
         self.recovery_alarms = []
         self._recover_deciders()
         effects = self.membership.start(now_us, found=found)
+        self.silence.members_changed(now_us)
         return [*news, *effects, *self._record_seen_erasures(now_us)]
 
     def advance(self, now_us: int) -> list[Effect]:
@@ -367,6 +370,7 @@ class Engine:
             effects += self.sync.note_gaps(flight.event_gaps, now_us)
         effects += self.membership.published(system_changed, now_us)
         if system_changed:
+            self.silence.members_changed(now_us)
             self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES)))
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
@@ -483,6 +487,7 @@ class Engine:
             effects += self._collect(now_us)
         effects += self._decide(now_us)
         effects += self._reclaim(now_us)
+        effects += self._evict_silent(now_us)
         until_us = self.membership.state_wait.until_us
         if until_us is not None and until_us <= now_us:
             self.membership.state_wait.published(self.state.vector, VersionVector, now_us)
@@ -499,6 +504,27 @@ class Engine:
             effects += self._consume_internal_replies(
                 self.replica.submit(step, transaction, now_us)
             )
+        return effects
+
+    def _evict_silent(self, now_us: int) -> list[Effect]:
+        """Take part in the roll call, and propose to evict silent short-lived members."""
+        due_us = self.silence.next_us
+        if due_us is None or due_us > now_us or not self._may_decide:
+            return []
+        peers = {peer: session.peer_connections for peer, session in self.sync.by_replica.items()}
+        roll_call, victims = self.silence.look(self.state, peers, now_us)
+        effects: list[Effect] = []
+        if roll_call is not None:
+            effects += self.replica.submit(None, roll_call, now_us, first=True)
+        if victims:
+            words = f"no member has heard {', '.join(map(self._name_of, victims))}"
+            try:
+                for victim in victims:
+                    effects += self.membership.propose(victim, forced=False, now_us=now_us)
+                words += ": the eviction is proposed"
+            except ConditionFailed as error:
+                words += f", but the eviction has to wait: {error.message}"
+            effects.append(Alarm("silent", words, {"members": victims}))
         return effects
 
     def _collect(self, now_us: int) -> list[Effect]:
@@ -536,6 +562,7 @@ class Engine:
             self.durability.next_deadline_us() if len(self.durability) else None,
             self._collect_at_us,
             self.reclaimer.next_us() if self._may_decide else None,
+            self.silence.next_us if self._may_decide else None,
             self.membership.state_wait.until_us,
         ):
             if time_us is not None and (next_us is None or time_us < next_us):

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.limits import Limits
 from crdtmem.engine import Engine
+from crdtmem.membership.node_info import EVICT_AFTER_US
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.packer import OVERSHOOT_BYTES
 from crdtmem.replica.replica import Replica
@@ -42,6 +43,7 @@ class WorldConfig:
     further writes. A checkpoint is written whenever the log has grown by ``checkpoint_bytes``; then
     the sync log is cut to ``sync_log_bytes``. ``retention_us`` and ``is_deadline`` are those of
     ``HistoryCuts``, and ``fetches_history`` is the setting ``history.fetch``.
+    ``evict_after_us`` is the silence after which a short-lived member is evicted.
     ``buffer_bytes`` limits the unsent bytes on one stream.
     Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
@@ -55,6 +57,7 @@ class WorldConfig:
     retention_us: int = RETENTION_US
     is_deadline: bool = False
     fetches_history: bool = True
+    evict_after_us: int = EVICT_AFTER_US
     buffer_bytes: int = 1 << 22
     unpacked_bytes: int | None = None
     packing_percent: int = 0

@@ -139,6 +139,7 @@ class Machine(Computer):
         # Whether the next start founds a new cluster; the protocol versions: see ``protocol_v2``.
         self.founds = False
         self.protocol_versions = (1, 1)
+        self.is_short_lived = False
         self._connections: dict[int, VirtualConnection] = {}
         self._dialling: set[str] = set()
         self._dialled: set[str] = set()
@@ -196,6 +197,8 @@ class Machine(Computer):
                     cluster="simulated",
                     peers=len(self.peers),
                     joins=bool(self.seeds),
+                    short_lived=self.is_short_lived,
+                    evict_after_us=config.evict_after_us,
                 ),
                 limits=config.limits,
                 sync=config.sync,

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.group_commit import FLIGHT_DELTAS
+
+EVICT_AFTER_US: Final = 60_000_000
 
 
 @hashable_dataclass(slots=True)
@@ -23,7 +27,8 @@ class NodeInfo:
     was copied or restored. ``account``: what the last of them wrote to bounded counters, if the
     store has all of it (an encoded ``coordination.stranded.Account``). ``shard``: the shard that
     the store must belong to; ``None`` takes that of the store. ``short_lived``: the node asks to be
-    admitted as a short-lived member.
+    admitted as a short-lived member. ``evict_after_us``: the silence after which it proposes to
+    evict such a member.
     """
 
     name: str = ""
@@ -44,3 +49,4 @@ class NodeInfo:
     account: bytes | None = None
     shard: int | None = None
     short_lived: bool = False
+    evict_after_us: int = EVICT_AFTER_US

@@ -402,6 +402,8 @@ def node_info(settings: Settings) -> NodeInfo:
         peers=len(settings.peers),
         joins=bool(settings.join),
         isolated=settings.isolated,
+        short_lived=settings.short_lived,
+        evict_after_us=settings.evict_after_ms * 1_000,
         address=settings.listen,
         skew_alarm_us=settings.clock.skew_alarm_ms * 1_000,
         flight_deltas=settings.group_commit.flight_deltas,

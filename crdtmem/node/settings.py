@@ -50,6 +50,7 @@ from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.timestamps import microseconds
 from crdtmem.errors import ConfigError, InvalidValue
+from crdtmem.membership.node_info import EVICT_AFTER_US
 from crdtmem.node import shadowing as shadowing
 from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
 from crdtmem.runtime.admission import Bounds
@@ -939,6 +940,14 @@ class Settings(Section):
     isolated: bool = False
     """Connects to no other node and admits none, to inspect a store. Writes stay here until a start
     without this setting; a copy of a store that had members can only be read."""
+
+    short_lived: bool = False
+    """Joins as a member that counts in no majority, and that the cluster evicts when it falls
+    silent. A member keeps the kind with which it was admitted; a founder is always lasting."""
+
+    evict_after_ms: Annotated[int, Field(ge=1_000, le=365 * _DAY_MS)] = EVICT_AFTER_US // 1_000
+    """How long a short-lived member may be without any connection before it is evicted. The
+    lasting nodes decide that, so set it on all of them."""
 
     control_socket: Annotated[str, After(check_socket_path)] = "crdtmem.sock"
     """Path of the Unix socket that the command line and local clients use. Every program that can

@@ -58,7 +58,7 @@ _TICKETS_KEPT: Final = 1_000
 _FREEZE_IDLE_DELTAS: Final = 10_000
 _IDLE_S: Final = 0.05
 """The time after the last flight from which on a runtime is idle."""
-_GOOD_NEWS: Final = frozenset({"store mended", "clock sane", "eviction_final"})
+_GOOD_NEWS: Final = frozenset({"store mended", "clock sane", "eviction_final", "rescued"})
 """Alarms that report a recovery or a completed action, and are logged as information."""
 
 

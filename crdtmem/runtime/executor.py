@@ -16,6 +16,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
 from inspect import GEN_RUNNING, getgeneratorstate
@@ -32,6 +33,7 @@ from crdtmem.errors import Closed, CrdtmemError, Defect, StoreError, StoreLocked
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.effects import Alarm, Effect, Notify, Persist, ReadLog, Reply, SetTimer
 from crdtmem.replica.group_commit import Flight
+from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.checkpoint_due import CheckpointDue
 from crdtmem.runtime.commit_pace import CommitPace
 from crdtmem.runtime.histogram import Histogram
@@ -66,7 +68,15 @@ class Quiet:
     """
 
 
-Step = InStore | Pause | Quiet
+@hashable_dataclass(slots=True)
+class Commit:
+    """A step that submits a finalized transaction; it results in ``Committed``, or the refusal."""
+
+    transaction: Transaction
+    timeout_us: int
+
+
+Step = InStore | Pause | Quiet | Commit
 Procedure = Generator[Step, Any, T]
 """Work of several turns: a generator that yields steps and is sent the result of each."""
 
@@ -679,8 +689,22 @@ class Executor(ABC):
             run(step.work, partial(self._resume, procedure))
         elif type(step) is Pause:
             self.after(step.delay_us, partial(self._resume, procedure, None, None))
+        elif type(step) is Commit:
+            self._commit_for(procedure, step)
         else:
             self.hold(partial(self._granted, procedure))
+
+    def _commit_for(self, procedure: Procedure[Any], step: Commit) -> None:
+        def resume() -> None:
+            error = ticket.exception()
+            self._resume(procedure, ticket.result() if error is None else None, error)
+
+        ticket: Future[Any] = Future()
+        # In a later turn, since the answer is one of several effects.
+        ticket.add_done_callback(lambda _: self.after(0, resume))
+        now_us = self.now_us()
+        submit = partial(self.engine.submit, deadline_us=now_us + step.timeout_us)
+        self.attempt(partial(submit, ticket, step.transaction, now_us))
 
     def _granted(self, procedure: Procedure[Any], hold: Hold) -> None:
         if procedure in self._procedures:

@@ -50,6 +50,7 @@ from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
 from crdtmem.runtime.history_source import HistorySource
 from crdtmem.runtime.recovery import open_engine, rederive
 from crdtmem.runtime.replica_id_change import LOST, RETIRED, WHOLE, Retirement, add_lost
+from crdtmem.runtime.rescuer import Rescuer
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_MARKER
 from crdtmem.store.streams.distinct import without_copies_of
@@ -84,6 +85,9 @@ class Services:
         )
         # Without a ``HistoryFetch``, nothing was requested.
         executor.handlers.setdefault(FillHistory, lambda _: None)
+        self.rescuer = Rescuer(executor)
+        self.rescuer.start()
+        self.after_restart.append(self.rescuer.start)
 
     # ------------------------------------------------------------------ retiring
 

@@ -13,26 +13,29 @@ repeated rescue writes only the rest.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import replace
-from typing import Any, Final
+from dataclasses import field, replace
+from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import Batch, Segment, decode_batch, hash_of, superseded_dots
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
-from crdtmem.errors import Forbidden, HistoryGap, InvalidValue, MalformedFrame
-from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.errors import CrdtmemError, Forbidden, HistoryGap, InvalidValue, MalformedFrame
+from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import Epoch, replica_text
 from crdtmem.membership.rescue import LostTransaction, LostWrite, Rescue
-from crdtmem.replica.transaction import Committed, Transaction
-from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.replica.transaction import Committed
+from crdtmem.runtime.executor import Commit, Executor, InStore, Procedure
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH
 
+if TYPE_CHECKING:
+    from crdtmem.runtime.asyncio_runtime import Runtime
+
 _READ_BYTES: Final = 4 << 20
+_COMMIT_US: Final = 60_000_000
 
 Tips = Mapping[int, tuple[int, bytes]]
 
@@ -48,6 +51,11 @@ class Chain:
     unclear: bool
     rescue: Rescue
 
+    @property
+    def is_fork(self) -> bool:
+        """Whether another history uses the dots of these batches, or may use them."""
+        return self.rescue.origin != self.origin
+
     def rescuer(self, epoch: Epoch, lost: LostTransaction) -> int | None:
         """Return the one replica that may rescue a transaction, ``None`` while it is undecided.
 
@@ -55,7 +63,7 @@ class Chain:
         tell two stores with one id apart. Its transactions have the same origin dots in every
         store, and are written once by the marks of these dots.
         """
-        if self.rescue.origin != self.origin:
+        if self.is_fork:
             return epoch.own if epoch.own in epoch.established() else None
         return epoch.successor(self.origin, lost.last)
 
@@ -189,7 +197,7 @@ def _renamed(batch: Batch, fork: int, common: int) -> Batch:
     for segment in batch.segments:
         fields, superseded, values = segment.fields, segment.superseded, segment.values
         if fields is not None:
-            fields = [dot_of(field) if type(field) is int and field else field for field in fields]
+            fields = [dot_of(name) if type(name) is int and name else name for name in fields]
         if superseded is not None:
             superseded = [
                 tuple(map(dot_of, superseded_dots(item, segment.first + index)))
@@ -210,7 +218,11 @@ def _renamed(batch: Batch, fork: int, common: int) -> Batch:
     return replace(batch, header=header, segments=segments)
 
 
-_COMMIT_S: Final = 60.0
+def read_chains(executor: Executor, origins: Collection[int]) -> Procedure[list[Chain]]:
+    """Return the quarantined batches of some origins as chains; raises ``StoreError``s."""
+    vector, tips = executor.engine.state.vector.copy(), dict(executor.engine.tips)
+    chains: list[Chain] = yield InStore(lambda: sort_out(executor.store, origins, vector, tips))
+    return chains
 
 
 async def find_chains(runtime: Runtime) -> list[Chain]:
@@ -220,8 +232,7 @@ async def find_chains(runtime: Runtime) -> list[Chain]:
     """
     engine = runtime.engine
     given_up = engine.membership.former_ids() | engine.epoch.settled.keys()
-    vector, tips = engine.state.vector.copy(), dict(engine.tips)
-    return await runtime.in_store(lambda: sort_out(runtime.store, given_up, vector, tips))
+    return await runtime.perform(read_chains(runtime, given_up))
 
 
 async def lost_writes(runtime: Runtime) -> list[LostWrite]:
@@ -253,23 +264,46 @@ async def rescue_all(runtime: Runtime, chosen: frozenset[str] | None) -> dict[st
             f"no quarantined write has the dot {', '.join(sorted(unknown))}",
             hint="`crdtmem rescue list` shows the dots",
         )
-    outcome: dict[str, Any] = {"written": 0, "already": 0, "failed": []}
-    refused: InvalidValue | None = None
-    for chain in chains:
-        for lost in chain.rescue.transactions:
-            if chain.unclear if chosen is None else not _dots(lost) & chosen:
-                continue
-            try:
-                if chain.rescue.is_lost(lost, runtime.engine.replica.state):
-                    _require_successor(runtime, chain, lost)
-                written = await _rescue_one(runtime, chain.rescue, lost)
-            except (Forbidden, HistoryGap, InvalidValue) as error:
-                outcome["failed"].append({"dot": lost.dot, "reason": error.message})
-                refused = error if isinstance(error, InvalidValue) else refused
-                continue
-            outcome["written" if written else "already"] += 1
-    if refused is not None and not outcome["written"]:
-        raise refused
+    wanted = [
+        (chain, lost)
+        for chain in chains
+        for lost in chain.rescue.transactions
+        if (not chain.unclear if chosen is None else _dots(lost) & chosen)
+    ]
+    outcome = await runtime.perform(write_again(runtime, wanted))
+    refusals = [error for _, error in outcome.failed if isinstance(error, InvalidValue)]
+    if refusals and not outcome.written:
+        raise refusals[-1]
+    failed = [{"dot": dot, "reason": error.message} for dot, error in outcome.failed]
+    return {"written": outcome.written, "already": outcome.already, "failed": failed}
+
+
+@lean_dataclass(slots=True)
+class Outcome:
+    """How many transactions a rescue has written or found written, and the dots that failed."""
+
+    written: int = 0
+    already: int = 0
+    failed: list[tuple[str, CrdtmemError]] = field(default_factory=list)
+
+
+def write_again(
+    executor: Executor,
+    wanted: Iterable[tuple[Chain, LostTransaction]],
+    tolerated: tuple[type[CrdtmemError], ...] = (),
+) -> Procedure[Outcome]:
+    """Commit lost transactions in order. ``tolerated`` are further errors that fail only one."""
+    outcome, tolerated = Outcome(), (Forbidden, HistoryGap, InvalidValue, *tolerated)
+    for chain, lost in wanted:
+        try:
+            if chain.rescue.is_lost(lost, executor.engine.state):
+                _require_successor(executor, chain, lost)
+            if (yield from _rescue_one(executor, chain.rescue, lost)):
+                outcome.written += 1
+            else:
+                outcome.already += 1
+        except tolerated as error:
+            outcome.failed.append((lost.dot, error))
     return outcome
 
 
@@ -278,12 +312,12 @@ def _dots(lost: LostTransaction) -> set[str]:
     return {f"{origin}:{delta.dot & (1 << 64) - 1}" for part in lost.parts for delta in part}
 
 
-def _require_successor(runtime: Runtime, chain: Chain, lost: LostTransaction) -> None:
+def _require_successor(executor: Executor, chain: Chain, lost: LostTransaction) -> None:
     """Raise ``InvalidValue`` unless this replica may rescue the transaction.
 
     Only one replica may, so that nothing is rescued twice.
     """
-    engine = runtime.engine
+    engine = executor.engine
     engine.epoch.stable_vector(engine.state.vector)
     successor, origin = chain.rescuer(engine.epoch, lost), replica_text(chain.origin)
     if successor == engine.replica_id:
@@ -301,24 +335,15 @@ def _require_successor(runtime: Runtime, chain: Chain, lost: LostTransaction) ->
     )
 
 
-async def _rescue_one(runtime: Runtime, rescue: Rescue, lost: LostTransaction) -> bool:
+def _rescue_one(executor: Executor, rescue: Rescue, lost: LostTransaction) -> Procedure[bool]:
     """Write one lost transaction; return ``False`` if it had been written before."""
-    replica = runtime.engine.replica
+    replica = executor.engine.replica
     transactions = rescue.rescue(lost, replica.state, replica.facts.users)
     for transaction in transactions:
-        committed = await _commit(runtime, transaction)
+        executor.check_open()
+        transaction.finalize(replica.limits)
+        committed: Committed = yield Commit(transaction, _COMMIT_US)
         if committed.repeated:
             # The client has retried the operation on another node, which wrote all of it.
             return False
     return bool(transactions)
-
-
-async def _commit(runtime: Runtime, transaction: Transaction) -> Committed:
-    runtime.check_open()
-    engine = runtime.engine
-    ticket: asyncio.Future[Committed] = runtime.ticket()
-    transaction.finalize(engine.limits)
-    now = runtime.now_us()
-    deadline_us = now + int(_COMMIT_S * 1e6)
-    runtime.apply(engine.submit(ticket, transaction, now, deadline_us=deadline_us))
-    return await ticket

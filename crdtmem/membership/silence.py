@@ -1,0 +1,196 @@
+"""Proposes to evict the short-lived members that no member has heard for ``evict_after_us``.
+
+A replica *hears* a member while it or one of its peers has a connection to it, and whenever the
+member's acknowledgements advance. That leaves out members further away, so silence is confirmed by
+a *roll call*: a register in the system space that lists the silent members.
+
+1. The *caller*, the lasting member with the lowest id, lists a member after half of the time.
+2. Each member strikes off itself and the members to which it has a connection.
+3. Once every lasting member has acknowledged the list, the other half of the time runs.
+4. The caller writes the list again. Once every lasting member has acknowledged that too, it
+   proposes to evict the members that are still listed.
+
+So no side of a partition between lasting members proposes anything. That costs no time, because an
+eviction needs the promise of each of them anyway, and a region that was cut off keeps its
+short-lived members. After a start or a pause of the caller, all silences begin anew.
+
+An eviction also needs the promise of each short-lived member that stays. If these died more often
+than once in ``evict_after_us``, none would ever end. So while an eviction has been open for that
+long, each further proposal halves the time, down to ``_LEAST_US``.
+
+Safety does not depend on this module or on clocks: its proposals are those of an operator, and
+``eviction_votes`` decides them. A wrong one costs the member its replica id, but no write (see
+``runtime.rescuer``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import Enum, auto
+from typing import Final
+
+from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.features import SHORT_LIVED_MEMBERS
+from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.table import State
+from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.membership.members import REGISTER, Epoch, replica_text
+from crdtmem.replica.transaction import Operation, Transaction
+
+ROLL_CALL: Final = "silent"
+"""The key of the roll call in the system space."""
+
+_LOOK_US: Final = 1_000_000
+_LEAST_US: Final = 2_000_000
+_PAUSE_US: Final = 5_000_000
+"""A look that is this late shows that the process was paused, or that its clock has jumped."""
+
+_WRITE_US: Final = 10_000_000
+"""How long a write of the roll call may take, before it counts as failed."""
+
+_IDLE_SILENCES: Final = 10
+"""For how many times ``evict_after_us`` a distant member is not called again in an idle cluster."""
+
+
+class _Step(Enum):
+    """How far the roll call for one member has come: see the module."""
+
+    UNLISTED = auto()
+    LISTED = auto()
+    ACKNOWLEDGED = auto()
+    LISTED_AGAIN = auto()
+
+
+@lean_dataclass(slots=True)
+class _Silence:
+    """The silence of one member, as the caller sees it."""
+
+    since_us: int
+    progress: int
+    excused_until_us: int = 0
+    """Until then the member counts as heard while it has nothing to acknowledge."""
+    step: _Step = _Step.UNLISTED
+    awaited: int = 0
+    """The caller's sequence that the lasting members have to acknowledge; 0 until published."""
+
+
+class SilenceWatch:
+    """One replica's part in the roll call. Call ``look`` at ``next_us``, while it may write."""
+
+    def __init__(self, epoch: Epoch, evict_after_us: int) -> None:
+        self._epoch = epoch
+        self._evict_after_us = self._patience_us = evict_after_us
+        # When the caller last saw no eviction under way.
+        self._calm_us = 0
+        self._silences: dict[int, _Silence] = {}
+        # The roll call's entries that a queued write replaces, and when that write is given up.
+        self._replaced: tuple[Entry, ...] = ()
+        self._write_until_us = 0
+        self.next_us: int | None = None
+        """When the next look is due; ``None`` in a cluster without short-lived members."""
+
+    def members_changed(self, now_us: int) -> None:
+        """Begin to look once the cluster has a short-lived member."""
+        if self.next_us is None and self._watched():
+            self.next_us = self._calm_us = now_us
+
+    def look(
+        self, state: State, peers: Mapping[int, Collection[int]], now_us: int
+    ) -> tuple[Transaction | None, list[int]]:
+        """Return the write of the roll call, if one is due, and the members to evict.
+
+        ``peers`` maps each connected replica to the replicas that it is connected to.
+        """
+        watched, lasting = self._watched(), self._staying(short_lived=False)
+        is_caller = lasting[:1] == [self._epoch.own]
+        was_paused = self.next_us is None or now_us > self.next_us + _PAUSE_US
+        if was_paused or not is_caller:
+            self._silences = {}
+        if was_paused or not self._epoch.leaving:
+            self._calm_us, self._patience_us = now_us, self._evict_after_us
+        self.next_us = now_us + min(_LOOK_US, self._patience_us // 10) if watched else None
+        table = state.find(SYSTEM_SPACE, REGISTER)
+        entries = as_siblings(None if table is None else table.slot(ROLL_CALL))
+        if entries == self._replaced and now_us < self._write_until_us:
+            return None, []
+        listed = [member for member in watched if _is_listed(member, entries)]
+        if not is_caller:
+            kept = [one for one in listed if one not in peers and one != self._epoch.own]
+            return None if kept == listed else self._write(kept, entries, now_us), []
+        near = set(peers).union(*peers.values())
+        self._silences = {
+            one: self._updated(one, state.vector, now_us, one in near, one in listed)
+            for one in watched
+        }
+        must_call, victims = self._advance(lasting, state.vector, now_us)
+        if victims and now_us > self._calm_us + self._evict_after_us:
+            self._patience_us = min(self._patience_us, max(_LEAST_US, self._patience_us // 2))
+        called = [one for one, held in self._silences.items() if held.step is not _Step.UNLISTED]
+        return self._write(called, entries, now_us) if must_call else None, victims
+
+    def _watched(self) -> list[int]:
+        """Return the short-lived members; none while an older version counts them as lasting."""
+        found = self._staying(short_lived=True)
+        return [] if found and self._epoch.lacking([SHORT_LIVED_MEMBERS]) else found
+
+    def _staying(self, *, short_lived: bool) -> list[int]:
+        """Return the members of one kind that are not being evicted, the lowest id first."""
+        epoch = self._epoch
+        staying = sorted(epoch.members - epoch.leaving)
+        return [one for one in staying if epoch.records[one].is_short_lived == short_lived]
+
+    def _updated(
+        self, member: int, vector: VersionVector, now_us: int, is_near: bool, is_listed: bool
+    ) -> _Silence:
+        """Return a member's silence, which begins anew if the member was heard."""
+        progress = sum(self._epoch.acknowledged(member).values())
+        held = self._silences.get(member)
+        if held is None or is_near:
+            return _Silence(now_us, progress)
+        if held.step is not _Step.UNLISTED and (progress > held.progress or not is_listed):
+            return _Silence(now_us, progress, now_us + _IDLE_SILENCES * self._evict_after_us)
+        is_excused = now_us < held.excused_until_us and not self._epoch.lag(member, vector)
+        if progress > held.progress or is_excused:
+            return _Silence(now_us, progress, held.excused_until_us)
+        return held
+
+    def _advance(
+        self, lasting: list[int], vector: VersionVector, now_us: int
+    ) -> tuple[bool, list[int]]:
+        """Take the steps that are due; return whether to write the list, and the victims."""
+        own = self._epoch.own
+        # An acknowledgement counts once its author's earlier writes are joined, such as a strike.
+        reached = min(self._epoch.counted(one, vector).get(own, 0) for one in lasting)
+        must_call, victims = False, []
+        for member, held in self._silences.items():
+            if held.step in (_Step.UNLISTED, _Step.ACKNOWLEDGED):
+                if 2 * (now_us - held.since_us) >= self._patience_us:
+                    held.step = _Step.LISTED if held.step is _Step.UNLISTED else _Step.LISTED_AGAIN
+                    held.awaited, must_call = 0, True
+                continue
+            held.awaited = held.awaited or vector.get(own, 0)
+            if reached < held.awaited:
+                continue
+            if held.step is _Step.LISTED:
+                held.step, held.since_us = _Step.ACKNOWLEDGED, now_us
+            else:
+                # If the proposal fails, the member is called again.
+                held.step, held.since_us = _Step.UNLISTED, now_us
+                victims.append(member)
+        return must_call, victims
+
+    def _write(self, members: list[int], held: tuple[Entry, ...], now_us: int) -> Transaction:
+        self._replaced, self._write_until_us = held, now_us + _WRITE_US
+        names = [replica_text(member) for member in members]
+        transaction = Transaction(author="crdtmem")
+        transaction.add(Operation(SYSTEM_SPACE, REGISTER, ROLL_CALL, "set", (names,)))
+        transaction.finalize(DEFAULT_LIMITS)
+        return transaction
+
+
+def _is_listed(member: int, entries: tuple[Entry, ...]) -> bool:
+    """Return whether the roll call lists a member, in each of its concurrent values."""
+    name = replica_text(member)
+    return bool(entries) and all(type(names) is tuple and name in names for _, names, _ in entries)

@@ -1,0 +1,162 @@
+"""The cluster evicts short-lived members that no member hears, and no others."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import combinations, product
+
+import pytest
+
+from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS
+from tests.support.engines import EngineNode, World
+
+SILENCE_S = 20
+
+
+def _joined(world: World, name: str, *peers: EngineNode, short_lived: bool = True) -> EngineNode:
+    node = world.node(name, replica=len(world.nodes) + 1, peers=len(peers))
+    node.info = replace(node.info, short_lived=short_lived, evict_after_us=SILENCE_S * 1_000_000)
+    node.start()
+    for peer in peers:
+        world.link(node, peer)
+    world.until(lambda: node.engine.epoch.is_member and node.engine.replica.writable, "admission")
+    return node
+
+
+def _lasting(world: World, names: str = "abc") -> list[EngineNode]:
+    """Return linked lasting members; the first one is the caller."""
+    nodes: list[EngineNode] = []
+    for name in names:
+        nodes.append(_joined(world, name, *nodes, short_lived=False))
+    return nodes
+
+
+def _is_evicted(victim: EngineNode, *at: EngineNode) -> bool:
+    return all(victim.id in node.engine.epoch.settled for node in at)
+
+
+def _proposers(world: World) -> list[EngineNode]:
+    nodes = world.nodes.values()
+    return [node for node in nodes if any(alarm.name == "silent" for alarm in node.alarms)]
+
+
+@pytest.mark.parametrize("names", ["ab", "abc"])
+def test_killed_member_is_evicted_after_the_silence_and_not_before(names: str) -> None:
+    world = World(1)
+    lasting = _lasting(world, names)
+    pod = _joined(world, "pod", *lasting)
+    pod.put("note", 1)
+    world.settle()
+    pod.kill()
+    world.spend(SILENCE_S)
+    assert _proposers(world) == []
+    world.until(lambda: _is_evicted(pod, *lasting), "eviction", limit_s=5)
+    assert _proposers(world) == lasting[:1]
+    assert lasting[-1].get("note") == 1
+    world.spend(2)
+    assert lasting[0].engine.silence.next_us is None
+
+
+def test_lasting_member_is_never_proposed_and_heard_members_cause_no_write() -> None:
+    world = World(2)
+    a, b, c = _lasting(world)
+    _joined(world, "pod", b)
+    world.settle()
+    before = a.engine.state.vector.copy()
+    c.kill()
+    world.spend(3 * SILENCE_S)
+    assert a.engine.state.vector == before
+
+
+@pytest.mark.parametrize("alone", [0, 2])
+def test_neither_side_of_a_partition_proposes(alone: int) -> None:
+    world = World(3)
+    lasting = _lasting(world)
+    pods = [_joined(world, f"pod-{node.name}", node) for node in lasting]
+    world.settle()
+    links = [pair for pair in combinations(lasting, 2) if lasting[alone] in pair]
+    for pair in links:
+        world.cut(*pair)
+    pods[1].kill()
+    world.spend(3 * SILENCE_S)
+    assert _proposers(world) == []
+    for pair in links:
+        world.link(*pair)
+    world.spend(2 * SILENCE_S)
+    assert [_is_evicted(pod, *lasting) for pod in pods] == [False, True, False]
+
+
+def test_caller_that_is_cut_off_during_the_roll_call_does_not_propose() -> None:
+    world = World(4)
+    a, b, c = _lasting(world)
+    pod = _joined(world, "pod", a)
+    world.settle()
+    world.cut(pod)
+    world.spend(0.8 * SILENCE_S)
+    world.cut(a)
+    world.link(pod, c)
+    world.spend(2 * SILENCE_S)
+    world.link(a, b)
+    world.spend(2 * SILENCE_S)
+    assert _proposers(world) == []
+
+
+def _chain(world: World) -> tuple[EngineNode, EngineNode]:
+    """Return the caller, and a short-lived member that is three connections away from it."""
+    a, b = _lasting(world, "ab")
+    pod = _joined(world, "pod", _joined(world, "c", b, short_lived=False))
+    world.settle()
+    return a, pod
+
+
+def test_distant_idle_member_is_called_once_and_evicted_when_it_dies() -> None:
+    world = World(5)
+    a, pod = _chain(world)
+    written = a.engine.state.vector[a.id]
+    world.spend(4 * SILENCE_S)
+    assert a.engine.state.vector[a.id] == written + 1
+    pod.kill()
+    a.put("note", 1)
+    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=2.5 * SILENCE_S)
+
+
+def test_distant_member_with_a_stalled_disk_is_kept_by_its_neighbour() -> None:
+    world = World(6)
+    a, pod = _chain(world)
+    pod.disk_us = 10 * SILENCE_S * 1_000_000
+    a.put("note", 1)
+    world.spend(4 * SILENCE_S)
+    assert _proposers(world) == []
+
+
+@pytest.mark.parametrize("event", ["restart", "pause"])
+def test_silence_begins_anew_after_the_caller_was_away(event: str) -> None:
+    world = World(7)
+    a, *others = _lasting(world)
+    pod = _joined(world, "pod", a)
+    world.settle()
+    pod.kill()
+    world.spend(0.9 * SILENCE_S)
+    if event == "restart":
+        a.kill()
+        for pair in product([a.start()], others):
+            world.link(*pair)
+    else:
+        world.now_us += 8_000_000
+    world.spend(0.9 * SILENCE_S)
+    assert _proposers(world) == []
+    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=10)
+
+
+def test_nothing_is_written_while_a_member_lacks_the_feature(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("crdtmem.membership.membership.FEATURES", FEATURES - {SHORT_LIVED_MEMBERS})
+    world = World(8)
+    a, *_ = _lasting(world)
+    pod = _joined(world, "pod", a)
+    world.spend(2)
+    before = a.engine.state.vector.copy()
+    pod.kill()
+    world.spend(2 * SILENCE_S)
+    assert a.engine.state.vector == before
