@@ -15,7 +15,8 @@ change a task, such as a cancellation, are decided before the claims that wait w
 
 *Workers that have gone.* A claim whose round is ``CANCELLED`` takes no task, and gives back one
 that it has got. Its worker writes that, or a replica that would otherwise grant the claim or send
-it on: after the end of the worker's connection or API key, and after its own restart.
+it on: after the end of the worker's connection or API key, after its own restart, and after the
+eviction of the worker's node.
 
 *Leases.* The home ends a lease by its own clock. ``number`` grows with each claim of a task, and
 only its latest holder may extend, finish or release it.
@@ -51,7 +52,7 @@ from crdtmem.crdt.features import WORKER_NAMES
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import State
-from crdtmem.membership.members import Epoch, replica_text
+from crdtmem.membership.members import Epoch, replica_of_key, replica_text
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.tasks import (
     BY_KEY,
@@ -381,8 +382,10 @@ class TaskHome(Decider):
         is_own, key = request["from"] == self._own, request.get("key")
         if type(key) is str and self.has_ended(key, is_own):
             return True
-        if not (is_own and request.get("tied") is True):
+        if request.get("tied") is not True:
             return False
+        if not is_own:
+            return replica_of_key(request["from"], "") in self._epoch.settled
         has_left = self._clients.get(place)
         return place in (self._requests_at_start or ()) if has_left is None else has_left()
 

@@ -3,7 +3,8 @@
 Every acknowledgement names a durable version vector, so "durable in most regions" is a comparison
 of vectors. A waiting caller is answered once its level is reached. At its deadline it gets an error
 that names the regions reached; the write stays. A region counts once one of its members has
-acknowledged the whole vector.
+acknowledged the whole vector. Short-lived members do not count, since their disks may end with
+them; only for ``region`` do they stand in, where a region has no lasting member.
 
 ``KeptAcknowledgements`` writes members' vectors into the store's metadata, with a flight that
 leaves anyway or after a second: a member that is gone for good never repeats its acknowledgement,
@@ -144,17 +145,24 @@ class DurabilityWaits:
                 self._waits[number] = item
         return effects
 
+    def regions(self) -> set[str]:
+        """Return the regions that count: those in which a lasting member stays."""
+        epoch = self._epoch
+        staying = epoch.members - epoch.leaving
+        return set(map(epoch.region_of, staying & epoch.voters or staying))
+
     def _is_reached(self, item: _Wait) -> bool:
         """Return whether a write is as durable as its caller requested."""
         epoch = self._epoch
         if item.durability == "local":
             return True
+        holders = epoch.acknowledged_by(item.vector)
         if item.durability == "region":
             staying = epoch.members - epoch.leaving
             mates = {member for member in staying if epoch.region_of(member) == self._region}
-            return epoch.acknowledged_by(item.vector) >= mates
-        regions = epoch.regions()
-        reached = epoch.regions_reached(item.vector) & regions
+            return holders >= (mates & epoch.voters or mates)
+        regions = self.regions()
+        reached = set(map(epoch.region_of, holders & epoch.voters)) & regions
         if item.durability == "majority":
             return 2 * len(reached) > len(regions)
         return reached >= regions

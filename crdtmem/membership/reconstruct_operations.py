@@ -237,7 +237,7 @@ def _fact(
         if delta.field != CLAIM:
             labels.append(delta)
             continue
-        observed = _observed(delta, claims, past, state)
+        observed = observed_by(delta, claims, past, state)
         gone = frozenset(claimed & observed)
         claimed -= gone
         if delta.value is not REMOVED:
@@ -251,7 +251,7 @@ def _fact(
     # A label needs a claim.
     for delta in labels if claimed else ():
         entries = as_siblings(fields.get(delta.field))
-        replaced |= _observed(delta, entries, past, state)
+        replaced |= observed_by(delta, entries, past, state)
         is_newer = {entry[0] for entry in entries} - replaced
         removes = delta.value is REMOVED
         # A label has one value, and a newer one stays.
@@ -271,7 +271,7 @@ def _options(delta: PastDelta, observed: frozenset[int] | None) -> Options:
     )
 
 
-def _observed(
+def observed_by(
     delta: PastDelta, entries: Iterable[Entry], past: OriginPast, state: State
 ) -> set[int]:
     """Return what the lost delta had observed, by the dots under which it is held today."""
@@ -302,7 +302,7 @@ def _value(
         return
     puts, removes = OPERATIONS[place.datatype]
     entries = _candidates(delta, place, name, state)
-    observed = _observed(delta, entries, past, state)
+    observed = observed_by(delta, entries, past, state)
     if place.datatype in (DisableWinsFlag.code, RemoveWinsSet.code):
         if delta.value is REMOVED:
             return
@@ -412,7 +412,7 @@ def _reset(
         if is_total and any(delta.value):
             continue
         # Zero totals are removed without a baseline.
-        observed = _observed(delta, held, past, state)
+        observed = observed_by(delta, held, past, state)
         taken |= {
             dot
             for dot, value, _ in held

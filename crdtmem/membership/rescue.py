@@ -12,17 +12,19 @@ twice:
 * Each transaction has the client's operation id, or one made of the origin dot. So another copy is
   refused or compensated for (see ``deduplication``).
 
-Data of subjects that were erased since is left out.
+Data of subjects that were erased since is left out. So are the requests about tasks, whose
+callers have gone, and all states of a task but its last: a finished task would wait for a moment,
+and a worker would get it again.
 
 A transaction of over ``PART_DELTAS`` deltas or ``PART_BYTES`` bytes is rescued in parts, in order.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from crdtmem.crdt.batch import REMOVED, Batch, Segment
+from crdtmem.crdt.batch import REMOVED, Batch, Segment, SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import element_field
@@ -38,13 +40,28 @@ from crdtmem.crdt.entries import (
     unpack_dot,
 )
 from crdtmem.crdt.limits import DEFAULT_LIMITS
-from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES, SYSTEM_SPACE
+from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES, SYSTEM_SPACE, Policy
+from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import REGISTER, replica_text
-from crdtmem.membership.reconstruct_operations import OriginPast, PastDelta, place_of, repeat
+from crdtmem.membership.reconstruct_operations import (
+    OriginPast,
+    PastDelta,
+    held_at,
+    observed_by,
+    place_of,
+    repeat,
+)
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.subjects.erased import ErasedSubjects
+from crdtmem.replica.tasks import (
+    REQUEST_PREFIX,
+    SPACE_LABEL,
+    TASK_PREFIX,
+    latest_request,
+    latest_task,
+)
 from crdtmem.replica.transaction import RESCUE, Operation, Transaction
 
 RESCUE_PREFIX: Final = b"rescue/"
@@ -125,6 +142,7 @@ class Rescue:
             lost for batch in kept if batch.header.last > cut for lost in _transactions(batch)
         ]
         self._past = OriginPast(origin, cut, kept)
+        self._replaced = {dot for dots in self._past.superseded.values() for dot in dots}
         # What the origin recorded about erasures of subjects.
         self._erasures = [
             segment
@@ -179,7 +197,11 @@ class Rescue:
         return tuple([delta for delta in kept if not _is_erased(delta, erased, state)])
 
     def rescue(
-        self, lost: LostTransaction, state: State, users: UserSpaces | None = None
+        self,
+        lost: LostTransaction,
+        state: State,
+        users: UserSpaces | None = None,
+        policy_of: Callable[[SpaceName], Policy] | None = None,
     ) -> list[Transaction]:
         """Return the transactions, not finalized, that repeat a lost one; none if it was rescued.
 
@@ -187,6 +209,9 @@ class Rescue:
         the next lost transaction, which may supersede entries of this one. If one is answered as a
         repetition, its client has retried elsewhere with success: skip the rest of this list.
         Pass the ``users`` of a replica's own state.
+
+        A rescued value has a new time, so the resolver ``latest`` prefers it to all that was
+        written meanwhile. With ``policy_of``, a register's value is left out where that happens.
 
         Raises ``HistoryGap`` if the total before a lost increment is no longer held.
         """
@@ -203,7 +228,14 @@ class Rescue:
                 operation_id=identity if type(identity) is bytes else _identity(origin_dot),
                 metadata={RESCUE: str(unpack_dot(origin_dot))},
             )
-            for operation in repeat(self._wanted(part, state), unseen, self._past, state, users):
+            deltas = [
+                delta._replace(value=REMOVED)
+                if policy_of is not None and self._is_overtaken(delta, state, policy_of)
+                else delta
+                for delta in self._wanted(part, state)
+                if not self._is_transient(delta)
+            ]
+            for operation in repeat(deltas, unseen, self._past, state, users):
                 transaction.add(operation)
             mark = (origin_dot & SEQUENCE_MASK,)
             transaction.add(
@@ -211,6 +243,39 @@ class Rescue:
             )
             made.append(transaction)
         return made
+
+    def _is_transient(self, delta: PastDelta) -> bool:
+        """Return whether a delta is of a request, or an outdated state of a task."""
+        if _is_task(delta):
+            return delta.dot in self._replaced
+        return _is_in_tasks(delta, REQUEST_PREFIX) and latest_request([delta.value]) is not None
+
+    def _is_overtaken(
+        self, delta: PastDelta, state: State, policy_of: Callable[[SpaceName], Policy]
+    ) -> bool:
+        """Return whether readers would be shown a later value, had a lost one arrived in time."""
+        place, own = place_of(delta)[0], delta.segment.stamp
+        if place.datatype != REGISTER or PROLONGS in own.metadata:
+            return False
+        if place.space in HIDDEN_SPACES or _is_task(delta):
+            return False
+        entries = held_at(place, state)
+        observed = observed_by(delta, entries, self._past, state)
+        return policy_of(place.space).resolver == "latest" and any(
+            stamp.physical_us > own.physical_us and stamp.trust >= own.trust
+            for dot, _, stamp in entries
+            # The time of another rescued value says nothing about its age.
+            if dot not in observed and "o" not in stamp.metadata
+        )
+
+
+def _is_in_tasks(delta: PastDelta, prefix: str) -> bool:
+    return delta.segment.space[-1:] == (SPACE_LABEL,) and delta.key.startswith(prefix)
+
+
+def _is_task(delta: PastDelta) -> bool:
+    """Return whether a delta is a state of a task; a program may keep other values beside them."""
+    return _is_in_tasks(delta, TASK_PREFIX) and latest_task([delta.value]) is not None
 
 
 def _is_erased(delta: PastDelta, erased: ErasedSubjects, state: State) -> bool:

@@ -22,7 +22,16 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
-from crdtmem.errors import CrdtmemError, Forbidden, HistoryGap, InvalidValue, MalformedFrame
+from crdtmem.errors import (
+    ConditionFailed,
+    CrdtmemError,
+    Forbidden,
+    HistoryGap,
+    InvalidValue,
+    LimitExceeded,
+    MalformedFrame,
+    WrongShard,
+)
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import Epoch, replica_text
 from crdtmem.membership.rescue import LostTransaction, LostWrite, Rescue
@@ -36,6 +45,8 @@ if TYPE_CHECKING:
 
 _READ_BYTES: Final = 4 << 20
 _COMMIT_US: Final = 60_000_000
+_UNWRITABLE: Final = (Forbidden, HistoryGap, InvalidValue)
+_REFUSALS: Final = (*_UNWRITABLE, ConditionFailed, LimitExceeded, WrongShard)
 
 Tips = Mapping[int, tuple[int, bytes]]
 
@@ -290,15 +301,20 @@ class Outcome:
 def write_again(
     executor: Executor,
     wanted: Iterable[tuple[Chain, LostTransaction]],
-    tolerated: tuple[type[CrdtmemError], ...] = (),
+    *,
+    is_automatic: bool = False,
 ) -> Procedure[Outcome]:
-    """Commit lost transactions in order. ``tolerated`` are further errors that fail only one."""
-    outcome, tolerated = Outcome(), (Forbidden, HistoryGap, InvalidValue, *tolerated)
+    """Commit lost transactions in order.
+
+    If no operator has chosen them (``is_automatic``), a refused transaction holds back no other
+    one, and a register's value does not displace a later one: see ``Rescue.rescue``.
+    """
+    outcome, tolerated = Outcome(), _REFUSALS if is_automatic else _UNWRITABLE
     for chain, lost in wanted:
         try:
             if chain.rescue.is_lost(lost, executor.engine.state):
                 _require_successor(executor, chain, lost)
-            if (yield from _rescue_one(executor, chain.rescue, lost)):
+            if (yield from _rescue_one(executor, chain.rescue, lost, is_automatic)):
                 outcome.written += 1
             else:
                 outcome.already += 1
@@ -335,10 +351,13 @@ def _require_successor(executor: Executor, chain: Chain, lost: LostTransaction) 
     )
 
 
-def _rescue_one(executor: Executor, rescue: Rescue, lost: LostTransaction) -> Procedure[bool]:
+def _rescue_one(
+    executor: Executor, rescue: Rescue, lost: LostTransaction, is_automatic: bool
+) -> Procedure[bool]:
     """Write one lost transaction; return ``False`` if it had been written before."""
     replica = executor.engine.replica
-    transactions = rescue.rescue(lost, replica.state, replica.facts.users)
+    policy_of = replica.policy if is_automatic else None
+    transactions = rescue.rescue(lost, replica.state, replica.facts.users, policy_of)
     for transaction in transactions:
         executor.check_open()
         transaction.finalize(replica.limits)

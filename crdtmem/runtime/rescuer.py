@@ -13,15 +13,13 @@ from __future__ import annotations
 from typing import Final
 
 from crdtmem.engine import Engine
-from crdtmem.errors import ConditionFailed, CrdtmemError, LimitExceeded, WrongShard
+from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
 from crdtmem.runtime.executor import Executor, Pause, Procedure
 from crdtmem.runtime.rescue_writes import read_chains, write_again
 
 _LOOK_US: Final = 250_000
 _RETRY_US: Final = 10_000_000
-_REFUSALS: Final = (ConditionFailed, LimitExceeded, WrongShard)
-"""The errors of one transaction that must not hold back those after it."""
 
 
 class Rescuer:
@@ -67,7 +65,7 @@ class Rescuer:
         chains = yield from read_chains(executor, _origins(engine))
         own = [chain for chain in chains if not chain.is_fork]
         wanted = [(chain, lost) for chain in own for lost in chain.rescue.transactions]
-        outcome = yield from write_again(executor, wanted, _REFUSALS)
+        outcome = yield from write_again(executor, wanted, is_automatic=True)
         if outcome.written:
             words = f"{outcome.written} quarantined transactions were written again"
             executor.alarm(Alarm("rescued", words, {"written": outcome.written}))

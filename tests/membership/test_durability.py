@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreFailed
-from crdtmem.membership.durability import ACKNOWLEDGED, BYTES_PER_S, KeptAcknowledgements
-from crdtmem.membership.members import Epoch
+from crdtmem.membership.durability import (
+    ACKNOWLEDGED,
+    BYTES_PER_S,
+    DurabilityWaits,
+    KeptAcknowledgements,
+)
+from crdtmem.membership.members import Epoch, Member
 from crdtmem.replica.effects import Persist
 from tests.support.engines import EngineNode, World
 
@@ -145,3 +152,33 @@ def test_malformed_acknowledgements_are_dropped_with_alarm() -> None:
         a.start()
         assert [alarm.name for alarm in a.alarms] == ["acknowledgements"]
         assert a.get("k") == 1
+
+
+@pytest.mark.parametrize(
+    ("durability", "own", "holders", "is_reached"),
+    [
+        ("region", "eu", [], True),
+        ("region", "eu pod", [], False),
+        ("region", "eu pod", ["eu"], True),
+        ("region", "edge pod", [], False),
+        ("region", "edge pod", ["edge laptop"], True),
+        ("majority", "eu pod", ["us", "edge pod"], False),
+        ("majority", "eu pod", ["us", "eu"], True),
+        ("all", "eu", ["us"], True),
+    ],
+)
+def test_durability_counts_lasting_members(
+    durability: str, own: str, holders: list[str], is_reached: bool
+) -> None:
+    """A member's name is its region, followed by a second word if it is short-lived."""
+    ids = {name: n for n, name in enumerate(["eu", "us", "eu pod", "edge pod", "edge laptop"], 1)}
+    epoch = Epoch(ids[own])
+    epoch.records = {
+        one: Member(one, name.split()[0], "", 1, 1, None, 0, (), 0, is_short_lived=" " in name)
+        for name, one in ids.items()
+    }
+    written = {ids[own]: 1}
+    for holder in holders:
+        epoch.acknowledge(ids[holder], written)
+    waits = DurabilityWaits(epoch, own.split()[0])
+    assert bool(waits.wait("ticket", written, durability, 0, 1, 10)) == is_reached

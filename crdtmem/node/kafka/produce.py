@@ -359,7 +359,7 @@ def _durability(caller: Caller, place: Place) -> str:
     least = least_regions(caller, place)
     if least == 1:
         return "local"
-    regions = len(caller.memory.engine.epoch.regions())
+    regions = len(caller.memory.engine.durability.regions())
     if least > regions:
         raise Refusal(Code.NOT_ENOUGH_REPLICAS, f"the topic needs {least} regions of {regions}")
     return "majority" if least <= regions // 2 + 1 else "all"
