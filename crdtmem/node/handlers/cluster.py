@@ -397,6 +397,7 @@ def members_of(node: NodeParts) -> list[dict[str, Any]]:
             row["round_trip_us"] = connection.round_trip_us
             row["clock_offset_us"] = connection.clock_offset_us
         row["member"] = replica in epoch.members
+        row["short_lived"] = _is_short_lived(node, replica)
         row["lag"] = epoch.lag(replica, vector) if row["member"] else None
         row["lag_us"] = node.health.lag_us(replica) if row["member"] else None
         row["equal"] = equal.get(replica)
@@ -463,11 +464,18 @@ def _own_row(node: NodeParts, mesh: Mesh | None) -> dict[str, Any]:
         "model": meshing.model,
         "keys": [] if meshing.ring is None else [f"{one:08x}" for one in meshing.ring.ids],
         "member": engine.epoch.is_member,
+        "short_lived": _is_short_lived(node, engine.replica_id),
         "lag": 0,
         "lag_us": 0,
         "gateway": _gateway(mesh, node.settings.region, engine.replica_id),
     }
     return row
+
+
+def _is_short_lived(node: NodeParts, replica: int) -> bool:
+    """Return whether a replica was admitted as short-lived, whatever its settings say now."""
+    record = node.memory.engine.epoch.records.get(replica)
+    return record is not None and record.is_short_lived
 
 
 def _row_of(replica: int, view: MemberView | None, mesh: Mesh | None) -> dict[str, Any]:
