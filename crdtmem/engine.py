@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import Decider, DecisionTicket
+from crdtmem.coordination.reachability import Reachability
 from crdtmem.coordination.reclaiming import Reclaimer, ReclaimTicket
 from crdtmem.coordination.rights import RightsRequests
 from crdtmem.coordination.stranded import HOLDING_BUDGETS, Account, Settlement
@@ -92,8 +93,12 @@ class Engine:
         self.acknowledgements = KeptAcknowledgements(self.epoch)
         self.collector = Collector()
         self.retries = Retries(identity.replica, window=limits.operation_ids)
-        self.rights = RightsRequests(self.epoch, self.replica.erased)
-        tasks = TaskHome(self.epoch, self.replica.erased, self.replica.policy)
+        self.reachability = Reachability(
+            self.epoch,
+            lambda: {peer: one.peer_connections for peer, one in self.sync.by_replica.items()},
+        )
+        self.rights = RightsRequests(self.epoch, self.replica.erased, self.reachability)
+        tasks = TaskHome(self.epoch, self.replica.erased, self.reachability, self.replica.policy)
         self.deciders: dict[str, Decider] = {one.label: one for one in (tasks, self.rights)}
         self.task_index = TaskIndex(self.replica.erased)
         # Whether a member may lack features of tasks, so that each write of tasks is checked.

@@ -19,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Final
 
+from crdtmem.coordination.reachability import Reachability
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.shelved_entries import block_of
@@ -63,8 +64,9 @@ class Decider(ABC):
     label: ClassVar[str]
     """The last label of the spaces of these registers."""
 
-    def __init__(self, epoch: Epoch, erased: ErasedSubjects) -> None:
+    def __init__(self, epoch: Epoch, erased: ErasedSubjects, reachability: Reachability) -> None:
         self._epoch = epoch
+        self._reachability = reachability
         self._erased = erased
         self._own = replica_text(epoch.own)
         self._now_us = 0

@@ -1,7 +1,7 @@
 """Moves the rights of bounded counters to where they are needed.
 
 A node may spend only the rights that it holds. If it lacks some, it asks the member that holds most
-of them, as far as is known here, and that one transfers them.
+of them, as far as is known here, and that one transfers them. Members that are down come last.
 
 A request is a register below the counter's space. A client that waits writes one for the ``amount``
 that it lacks. A replica writes one itself, without an amount, after it had to refuse a client: then
@@ -19,6 +19,7 @@ depend on any of this: see ``crdt.datatypes.bounded``.
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -43,6 +44,9 @@ from crdtmem.replica.transaction import Operation, Transaction
 _KIND: Final = BoundedCounterType()
 _REQUEST_LIFETIME_US: Final = 10_000_000
 """The lifetime of a request that a replica made by itself, for which no client waits."""
+
+_SHORT_LIVED_DIVISOR: Final = 16
+"""A short-lived member gets a sixteenth in place of a half: its rights are stranded if it dies."""
 
 _MOST_COUNTERS: Final = 1_000
 """The most counters for which a replica asks by itself at a time."""
@@ -73,6 +77,7 @@ class RightsRequests(Decider):
     def due(self, state: State, now_us: int) -> list[PreparedDecision]:
         """Return the transfers and requests to commit now, each as an unfinalized transaction."""
         made: list[PreparedDecision] = []
+        granted = Counter[SpaceKey]()
         for place in self._take_changed() if self._has_changes(now_us) else ():
             request = next(filter(_is_request, self._values(state, place)), None)
             lacking = self._lacking.pop(place, None)
@@ -82,7 +87,7 @@ class RightsRequests(Decider):
                 continue
             counter = place[0][:-1], request["key"]
             if request["of"] == self._own:
-                made.append(self._grant_request(state, place, dict(request), counter))
+                made.append(self._grant_request(state, place, dict(request), counter, granted))
             elif request["to"] == self._own:
                 made += self._ask(state, place, dict(request), counter)
         return made
@@ -95,13 +100,15 @@ class RightsRequests(Decider):
     def hand_over_transactions(self, state: State, among: Iterable[int]) -> list[Transaction]:
         """Return the internal transactions that transfer all rights here to one of ``among``.
 
-        A member that answers requests for rights is preferred, and then one of the same region.
+        A member that is up, lasting and answers requests is preferred, then one of this region.
         """
         records, own = self._epoch.records, self._epoch.own
         region = self._epoch.region_of(own)
         heir = min(
             among,
             key=lambda one: (
+                self._reachability.is_down(one),
+                records[one].is_short_lived,
                 RIGHTS_ON_REQUEST not in records[one].features,
                 records[one].region != region,
                 one,
@@ -116,15 +123,26 @@ class RightsRequests(Decider):
         return any(replica_text(replica) == name for replica in self._epoch.members)
 
     def _grant_request(
-        self, state: State, place: SpaceKey, request: dict[str, Any], counter: SpaceKey
+        self,
+        state: State,
+        place: SpaceKey,
+        request: dict[str, Any],
+        counter: SpaceKey,
+        granted: Counter[SpaceKey],
     ) -> PreparedDecision:
         """Return the decision that transfers rights of this replica to the requester.
 
         It transfers the requested amount or half of the rights held here, whichever is more, but at
         most all of them. If that is not enough, the request stays open for another holder.
+        ``granted`` sums up the transfers that were decided from this same state.
         """
         held = max(_holdings(state, counter).get(self._epoch.own, Holding()).rights, 0)
-        given = min(held, max(request["amount"], held // 2))
+        held -= granted[counter]
+        share = held // 2
+        if self._epoch.records[int(request["to"], 16)].is_short_lived:
+            share = min(share, held // _SHORT_LIVED_DIVISOR + 1)
+        given = min(held, max(request["amount"], share))
+        granted[counter] += given
         transaction = self._begin(state, [place])
         if given and request["to"] != self._own:
             # A counter keeps its totals when a subject is erased, so the transfer names no subject.
@@ -149,7 +167,7 @@ class RightsRequests(Decider):
                 return []
             request["tried"] = [*request["tried"], request["of"]]
         holders = {
-            replica_text(replica): holding.rights
+            replica_text(replica): (not self._reachability.is_down(replica), holding.rights)
             for replica, holding in sorted(_holdings(state, counter).items())
             if holding.rights > 0
             and replica in self._epoch.members - {self._epoch.own}

@@ -7,7 +7,8 @@ transaction. So all decisions about a task are made in one order, by one replica
 task, its own first, and writes it into the request. A home without a waiting task gives the request
 back. One that does not answer within ``PATIENCE_US`` is passed over. Each such step raises the
 request's ``round``, beyond all that the home which had it may still write: a home that granted a
-task to an earlier round takes it back.
+task to an earlier round takes it back. A home that is known to be down gets a claim only while no
+other home has a task for it.
 
 *Order.* A claim gets the due task of the highest priority. Among equals, tasks of the claim's own
 replica come first, and then the task that has waited longest, of whatever kind. Requests that
@@ -31,7 +32,7 @@ ever longer pauses, so no value makes two replicas pass a claim back and forth w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import (
@@ -41,6 +42,7 @@ from crdtmem.coordination.decisions import (
     PreparedDecision,
     entries_of,
 )
+from crdtmem.coordination.reachability import Reachability
 from crdtmem.coordination.task_homes import members_by_age
 from crdtmem.coordination.task_index import waiting_since_us
 from crdtmem.coordination.task_queues import Deadlines, Due, TaskQueues, Waiting
@@ -101,9 +103,13 @@ class TaskHome(Decider):
     label = SPACE_LABEL
 
     def __init__(
-        self, epoch: Epoch, erased: ErasedSubjects, policy_of: Callable[[SpaceName], Policy]
+        self,
+        epoch: Epoch,
+        erased: ErasedSubjects,
+        reachability: Reachability,
+        policy_of: Callable[[SpaceName], Policy],
     ) -> None:
-        super().__init__(epoch, erased)
+        super().__init__(epoch, erased, reachability)
         self._policy_of = policy_of
         self.has_ended: Callable[[str, bool], bool] = lambda _key, _is_origin: False
         """Returns whether an API key was revoked or has expired; a node's gate sets it.
@@ -137,6 +143,8 @@ class TaskHome(Decider):
         self._granted: dict[SpaceKey, SpaceKey] = {}
         # By request that another home has: the task for which it was sent there, and until when.
         self._sent: dict[SpaceKey, tuple[SpaceKey, int]] = {}
+        # By space: those of these requests whose home is down, with the kinds that they ask for.
+        self._sent_to_down_home: dict[SpaceName, dict[SpaceKey, Collection[str]]] = {}
         # The homes that did not answer in time, and until when other homes are preferred.
         self._silent_homes: dict[str, int] = {}
         # By task whose home gave a claim back: its dots, and how often since these were written.
@@ -218,22 +226,18 @@ class TaskHome(Decider):
                     break
                 wanted = self._requests[place]["kinds"]
                 if not wanted or not kinds.keys().isdisjoint(wanted):
-                    self._forget_claim_without_task(place)
+                    _forget_claim(self._claims_without_task, place)
                     yield place
         yield from claims
-
-    def _forget_claim_without_task(self, place: SpaceKey) -> None:
-        claims = self._claims_without_task.get(place[0])
-        if claims is not None:
-            claims.pop(place, None)
-            if not claims:
-                del self._claims_without_task[place[0]]
 
     # ------------------------------------------------------------------ homes
 
     def _home(self, home: str) -> str:
         """Return the replica that decides for a home: itself, or after its eviction the oldest."""
         return home if home in self._members else self._oldest
+
+    def _is_down(self, home: str) -> bool:
+        return home != self._own and self._reachability.is_down(int(self._home(home), 16))
 
     def _is_addressed_here(self, request: dict[str, Any]) -> bool:
         """Return whether a request is for this replica, or for an evicted home that it replaces."""
@@ -294,6 +298,17 @@ class TaskHome(Decider):
         self._waiting.add(place[0], Waiting(*order, place[1], task["home"], task["kind"], persons))
         if place[0] in self._claims_without_task:
             self._offered.setdefault(place[0], {})[task["kind"]] = None
+        if place[0] in self._sent_to_down_home and not self._is_down(task["home"]):
+            self._recall_claim(place[0], task["kind"])
+
+    def _recall_claim(self, space: SpaceName, kind: str) -> None:
+        """End the wait of one claim for a home that is down, since another home has a task."""
+        for place, kinds in self._sent_to_down_home[space].items():
+            if not kinds or kind in kinds:
+                self._sent[place] = self._sent[place][0], self._now_us
+                self._changed[place] = None
+                _forget_claim(self._sent_to_down_home, place)
+                return
 
     def _is_due(self, task: Record) -> bool:
         return scheduled(task, "due_us") <= self._now_us
@@ -326,7 +341,7 @@ class TaskHome(Decider):
         if place in self._granted:
             self._changed[self._granted.pop(place)] = None
         self._requests.pop(place, None)
-        self._forget_claim_without_task(place)
+        _forget_claim(self._claims_without_task, place)
         if request is not None and is_open(request):
             if self._is_addressed_here(request) or self._home(request["from"]) == self._own:
                 self._requests[place] = request
@@ -341,6 +356,7 @@ class TaskHome(Decider):
             if is_away and request is not None:
                 self._silent_homes[request["home"]] = self._now_us + 5 * PATIENCE_US
             del self._sent[place]
+            _forget_claim(self._sent_to_down_home, place)
             if place in self._requests and not is_away:
                 self._requeue_with_backoff(state, task)
             else:
@@ -472,6 +488,8 @@ class TaskHome(Decider):
         if target is not None:
             self._sent[place] = target, self._now_us + PATIENCE_US
             self._recheck_at(self._now_us + PATIENCE_US, place)
+            if self._is_down(home):
+                self._sent_to_down_home.setdefault(place[0], {})[place] = request["kinds"]
         if home != request["home"] and (home or not is_origin):
             sent = {**request, "home": home, "round": next_round}
             yield self._prepare_decision(state, {place: sent})
@@ -483,15 +501,17 @@ class TaskHome(Decider):
     ) -> tuple[SpaceKey, str, list[Entry]] | None:
         """Return the place, the home and the entries of the next task for a claim.
 
-        Without ``everywhere`` only tasks of this replica count. Those of silent homes come last.
+        Without ``everywhere`` only tasks of this replica count. Those of homes that did not answer
+        in time, or are down, come last.
         """
         while True:
-            found: list[tuple[bool, int, bool, Waiting, str]] = []
+            found: list[tuple[tuple[bool, bool], int, bool, Waiting, str]] = []
             for one in self._waiting.firsts(space, request["kinds"], person_of_claim(request)):
                 home = self._home(one.home)
                 if everywhere or home == self._own:
                     is_silent = self._silent_homes.get(home, 0) > self._now_us
-                    found.append((is_silent, one.rank, home != self._own, one, home))
+                    doubt = is_silent, self._is_down(home)
+                    found.append((doubt, one.rank, home != self._own, one, home))
             if not found:
                 return None
             *_, first, home = min(found)
@@ -552,3 +572,11 @@ class TaskHome(Decider):
             frozen = None if value is None else Frozen(value)
             self._replace(transaction, held, place, frozen, expires_at_us)
         return DecisionTicket(self, tuple(written)), transaction
+
+
+def _forget_claim(by_space: dict[SpaceName, dict[SpaceKey, Any]], place: SpaceKey) -> None:
+    claims = by_space.get(place[0])
+    if claims is not None:
+        claims.pop(place, None)
+        if not claims:
+            del by_space[place[0]]

@@ -143,6 +143,10 @@ class LinkWatch:
         is_alone = bool(replicas) and not sessions
         self._alone_us = self._alone_us + passed_us if is_alone else 0
 
+    def doubted(self) -> set[int]:
+        """Return the members that were suspect, dead or stopped at the last check."""
+        return {one for one, seen in self._living.items() if seen.state not in (None, State.ALIVE)}
+
     def _is_alive(self, replica: int) -> bool:
         liveness = self._living.get(replica)
         return liveness is not None and liveness.state in (State.ALIVE, State.SUSPECT)

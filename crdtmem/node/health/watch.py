@@ -143,6 +143,7 @@ class HealthWatch:
         if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):
             self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
         self.links.check(self.lag_clock, passed_us)
+        engine.reachability.doubted = self.links.doubted()
         self._log_progress(passed_us)
         if not self.catch_up.done:
             peers = [info.vector for info in engine.sync.info() if info.replica]

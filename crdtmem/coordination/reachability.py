@@ -1,0 +1,36 @@
+"""Tells which members are known to be down, so that the others are asked first.
+
+The answer may be outdated or wrong. So it only orders requests: a member that is down is still
+asked if no other one can serve, and no member decides in its place before it is evicted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping
+
+from crdtmem.membership.members import Epoch
+
+
+class Reachability:
+    """The members that one replica cannot expect an answer from."""
+
+    def __init__(self, epoch: Epoch, peers: Callable[[], Mapping[int, frozenset[int]]]) -> None:
+        """``peers`` returns each connected replica with the connections that it has announced."""
+        self._epoch = epoch
+        self._peers = peers
+        self.doubted: Container[int] = ()
+        """The members that the node's failure detector reports as suspect, dead or stopped."""
+
+    def is_down(self, member: int) -> bool:
+        """Return whether a member is doubted or being evicted, or no connections lead to it."""
+        own = self._epoch.own
+        if member == own:
+            return False
+        if member in self.doubted or member in self._epoch.leaving:
+            return True
+        peers = self._peers()
+        if member in peers:
+            return False
+        # A peer that has announced nothing yet, or has further connections, may reach any member.
+        near = {own, *peers}
+        return all(announced and announced <= near for announced in peers.values())
