@@ -11,7 +11,13 @@ with this replica; and only one that its survivors can carry, as far as is known
 1. a larger set that survivors have promised or that is decided: the one with the most promises, and
    of equals the earliest;
 2. each proposal in canonical order, unless its proposer is in the set already. If two replicas
-   propose to evict each other, the earlier proposal counts, so one of them stays.
+   propose to evict each other, the earlier proposal counts, so one of them stays;
+3. the short-lived members in any survivor's promise. They cost no votes, so sets that differ only
+   in them unite after a partition, without an operator.
+
+*Retirement.* A retiring member promises no further eviction, so two that retire at once never evict
+each other. A voter names the other voters as its *heirs*; one of them accepts first, and all others
+follow that promise. If all heirs have retired earlier, none has accepted, and the voter withdraws.
 
 *Disagreement.* Survivors that were separated can promise sets of which neither contains the other.
 Then nothing is decided or collected, and an alarm names both sides, until an operator proposes with
@@ -19,9 +25,10 @@ Then nothing is decided or collected, and an alarm names both sides, until an op
 majority. Forced on both sides of a partition, it leaves two clusters (see ``Membership.rejoin``).
 
 *Final cuts.* A cut is final when every survivor's counted acknowledgement covers all promises. The
-replica that finds this adds it to its promise, and stops waiting for the evicted one only when that
-is published. So every write made without the evicted replica follows the record that tells it to
-halt, even after a larger eviction has replaced these promises.
+replica that finds this adds it to its promise; with compact votes, one survivor closes the eviction
+for all. Replicas stop waiting for the evicted one only when that is published. So every write made
+without the evicted replica follows the record that tells it to halt, even after a larger eviction
+has replaced these promises.
 
 After its promise, a replica takes deltas of the evicted only up to what a survivor is known to
 hold, and after the decision nothing beyond the cut. A replica beyond a cut neither writes nor
@@ -31,30 +38,51 @@ joins, because what follows the cut was written without the deltas that it holds
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from dataclasses import replace
+from typing import Any, Final
 
+from crdtmem.crdt.entries import SEQUENCE_MASK
+from crdtmem.crdt.features import FORMER_PREFIX, RETIRE_PREFIX, SHORT_LIVED_MEMBERS
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.eviction_votes import (
+    PROMISE_PREFIX,
+    PROPOSAL_PREFIX,
     DecidedEviction,
     EvictionProposal,
     Promise,
     carries,
+    closing_operations,
+    compact_promise_operation,
     find_verdicts,
     named_by,
     promise_operation,
     proposal_operation,
     read_promises,
     read_proposals,
+    retirement_operation,
     void_members,
+    withdrawal_operation,
 )
-from crdtmem.membership.members import Epoch, replica_text
+from crdtmem.membership.members import (
+    Epoch,
+    RecordChanges,
+    records_of,
+    replica_text,
+    require_features,
+)
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.transaction import Operation
 
 _NONE: frozenset[int] = frozenset()
+
+LISTED_FORMER_MEMBERS: Final = 8
+"""The most former members that promises list. Compact votes shut out older versions, so a cluster
+of lasting members begins them only with an eviction after these."""
+
+_CLOSED_AT_ONCE: Final = 200
 
 
 @hashable_dataclass(slots=True)
@@ -85,41 +113,73 @@ class Choice:
     refused: Mapping[int, str]
 
 
+@hashable_dataclass(slots=True)
+class Weights:
+    """How votes are counted now: whether they are compact, and which members are retiring.
+
+    ``established`` are members that others have found established. A newcomer may never find that
+    itself, since it takes no more deltas of the evicted, whose acknowledgements then do not count.
+    """
+
+    is_compact: bool = False
+    retiring: frozenset[int] = _NONE
+    established: frozenset[int] = _NONE
+
+
+_PLAIN: Final = Weights()
+
+
 def choose(
     epoch: Epoch,
     proposals: list[EvictionProposal],
     promises: Mapping[int, Promise],
     verdicts: list[DecidedEviction],
     final: Iterable[int] = (),
+    weights: Weights = _PLAIN,
 ) -> Choice:
     """Return the set that this replica must promise now: its former one, or a larger one.
 
-    ``final`` are the replicas whose eviction is final.
+    ``final`` are the replicas whose eviction is final, and not closed.
     """
     own = promises.get(epoch.own)
     evicted, forced = (_NONE, _NONE) if own is None else (own.evicted, own.forced)
     evicted = evicted.union(final)
+    # Force frees a retiring member whose heirs are lost.
+    by_force = {one.victim for one in proposals if one.forced and one.proposer == epoch.own}
+    is_freed = any(one.victim == epoch.own and one.heirs & by_force for one in proposals)
+    if epoch.own in weights.retiring and not is_freed:
+        return Choice(evicted, forced, {})
+    accepted = _NONE.union(*(vote.retiring for vote in promises.values()))
+    proposals = [
+        one
+        for one in proposals
+        if not one.heirs or epoch.own in one.heirs or one.victim in accepted
+    ]
+    weightless = epoch.members - epoch.voters if weights.is_compact else _NONE
     decided = {verdict.evicted for verdict in verdicts}
-    refused: dict[int, str] = {}
     while True:
-        larger = _most_promised(epoch, promises, decided, evicted, forced)
+        larger = _most_promised(epoch, promises, decided, evicted, forced, weights)
         if larger is not None:
             evicted, forced = larger
             continue
-        refused = {}
+        refused: dict[int, str] = {}
         for proposal in proposals:
             if proposal.victim in evicted:
                 if proposal.forced and proposal.proposer not in evicted:
                     forced |= {proposal.victim}
                 continue
-            reason = _refusal(epoch, proposal, evicted, forced)
+            reason = _refusal(epoch, proposal, evicted, forced, weights)
             if reason is None:
                 evicted |= {proposal.victim}
                 forced |= {proposal.victim} if proposal.forced else _NONE
                 break
             refused[proposal.victim] = reason
         else:
-            return Choice(evicted, forced, refused)
+            promised = (vote.evicted for vote in promises.values() if vote.author not in evicted)
+            united = evicted | (_NONE.union(*promised) & weightless) - {epoch.own}
+            if united == evicted or not _can_carry(epoch, united, forced, weights):
+                return Choice(evicted, forced, refused)
+            evicted = united
 
 
 def _most_promised(
@@ -128,6 +188,7 @@ def _most_promised(
     decided: set[frozenset[int]],
     evicted: frozenset[int],
     forced: frozenset[int],
+    weights: Weights,
 ) -> tuple[frozenset[int], frozenset[int]] | None:
     """Return the set larger than ``evicted`` with the most promises, and its forced evictions."""
     support: dict[frozenset[int], list[Promise]] = {}
@@ -139,7 +200,7 @@ def _most_promised(
         absent = forced.union(*(vote.forced for vote in votes))
         if not larger > evicted or epoch.own in larger:
             continue
-        if larger in decided or _can_carry(epoch, larger, absent):
+        if larger in decided or _can_carry(epoch, larger, absent, weights):
             order, dot = min((vote.order, vote.dot) for vote in votes)
             found.append((-len(votes), order, dot, larger, absent))
     # A dot belongs to one promise, so the sets themselves are never compared.
@@ -147,7 +208,11 @@ def _most_promised(
 
 
 def _refusal(
-    epoch: Epoch, proposal: EvictionProposal, evicted: frozenset[int], forced: frozenset[int]
+    epoch: Epoch,
+    proposal: EvictionProposal,
+    evicted: frozenset[int],
+    forced: frozenset[int],
+    weights: Weights,
 ) -> str | None:
     """Return why this replica refuses a proposal, or ``None`` if it accepts it."""
     if proposal.victim == epoch.own:
@@ -158,16 +223,25 @@ def _refusal(
         return "its proposer is being evicted"
     if proposal.forced:
         forced |= {proposal.victim}
-    if not _can_carry(epoch, evicted | {proposal.victim}, forced):
+    if not _can_carry(epoch, evicted | {proposal.victim}, forced, weights):
         return "the members that would stay are no majority"
     return None
 
 
-def _can_carry(epoch: Epoch, evicted: frozenset[int], forced: frozenset[int]) -> bool:
-    """Return whether the members outside ``evicted`` could carry its eviction."""
-    members = frozenset(epoch.records)
-    absent = forced.union(epoch.settled)
-    return carries(members - evicted, members, epoch.established(), absent)
+def _can_carry(
+    epoch: Epoch, evicted: frozenset[int], forced: frozenset[int], weights: Weights
+) -> bool:
+    """Return whether the members outside ``evicted`` could carry its eviction.
+
+    Plain votes count all members. They must pass the count of voters too, because another side of a
+    partition may know of the last upgrade already.
+    """
+    established = epoch.established() | weights.established
+    counted = (epoch.members - evicted, epoch.members, established, forced)
+    retiring = weights.retiring & evicted
+    return carries(*counted, epoch.short_lived, retiring) and (
+        weights.is_compact or carries(*counted)
+    )
 
 
 class Evictions:
@@ -176,6 +250,10 @@ class Evictions:
     Call ``refresh`` after every publish that touched the system space, and ``react`` after that and
     after acknowledgements. Call both only while no flight is out: then the published state is all
     that was taken.
+
+    ``final`` are the final cuts in promises, and ``closed`` those with a record of their own; the
+    proposals, promises and verdicts here omit the latter. While ``is_idle``, no eviction is in
+    progress, and ``react`` has nothing to do.
     """
 
     def __init__(self, own: int) -> None:
@@ -187,47 +265,92 @@ class Evictions:
         self.received_cuts: dict[int, int] = {}
         self.final: dict[int, int] = {}
         self.allowed: dict[int, int] = {}
+        self.closed: dict[int, int] = {}
+        self.is_idle = False
+        self._changes = RecordChanges(PROPOSAL_PREFIX, PROMISE_PREFIX, RETIRE_PREFIX, FORMER_PREFIX)
+        # Closed and received cuts that are not settled in the epoch yet.
+        self._arriving: dict[int, int] = {}
+        # The replicas in ``allowed`` whose limit is no final cut.
+        self._limited: frozenset[int] = _NONE
+        # Whether our retirement is written but not published; it binds us already.
+        self._is_retirement_queued = False
         self._halted = False
         self._raised: dict[str, Alarm] = {}
 
     # ------------------------------------------------------------------ the operator
 
     def propose(
-        self, epoch: Epoch, vector: VersionVector, victim: int, *, forced: bool = False
+        self, epoch: Epoch, vector: VersionVector, *victims: int, forced: bool = False
     ) -> list[Operation]:
-        """Return the write that proposes to evict ``victim``; none if its eviction is final.
+        """Return the writes that propose to evict ``victims``; none for a final eviction.
 
-        ``vector`` is what is published. With ``forced``, the victim counts in no majority; the
-        module's docstring names the risk.
+        ``vector`` is what is published. With ``forced``, the victims count in no majority; the
+        module's docstring names the risk. If that is not enough, the evictions that this replica
+        has promised already are forced too.
 
         Raises ``InvalidValue`` for this replica itself, ``UnknownName`` for a replica that is no
         member, and ``ConditionFailed`` if the proposal cannot succeed: the members that would stay
         are no majority, or this replica is being evicted.
         """
-        if victim == self.own:
+        if self.own in victims:
             raise InvalidValue(
                 "a replica does not evict itself", hint="run the eviction on a node that stays"
             )
-        if victim not in epoch.records:
+        if unknown := [victim for victim in victims if victim not in epoch.records]:
             raise UnknownName(
-                f"no member has the replica id {replica_text(victim)}",
+                f"no member has the replica id {_names(unknown)}",
                 hint="'crdtmem status' lists the members",
             )
-        if victim in epoch.settled:
+        named = epoch.members.intersection(victims)
+        if not named:
             return []
         against = [author for author, vote in self.promises.items() if self.own in vote.evicted]
-        if against and not forced:
+        if epoch.members.intersection(against) and not forced:
             raise ConditionFailed(
                 f"this replica is itself being evicted, by {_names(against)}",
                 hint="run the eviction on a node that stays",
             )
         epoch.stable_vector(vector)
-        own = self.promises.get(self.own)
-        evicted = (own.evicted if own else _NONE) | {victim}
-        absent = (own.forced if own else _NONE) | ({victim} if forced else _NONE)
-        if not _can_carry(epoch, evicted, absent):
-            raise _no_majority(epoch, evicted, absent)
-        return [proposal_operation(victim, self.own, forced=forced)]
+        own, weights = self.promises.get(self.own), self._weights(epoch)
+        evicted = (own.evicted if own else _NONE) | named
+        absent = (own.forced if own else _NONE) | (named if forced else _NONE)
+        if not _can_carry(epoch, evicted, absent, weights):
+            if not forced:
+                raise _no_majority(epoch, evicted, absent, weights)
+            named |= evicted & epoch.members - absent
+        return [proposal_operation(victim, self.own, forced=forced) for victim in sorted(named)]
+
+    def propose_retirement(self, epoch: Epoch, vector: VersionVector) -> list[Operation]:
+        """Return the write that proposes to evict this replica; the caller must submit it.
+
+        Raises ``ConditionFailed`` while a member has an older version, and for a voter that the
+        cluster still needs. ``details["passing"]`` is true if a later call may succeed.
+        """
+        retiring = self.retiring
+        if self.own in retiring:
+            return []
+        require_features(epoch, [SHORT_LIVED_MEMBERS])
+        epoch.stable_vector(vector)
+        heirs = _require_heirs(epoch, retiring) if self.own in epoch.voters else _NONE
+        self._is_retirement_queued = True
+        return [retirement_operation(self.own, heirs)]
+
+    @property
+    def retiring(self) -> frozenset[int]:
+        """The members whose proposal to be evicted themselves is published."""
+        return frozenset(one.victim for one in self.proposals if one.victim == one.proposer)
+
+    def _weights(self, epoch: Epoch) -> Weights:
+        """Return how votes count. They become compact when needed and readable, and stay so."""
+        retiring = self.retiring | ({self.own} if self._is_retirement_queued else _NONE)
+        if self.closed or retiring or any(vote.is_compact for vote in self.promises.values()):
+            established = _NONE.union(
+                *(one.heirs for one in self.proposals),
+                *(vote.established for vote in self.promises.values()),
+            )
+            return Weights(True, retiring, established & epoch.members)
+        is_needed = bool(epoch.short_lived) or len(self.final) >= LISTED_FORMER_MEMBERS
+        return Weights(is_needed and not epoch.lacking([SHORT_LIVED_MEMBERS]))
 
     # ------------------------------------------------------------------ guards
 
@@ -251,19 +374,43 @@ class Evictions:
     def note_cuts(self, cuts: Mapping[int, int]) -> None:
         """Record final cuts that came with a snapshot or a peer's refusal, for ``react``."""
         self.received_cuts.update(cuts)
+        self._arriving.update(cuts)
+        self.is_idle = False
 
     # ------------------------------------------------------------------ the state machine
 
     def refresh(self, state: State) -> None:
         """Read proposals and promises from the system space again."""
-        self.proposals = read_proposals(state)
-        self.promises = read_promises(state)
-        self.verdicts = list(find_verdicts(self.promises))
+        self.is_idle = False
+        changed, closed = self._changes.read(state), self.closed
+        if not changed:
+            return
+        for replica in changed:
+            for _, last, _ in records_of(state, FORMER_PREFIX, replica):
+                if type(last) is int and last >= 0 and replica not in closed:
+                    closed[replica] = self._arriving[replica] = last
+        self.proposals = [
+            one
+            for one in read_proposals(state)
+            if one.victim not in closed and one.proposer not in closed
+        ]
+        self._is_retirement_queued &= self.own not in self.retiring
+        self.promises = {
+            author: vote.without(closed)
+            for author, vote in read_promises(state).items()
+            if author not in closed
+        }
+        current = {author: vote for author, vote in self.promises.items() if self._is_current(vote)}
+        self.verdicts = list(find_verdicts(current))
         self.final = {
             replica: last
             for _, vote in sorted(self.promises.items())
             for replica, last in vote.settled.items()
         }
+
+    def _is_current(self, vote: Promise) -> bool:
+        """Return whether the whole set of a promise contains all closed evictions."""
+        return vote.omitted >= len(self.closed)
 
     def react(
         self, epoch: Epoch, vector: VersionVector
@@ -273,49 +420,138 @@ class Evictions:
         ``vector`` is what is published; no flight may be out. The caller carries out the
         consequences before it stages anything else.
         """
-        if not (self.proposals or self.promises or self.received_cuts) or self._halted:
+        if self.is_idle or self._halted:
             return [], []
-        epoch.stable_vector(vector)
+        if not (self.proposals or self.promises or self._arriving or self._limited):
+            self.is_idle = True
+            return [], []
         halt = self._must_halt(epoch, vector)
         if halt is not None:
             self._halted = True
             return [], [halt]
         if not epoch.is_member:
-            return [], list(self._cuts_of(self._limits(epoch, _NONE, vector)))
-        choice = choose(epoch, self.proposals, self.promises, self.verdicts, self.final)
+            return [], list(self._cuts_of(epoch, self._limits(epoch, _NONE, vector)))
+        finals = self._settle(epoch, vector)
+        epoch.stable_vector(vector)
+        weights = self._weights(epoch)
+        choice = choose(epoch, self.proposals, self.promises, self.verdicts, self.final, weights)
         self.refused = choice.refused
-        for replica, last in {**self.received_cuts, **self.final}.items():
-            # A final cut counts here only once all deltas up to it have arrived.
-            if vector.get(replica, 0) >= last:
-                epoch.settled.setdefault(replica, last)
-        epoch.leaving = choice.evicted - epoch.settled.keys()
+        epoch.leaving = frozenset(one for one in choice.evicted if one not in epoch.settled)
+        # An upgrade alone leaves the votes plain, so that it can be rolled back.
+        if weights.is_compact and (epoch.leaving or self.closed or weights.retiring):
+            operations = self._compact_votes(epoch, choice, vector)
+        else:
+            operations = self._plain_votes(epoch, choice, vector)
+        consequences: list[Consequence] = [
+            *self._cuts_of(epoch, self._limits(epoch, choice.evicted, vector)),
+            *self._new_alarms(epoch, choice),
+            *finals,
+        ]
+        self._arriving = {
+            replica: last
+            for replica, last in self._arriving.items()
+            if replica not in epoch.settled
+        }
+        self.is_idle = not (operations or self._arriving or self._is_in_progress(epoch))
+        return operations, consequences
+
+    def _is_in_progress(self, epoch: Epoch) -> bool:
+        """Return whether a member proposes or promises to evict a member."""
+        members = epoch.members
+        return any({one.victim, one.proposer} <= members for one in self.proposals) or any(
+            author in members and vote.evicted & members for author, vote in self.promises.items()
+        )
+
+    def _final_cuts(self, epoch: Epoch) -> dict[int, int]:
+        """Return the final cuts, except the closed and received ones that are carried out."""
+        cuts = {**self._arriving, **self.final}
+        return {replica: epoch.settled.get(replica, last) for replica, last in cuts.items()}
+
+    def _settle(self, epoch: Epoch, vector: VersionVector) -> list[Alarm]:
+        """Settle each final cut up to which all deltas have arrived, and return the alarms."""
+        alarms = []
+        for replica, last in sorted(self._final_cuts(epoch).items()):
+            if replica in epoch.settled or vector.get(replica, 0) < last:
+                continue
+            epoch.settle(replica, last)
+            # A start or a join does not report each member that has ever left.
+            if replica in epoch.leaving or replica not in self.closed:
+                victim = replica_text(replica)
+                words = f"the eviction of {victim} is final, at sequence {last}"
+                alarms.append(Alarm("eviction_final", words, {"victim": victim, "last": last}))
+        return alarms
+
+    def _plain_votes(self, epoch: Epoch, choice: Choice, vector: VersionVector) -> list[Operation]:
+        """Return the write of our changed promise, in the form that all versions read."""
         settled = {**self._newly_final(epoch, choice, vector), **epoch.settled}
         settled = {replica: settled[replica] for replica in choice.evicted & settled.keys()}
-        operations: list[Operation] = []
         own = self.promises.get(self.own)
         former = (_NONE, _NONE, {}) if own is None else (own.evicted, own.forced, own.settled)
-        if (choice.evicted, choice.forced, settled) != former:
-            operations.append(
-                promise_operation(epoch, own, choice.evicted, choice.forced, settled, vector)
-            )
-        consequences: list[Consequence] = [
-            *self._cuts_of(self._limits(epoch, choice.evicted, vector)),
-            *self._new_alarms(epoch, choice),
-        ]
-        return operations, consequences
+        if (choice.evicted, choice.forced, settled) == former:
+            return []
+        return [promise_operation(epoch, own, choice.evicted, choice.forced, settled, vector)]
+
+    def _compact_votes(
+        self, epoch: Epoch, choice: Choice, vector: VersionVector
+    ) -> list[Operation]:
+        """Return the writes that are due next: closing records, a withdrawal, or our promise."""
+        # A compact promise has no final cuts, so those of plain ones are closed before it.
+        cuts = {one: epoch.settled[one] for one in choice.evicted - epoch.leaving}
+        if not cuts and self.own == self._closer(epoch, choice):
+            cuts.update(self._newly_final(epoch, choice, vector))
+        if cuts:
+            due = sorted(cuts.items())[:_CLOSED_AT_ONCE]
+            return [operation for cut in due for operation in closing_operations(*cut)]
+        if self._must_withdraw(epoch):
+            return [withdrawal_operation(self.own)]
+        if not choice.evicted:
+            return []
+        own = promised = self.promises.get(self.own)
+        if promised is None or promised.evicted != choice.evicted or not self._is_current(promised):
+            taken = {replica: vector.get(replica, 0) for replica in choice.evicted}
+            established = epoch.established() | self._weights(epoch).established
+            promised = Promise(self.own, taken, epoch.members, established, {}, _NONE, 0, 0)
+        promised = replace(
+            promised,
+            forced=choice.forced & choice.evicted,
+            short_lived=epoch.short_lived & promised.members,
+            retiring=self.retiring & choice.evicted,
+            omitted=len(self.closed),
+        )
+        return [] if promised == own else [compact_promise_operation(promised)]
+
+    def _closer(self, epoch: Epoch, choice: Choice) -> int | None:
+        """Return the survivor that closes the chosen eviction: the oldest, if possible a voter."""
+        voters = epoch.voters
+        return min(
+            epoch.members - choice.evicted,
+            key=lambda one: (one not in voters, epoch.records[one].order, one),
+            default=None,
+        )
+
+    def _must_withdraw(self, epoch: Epoch) -> bool:
+        """Return whether each heir of this member has retired before it, or was evicted."""
+        staying = set(epoch.members)
+        for proposal in self.proposals:
+            if proposal.heirs:
+                if proposal.victim == self.own:
+                    return staying.isdisjoint(proposal.heirs)
+                staying.discard(proposal.victim)
+        return False
 
     def _must_halt(self, epoch: Epoch, vector: VersionVector) -> Halt | None:
         """Return why this replica has to halt: it is evicted, or beyond a cut; else ``None``."""
-        cuts: dict[int, int] = {**self.received_cuts, **self.final, **epoch.settled}
+        cuts = self._final_cuts(epoch)
         for verdict in self.verdicts:
-            cuts = {**verdict.cut, **cuts}
+            cuts = {**{one: epoch.settled.get(one, at) for one, at in verdict.cut.items()}, **cuts}
+        beyond = [origin for origin, last in cuts.items() if vector.get(origin, 0) > last]
+        if not beyond and self.own not in cuts:
+            return None
+        cuts.update(epoch.settled)
         if self.own in cuts:
             evictors = next((v.survivors for v in self.verdicts if self.own in v.evicted), _NONE)
             by = f" by {_names(evictors)}" if evictors else ""
             return Halt(f"this replica was evicted{by}, at sequence {cuts[self.own]}", cuts)
-        beyond = [origin for origin, last in cuts.items() if vector.get(origin, 0) > last]
-        if not beyond:
-            return None
         if self.own in void_members(epoch.records, cuts):
             reason = "this replica's admission lies beyond the cut of its sponsor"
         else:
@@ -347,11 +583,9 @@ class Evictions:
         because the author of that one does not wait for a promise of this replica.
         """
         own = self.promises.get(self.own)
-        former = own.members if own is not None and own.evicted == evicted else epoch.records.keys()
+        former = own.members if own is not None and own.evicted == evicted else epoch.members
         constraints = {(evicted, frozenset(former))}
-        for vote in self.promises.values():
-            if self.own not in vote.members:
-                constraints.add((vote.evicted, vote.members))
+        constraints.update((vote.evicted, vote.members) for vote in self._made_without_us())
         limits: dict[int, int] = {}
         for given_up, members in constraints:
             for replica, held in self._held(epoch, members, given_up).items():
@@ -360,7 +594,16 @@ class Evictions:
         for verdict in self.verdicts:
             if verdict.evicted >= evicted:
                 limits.update(verdict.cut)
-        return {**limits, **self.received_cuts, **self.final, **epoch.settled}
+        limits = {replica: epoch.settled.get(replica, last) for replica, last in limits.items()}
+        return {**limits, **self._final_cuts(epoch)}
+
+    def _made_without_us(self) -> list[Promise]:
+        """Return the promises of members that did not know this replica yet."""
+        return [
+            vote
+            for vote in self.promises.values()
+            if self.own not in vote.members and vote.author not in self.final
+        ]
 
     def _held(
         self, epoch: Epoch, members: frozenset[int], evicted: frozenset[int]
@@ -385,29 +628,32 @@ class Evictions:
         replica itself, they could never join its writes. So it has to start again before it writes.
         """
         beyond: dict[int, int] = {}
-        for vote in self.promises.values():
-            if self.own in vote.members or vote.author in self.final:
-                continue
+        for vote in self._made_without_us():
             for replica, held in self._held(epoch, vote.members, vote.evicted).items():
                 if vector.get(replica, 0) > held:
                     beyond[replica] = min(held, beyond.get(replica, held))
         return beyond
 
-    def _cuts_of(self, limits: dict[int, int]) -> Iterator[SetCut]:
+    def _cuts_of(self, epoch: Epoch, limits: dict[int, int]) -> Iterator[SetCut]:
         """Yield the limits that changed, for the inbox."""
+        for replica in sorted(self._limited - limits.keys()):
+            # The author of the promise that bound us was evicted.
+            del self.allowed[replica]
+            yield SetCut(replica, SEQUENCE_MASK)
         for replica, last in sorted(limits.items()):
             if self.allowed.get(replica) != last:
                 yield SetCut(replica, last)
-        self.allowed = limits
+        self.allowed.update(limits)
+        self._limited = frozenset(replica for replica in limits if replica not in epoch.settled)
 
     def _new_alarms(self, epoch: Epoch, choice: Choice) -> Iterator[Alarm]:
-        """Yield the alarms about contested, refused and final evictions, each once per change."""
+        """Yield the alarms about contested and refused evictions, each once per change."""
         alarms: dict[str, Alarm] = {}
         for author, vote in sorted(self.promises.items()):
             if author in choice.evicted or author == self.own or author not in epoch.records:
                 continue
             others = vote.evicted - choice.evicted
-            if others:
+            if others and self.own not in self.retiring:
                 alarms[f"{author:x}"] = Alarm(
                     "eviction_contested",
                     f"{replica_text(author)} evicts {_names(others)}, this replica does not",
@@ -419,12 +665,6 @@ class Evictions:
                 f"this replica refuses to evict {replica_text(victim)}: {reason}",
                 {"victim": replica_text(victim), "reason": reason},
             )
-        for victim, last in sorted(epoch.settled.items()):
-            alarms[f"final {victim:x}"] = Alarm(
-                "eviction_final",
-                f"the eviction of {replica_text(victim)} is final, at sequence {last}",
-                {"victim": replica_text(victim), "last": last},
-            )
         for name in sorted(alarms.keys() - self._raised.keys()):
             yield alarms[name]
         self._raised = alarms
@@ -434,7 +674,7 @@ class Evictions:
 
         Each member that stays has to promise it, and then to acknowledge the promises.
         """
-        leaving = {proposal.victim for proposal in self.proposals}
+        leaving = epoch.leaving.union(proposal.victim for proposal in self.proposals)
         if victim not in leaving or victim in epoch.settled:
             return None
         promised = {author for author, vote in self.promises.items() if victim in vote.evicted}
@@ -443,20 +683,44 @@ class Evictions:
     @property
     def disputes(self) -> list[Alarm]:
         """The alarms about evictions that are contested or refused now."""
-        return [alarm for alarm in self._raised.values() if alarm.name != "eviction_final"]
+        return list(self._raised.values())
 
 
 def _names(replicas: Any) -> str:
     return ", ".join(_texts(replicas))
 
 
-def _no_majority(epoch: Epoch, evicted: frozenset[int], forced: frozenset[int]) -> ConditionFailed:
+def _require_heirs(epoch: Epoch, retiring: frozenset[int]) -> frozenset[int]:
+    """Return the voters that stay; raises ``ConditionFailed`` unless this one may retire."""
+    staying = epoch.voters - retiring - {epoch.own}
+    if not staying - epoch.leaving:
+        raise ConditionFailed(
+            "no lasting member would stay without this one",
+            hint="add a node that is not short-lived first, or stop this one and keep its store",
+            passing=False,
+        )
+    if opposed := staying & epoch.leaving:
+        words = f"the eviction of {_described(epoch, opposed)} still needs this member's vote"
+    elif recent := epoch.voters - epoch.established():
+        words = f"not every member knows {_described(epoch, recent)} yet"
+    else:
+        return staying
+    hint = "try again once all members are reachable or evicted; `crdtmem members` lists them"
+    raise ConditionFailed(words, hint=hint, passing=True)
+
+
+def _no_majority(
+    epoch: Epoch, evicted: frozenset[int], forced: frozenset[int], weights: Weights
+) -> ConditionFailed:
     """Return the error for evictions that the remaining members cannot carry.
 
     ``details["passing"]`` is true if acknowledgements that are on their way may change that.
     """
-    absent = forced.union(epoch.settled)
-    counting, known = frozenset(epoch.records) - absent, epoch.established() - absent
+    present = epoch.members - forced
+    counting = present - epoch.short_lived - (weights.retiring & evicted) or present
+    if not weights.is_compact and 2 * len(present - evicted) <= len(present):
+        counting = present
+    known = (epoch.established() | weights.established) & counting
     staying = counting - evicted
     is_passing = 2 * len(staying) > len(counting)
     if is_passing:
@@ -466,7 +730,8 @@ def _no_majority(epoch: Epoch, evicted: frozenset[int], forced: frozenset[int]) 
             "another was away, and does not count yet"
         )
     else:
-        words = f"{len(staying)} of {len(counting)} members would stay, which is no majority"
+        kind = "members" if counting == present else "lasting members"
+        words = f"{len(staying)} of {len(counting)} {kind} would stay, which is no majority"
     lost = _described(epoch, evicted - epoch.settled.keys())
     return ConditionFailed(
         f"without {lost}, {words}",

@@ -14,6 +14,16 @@ hold different ones and cannot ask that replica.
   could admit new members until it has a majority. Members whose eviction is final or *forced* do
   not count.
 
+*Voters.* Short-lived members promise like all survivors, but count in no majority while a lasting
+member is left. A member's kind never changes, so all sides of a partition count the same voters. A
+*retiring* member has proposed its own eviction. It has no open promise against a voter that stays,
+and makes no further one (see ``eviction``). So it is in no opposing majority, and does not count.
+
+*Compact votes* need the feature ``SHORT_LIVED_MEMBERS``. A final cut then gets a record of its own,
+which *closes* the eviction, and promises give only the number of closed evictions. A reader holds
+all that the author had closed, so that number shows whether the whole sets are equal. The rules
+above are unchanged, and a round costs the same after any number of former members.
+
 A replica's promises only grow. Two decided sets share a survivor, unless an eviction was forced. No
 survivor's vector exceeds a cut. Joint majorities come from Raft (Ongaro and Ousterhout), the cut
 from the flush of virtual synchrony (Birman and Joseph).
@@ -21,33 +31,47 @@ from the flush of virtual synchrony (Birman and Joseph).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+import struct
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry
+from crdtmem.crdt.features import FORMER_PREFIX, RETIRE_PREFIX
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.membership.members import REGISTER, Epoch, Member, replica_text, system_entries
+from crdtmem.membership.members import (
+    REGISTER,
+    Epoch,
+    Member,
+    replica_of_key,
+    replica_text,
+    system_entries,
+)
 from crdtmem.replica.transaction import Operation
 
 PROPOSAL_PREFIX: Final = "evict:"
 PROMISE_PREFIX: Final = "promise:"
 
+_ROW: Final = struct.Struct(">QB")
 _NONE: Final[frozenset[int]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class EvictionProposal:
-    """An operator's proposal to evict ``victim``, written by the replica ``proposer``."""
+    """A proposal to evict ``victim``, written by ``proposer``; a retiring member is both.
+
+    ``heirs`` are the voters that a retiring voter expects to stay. All of them are established.
+    """
 
     victim: int
     proposer: int
     forced: bool
     order: int
     dot: int
+    heirs: frozenset[int] = _NONE
 
 
 @hashable_dataclass(slots=True)
@@ -57,7 +81,9 @@ class Promise:
     ``taken`` maps each evicted replica to the last sequence that the author held. ``members`` are
     all replicas ever admitted, as far as the author knew; ``established`` are those whose admission
     was stable at the author. ``settled`` maps evicted replicas to their cuts, where the author had
-    found them final. ``forced`` are those whose eviction an operator forced.
+    found them final. ``forced`` are those whose eviction an operator forced, ``retiring`` those
+    that proposed it themselves. ``omitted`` counts the evicted replicas that all these fields leave
+    out, because their evictions are closed.
     """
 
     author: int
@@ -68,11 +94,30 @@ class Promise:
     forced: frozenset[int]
     order: int
     dot: int
+    short_lived: frozenset[int] = _NONE
+    retiring: frozenset[int] = _NONE
+    omitted: int = 0
+    is_compact: bool = False
 
     @property
     def evicted(self) -> frozenset[int]:
         """The whole set that the author evicts."""
         return frozenset(self.taken)
+
+    def without(self, closed: Collection[int]) -> Promise:
+        """Return this promise without the replicas whose evictions are closed."""
+        gone = frozenset(one for one in (*self.members, *self.taken) if one in closed)
+        return replace(
+            self,
+            taken={one: last for one, last in self.taken.items() if one not in gone},
+            members=self.members - gone,
+            established=self.established - gone,
+            settled={one: last for one, last in self.settled.items() if one not in gone},
+            forced=self.forced - gone,
+            short_lived=self.short_lived - gone,
+            retiring=self.retiring - gone,
+            omitted=self.omitted + len(self.evicted & gone),
+        )
 
 
 @hashable_dataclass(slots=True)
@@ -98,8 +143,31 @@ def proposal_operation(victim: int, proposer: int, *, forced: bool) -> Operation
         "proposer": replica_text(proposer),
         "victim": replica_text(victim),
     }
-    key = PROPOSAL_PREFIX + replica_text(victim)
-    return Operation(SYSTEM_SPACE, REGISTER, key, "set", (record,))
+    return _write(PROPOSAL_PREFIX, victim, "set", record)
+
+
+def retirement_operation(own: int, heirs: Iterable[int]) -> Operation:
+    """Return the write by which a member proposes its own eviction.
+
+    It has a key of its own, so that no other member's proposal supersedes it.
+    """
+    return _write(RETIRE_PREFIX, own, "set", _texts(heirs))
+
+
+def withdrawal_operation(own: int) -> Operation:
+    """Return the write by which the last voter takes back its retirement."""
+    return _write(RETIRE_PREFIX, own, "delete")
+
+
+def closing_operations(replica: int, last: int) -> list[Operation]:
+    """Return the writes that record a final cut, and remove the votes of and about its replica."""
+    prefixes = (PROPOSAL_PREFIX, PROMISE_PREFIX, RETIRE_PREFIX)
+    removals = [_write(prefix, replica, "delete") for prefix in prefixes]
+    return [_write(FORMER_PREFIX, replica, "set", last), *removals]
+
+
+def _write(prefix: str, replica: int, name: str, *arguments: Any) -> Operation:
+    return Operation(SYSTEM_SPACE, REGISTER, prefix + replica_text(replica), name, arguments)
 
 
 def promise_operation(
@@ -125,8 +193,29 @@ def promise_operation(
         "members": _texts(former.members if former else epoch.records),
         "settled": _numbers(settled),
     }
-    key = PROMISE_PREFIX + replica_text(epoch.own)
-    return Operation(SYSTEM_SPACE, REGISTER, key, "set", (record,))
+    return _write(PROMISE_PREFIX, epoch.own, "set", record)
+
+
+def compact_promise_operation(promise: Promise) -> Operation:
+    """Return the write of a promise in compact form, which has no final cuts.
+
+    The value is ``omitted``, then eight bytes of id and a byte of flags for each replica, then the
+    sequences of the evicted ones in the same order.
+    """
+    flagged = (
+        promise.evicted,
+        promise.members,
+        promise.established,
+        promise.forced,
+        promise.short_lived,
+        promise.retiring,
+    )
+    rows = b"".join(
+        _ROW.pack(replica, sum((replica in some) << bit for bit, some in enumerate(flagged)))
+        for replica in sorted(promise.members | promise.evicted)
+    )
+    taken = [last for _, last in sorted(promise.taken.items())]
+    return _write(PROMISE_PREFIX, promise.author, "set", [promise.omitted, rows, *taken])
 
 
 def _numbers(numbers: Mapping[int, int]) -> dict[str, int]:
@@ -150,7 +239,18 @@ def read_proposals(state: State) -> list[EvictionProposal]:
         for victim, entries in system_entries(state, PROPOSAL_PREFIX)
         for dot, value, stamp in entries
     ]
+    found += [
+        EvictionProposal(victim, victim, False, stamp.order, dot, _heirs(value))
+        for victim, entries in system_entries(state, RETIRE_PREFIX)
+        for dot, value, stamp in entries
+        if dot >> SEQUENCE_BITS == victim
+    ]
     return sorted(found, key=lambda proposal: (proposal.order, proposal.dot))
+
+
+def _heirs(value: Any) -> frozenset[int]:
+    texts = value if type(value) is tuple else ()
+    return frozenset(filter(None, (replica_of_key(str(text), "") for text in texts)))
 
 
 def read_promises(state: State) -> dict[int, Promise]:
@@ -162,16 +262,18 @@ def read_promises(state: State) -> dict[int, Promise]:
     promises: dict[int, Promise] = {}
     for author, entries in system_entries(state, PROMISE_PREFIX):
         own = [entry for entry in entries if entry[0] >> SEQUENCE_BITS == author]
-        promise = _promise(author, own[-1]) if own else None
+        promise = promise_of(author, own[-1]) if own else None
         if promise is not None:
             promises[author] = promise
     return promises
 
 
-def _promise(author: int, entry: Entry) -> Promise | None:
+def promise_of(author: int, entry: Entry) -> Promise | None:
     """Return the promise in an entry, ``None`` if it is malformed."""
     dot, value, stamp = entry
     try:
+        if type(value) is tuple:
+            return _compact_promise(author, entry)
         taken, settled = (
             {_replica(text): _sequence(last) for text, last in value[name].items()}
             for name in ("evictees", "settled")
@@ -179,9 +281,22 @@ def _promise(author: int, entry: Entry) -> Promise | None:
         members, established, forced = (
             frozenset(map(_replica, value[name])) for name in ("members", "established", "forced")
         )
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except (KeyError, TypeError, ValueError, AttributeError, struct.error):
         return None
     return Promise(author, taken, members, established, settled, forced, stamp.order, dot)
+
+
+def _compact_promise(author: int, entry: Entry) -> Promise:
+    dot, (omitted, rows, *sequences), stamp = entry
+    evicted, members, established, forced, short_lived, retiring = (
+        frozenset(replica for replica, flags in _ROW.iter_unpack(rows) if flags >> bit & 1)
+        for bit in range(6)
+    )
+    taken = dict(zip(sorted(evicted), map(_sequence, sequences), strict=True))
+    plain = (author, taken, members, established)
+    return Promise(
+        *plain, {}, forced, stamp.order, dot, short_lived, retiring, _sequence(omitted), True
+    )
 
 
 def _replica(text: Any) -> int:
@@ -199,20 +314,25 @@ def carries(
     members: frozenset[int],
     established: frozenset[int],
     absent: frozenset[int],
+    short_lived: frozenset[int] = _NONE,
+    retiring: frozenset[int] = _NONE,
 ) -> bool:
     """Return whether survivors are a majority of the members, and of the established ones.
 
     ``absent`` are the members that do not count, because their eviction is final or forced.
+    ``short_lived`` and ``retiring`` members count only if no other voter is left.
 
     The founder is always established. So a lost founder is evicted without force exactly by a
     majority of the members whose admission it had acknowledged, itself included. And the founder
     and one other member cannot become a majority by admitting a third without the rest.
     """
-    return all(
+    for present in (members - absent, established - absent):
+        voters = present - short_lived or present
+        counting = voters - retiring or voters
         # If no established member is left, as after the loss of a founder, the members decide.
-        not counting or 2 * len(survivors & counting) > len(counting)
-        for counting in (members - absent, established - absent)
-    )
+        if counting and 2 * len(survivors & counting) <= len(counting):
+            return False
+    return True
 
 
 def find_verdicts(promises: Mapping[int, Promise]) -> Iterator[DecidedEviction]:
@@ -263,6 +383,8 @@ def _is_carried(survivors: frozenset[int], votes: list[Promise]) -> bool:
         _NONE.union(*(vote.members for vote in votes)),
         _NONE.union(*(vote.established for vote in votes)),
         _NONE.union(*(vote.forced.union(vote.settled) for vote in votes)),
+        _NONE.union(*(vote.short_lived for vote in votes)),
+        _NONE.union(*(vote.retiring for vote in votes)),
     )
 
 

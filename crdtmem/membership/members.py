@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
+from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS, later_than
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE
@@ -52,6 +53,10 @@ SHORT_LIVED_MARK: Final = "is-short-lived"
 """Listed among a newcomer's features, which a sponsor of any version copies into the admission."""
 
 _KEY_DIGITS: Final = 64
+
+_IMPLIED: Final = FEATURES.difference(later_than("0.5.0", FEATURES)) | {SHORT_LIVED_MEMBERS}
+_FOR_IMPLIED: Final = "*"
+"""Stands for the features ``_IMPLIED`` in a compact admission, of which they would be the most."""
 
 
 @hashable_dataclass(slots=True)
@@ -116,6 +121,32 @@ def system_entries(state: State, prefix: str) -> Iterable[tuple[int, list[Entry]
         replica = replica_of_key(key, prefix) if key.startswith(prefix) else None
         if replica is not None:
             yield replica, sorted(as_siblings(slot), key=canonical)
+
+
+def records_of(state: State, prefix: str, replica: int) -> list[Entry]:
+    """Return the records about one replica under ``prefix``, in canonical order."""
+    table = state.find(SYSTEM_SPACE, REGISTER)
+    slot = None if table is None else table.slots.get(prefix + replica_text(replica))
+    return [] if slot is None else sorted(as_siblings(slot), key=canonical)
+
+
+class RecordChanges:
+    """Finds the changed records under some prefixes, so that no other is parsed again."""
+
+    def __init__(self, *prefixes: str) -> None:
+        self._prefixes = prefixes
+        self._slots: dict[str, Any] = {}
+
+    def read(self, state: State) -> list[int]:
+        """Return the replicas whose records were written or removed since the last call."""
+        table = state.find(SYSTEM_SPACE, REGISTER)
+        known, slots = self._slots, {} if table is None else dict(table.slots)
+        # Slots are immutable. What is left in ``known`` was removed.
+        written = [key for key, slot in slots.items() if known.pop(key, None) is not slot]
+        self._slots = slots
+        keys = (key for key in (*written, *known) if key.startswith(self._prefixes))
+        found = dict.fromkeys(_replica_of(key.partition(":")[2]) for key in keys)
+        return [replica for replica in found if replica is not None]
 
 
 def founding_operations(
@@ -185,12 +216,14 @@ def admission_operations(
     predecessor_last: int = 0,
     features: Iterable[str] = (),
     limit: int = DEFAULT_LIMITS.members,
+    compact: bool = False,
 ) -> list[Operation]:
     """Return what a sponsor writes to admit a newcomer; nothing if it is a member already.
 
     The newcomer must not hold deltas beyond a cut. So the sponsor first checks that it holds no
     more of any evicted replica than the sponsor itself (``Evictions.admits``), and until it may
     write, the newcomer takes batches from one member only (``sync.handshake.StateSource``).
+    ``compact`` abbreviates the features, for a cluster whose votes are compact.
 
     Raises ``ConditionFailed`` if the sponsor is no member itself, and ``LimitExceeded`` if there
     are ``limit`` members already.
@@ -207,7 +240,9 @@ def admission_operations(
             f"the epoch has {len(epoch.members)} members, the limit is {limit}",
             hint="evict members that are gone for good, or raise limits.members",
         )
-    former = (predecessor, predecessor_last)
+    former, features = (predecessor, predecessor_last), frozenset(features)
+    if compact and features >= _IMPLIED:
+        features = features - _IMPLIED | {_FOR_IMPLIED}
     return [_admission((newcomer, region, node), epoch.own, epoch.cluster_id, former, features)]
 
 
@@ -278,46 +313,64 @@ def _member(replica: int, entries: list[Entry]) -> Member:
 def _features(names: object) -> frozenset[str]:
     """Return the announced features; none for a malformed announcement."""
     listed = names if type(names) is tuple else ()
-    return frozenset(name for name in listed if type(name) is str)
+    named = frozenset(name for name in listed if type(name) is str)
+    return named - {_FOR_IMPLIED} | _IMPLIED if _FOR_IMPLIED in named else named
 
 
-def _announced(slot: Any) -> Any:
-    """Return the latest value of a slot."""
-    return max(as_siblings(slot), key=canonical)[1]
-
-
-def _identity(slot: Any, replica: int) -> str:
-    """Return the public key that a member wrote itself; entries of other replicas are ignored."""
-    own = [entry for entry in as_siblings(slot) if entry[0] >> SEQUENCE_BITS == replica]
-    return _public_key(max(own, key=canonical)[1] if own else "")
+def _read_member(state: State, replica: int) -> Member | None:
+    """Return a member with its latest announcements; ``None`` without an admission."""
+    admissions = records_of(state, MEMBER_PREFIX, replica)
+    if not admissions:
+        return None
+    member = _member(replica, admissions)
+    if announced := records_of(state, FEATURES_PREFIX, replica):
+        member = replace(member, features=_features(announced[-1][1]))
+    # A public key counts only if the member wrote it itself.
+    keys = records_of(state, IDENTITY_PREFIX, replica)
+    own = [key for dot, key, _ in keys if dot >> SEQUENCE_BITS == replica]
+    return replace(member, identity=_public_key(own[-1])) if own else member
 
 
 def _public_key(value: object) -> str:
     """Return a public key in lower case, or an empty text for any other value."""
-    is_key = type(value) is str and len(value) == _KEY_DIGITS and set(value) <= set(hexdigits)
+    is_key = type(value) is str and len(value) == _KEY_DIGITS and not value.strip(hexdigits)
     return str(value).lower() if is_key else ""
 
 
 class _Progress:
     """What one member has acknowledged: all of it, and the part that counts for stability."""
 
-    __slots__ = ("counted", "newest", "waiting")
+    __slots__ = ("counted", "newest", "uncounted", "waiting")
 
     def __init__(self) -> None:
         self.newest = VersionVector()
         self.counted = VersionVector()
+        # The entries of ``newest`` that rose since it last counted, and an earlier copy of them.
+        self.uncounted = VersionVector()
         self.waiting: VersionVector | None = None
+
+    def note(self, vector: Mapping[int, int]) -> bool:
+        """Add an acknowledgement; return whether it had news."""
+        newest, has_news = self.newest, False
+        for origin, last in vector.items():
+            if last > newest.get(origin, 0):
+                newest[origin] = self.uncounted[origin] = last
+                has_news = True
+        return has_news
 
     def advance(self, member: int, joined: int) -> None:
         """Count the acknowledgements whose own part is published: up to ``joined``."""
         if self.newest.get(member, 0) <= joined:
-            self.counted.join(self.newest)
+            self.counted.join(self.uncounted)
+            self.uncounted.clear()
             self.waiting = None
         elif self.waiting is None:
-            self.waiting = self.newest.copy()
+            self.waiting = self.uncounted.copy()
         elif self.waiting.get(member, 0) <= joined:
             self.counted.join(self.waiting)
-            self.waiting = self.newest.copy()
+            ahead = self.uncounted.beyond(self.counted)
+            self.uncounted = VersionVector({origin: last for origin, (_, last) in ahead.items()})
+            self.waiting = self.uncounted.copy()
 
 
 class Epoch:
@@ -331,8 +384,12 @@ class Epoch:
     def __init__(self, own: int) -> None:
         self.own = own
         self.records: dict[int, Member] = {}
-        # Cache: per key the slot that was read, and the member that it describes.
-        self._read: dict[str, tuple[Any, Member]] = {}
+        self._changes = RecordChanges(
+            MEMBER_PREFIX, FEATURES_PREFIX, IDENTITY_PREFIX, EXCLUDED_PREFIX
+        )
+        # Cache of ``members``, with the sizes of ``records`` and ``settled`` that it is right for.
+        self._members: frozenset[int] = frozenset()
+        self._members_at: tuple[int, int] | None = None
         self.settled: dict[int, int] = {}
         # Replicas that were shut out, with the public keys of their nodes, where these are known.
         self.excluded: dict[int, str] = {}
@@ -341,54 +398,58 @@ class Epoch:
         self.has_news = False
         self._progress: dict[int, _Progress] = {}
         self._stable = VersionVector()
+        # The published origins: former members whose deltas are all stable, and others.
+        self._ended: set[int] = set()
+        self._active: list[int] = []
+        self._held_by_former = 0
 
     # ------------------------------------------------------------------ members
 
     def refresh(self, state: State) -> bool:
         """Read the members from the system space again; return whether they changed."""
-        table = state.find(SYSTEM_SPACE, REGISTER)
-        known, read = self._read, {}
-        announced: dict[int, dict[str, Any]] = {}
-        excluded: dict[int, str] = {}
-        for key, slot in {} if table is None else table.slots.items():
-            if not key.startswith(MEMBER_PREFIX):
-                if (upgraded := replica_of_key(key, FEATURES_PREFIX)) is not None:
-                    said = announced.setdefault(upgraded, {})
-                    said["features"] = _features(_announced(slot))
-                elif (known_by := replica_of_key(key, IDENTITY_PREFIX)) is not None:
-                    announced.setdefault(known_by, {})["identity"] = _identity(slot, known_by)
-                elif (shut_out := replica_of_key(key, EXCLUDED_PREFIX)) is not None:
-                    excluded[shut_out] = _public_key(_announced(slot))
-                continue
-            held = known.get(key)
-            if held is not None and held[0] is slot:
-                # Slots are immutable, so the cached member is still right.
-                read[key] = held
-                continue
-            replica = replica_of_key(key, MEMBER_PREFIX)
-            if replica is not None:
-                entries = sorted(as_siblings(slot), key=canonical)
-                read[key] = (slot, _member(replica, entries))
-        self._read = read
-        records = {member.replica: member for _, member in read.values()}
-        for replica, fields in announced.items():
-            if replica in records:
-                records[replica] = replace(records[replica], **fields)
-        self.excluded = excluded
-        changed = records != self.records
-        self.records = records
-        return changed
+        changed = self._changes.read(state)
+        if not changed:
+            return False
+        records, excluded = dict(self.records), dict(self.excluded)
+        for replica in changed:
+            if (member := _read_member(state, replica)) is not None:
+                records[replica] = member
+            else:
+                records.pop(replica, None)
+            if exclusions := records_of(state, EXCLUDED_PREFIX, replica):
+                excluded[replica] = _public_key(exclusions[-1][1])
+            else:
+                excluded.pop(replica, None)
+        differs = records != self.records
+        self.records, self.excluded, self._members_at = records, excluded, None
+        return differs
+
+    def settle(self, replica: int, last: int) -> None:
+        """End a membership at its final cut, and forget what that member has acknowledged."""
+        self.settled[replica] = last
+        self._held_by_former = max(
+            self._held_by_former, self.acknowledged(replica).get(self.own, 0)
+        )
+        self._progress.pop(replica, None)
 
     @property
     def members(self) -> frozenset[int]:
         """All admitted replicas, except those whose eviction is final."""
-        return frozenset(self.records.keys() - self.settled.keys())
+        sizes = (len(self.records), len(self.settled))
+        if sizes != self._members_at:
+            self._members = frozenset(self.records.keys() - self.settled.keys())
+            self._members_at = sizes
+        return self._members
+
+    @property
+    def short_lived(self) -> frozenset[int]:
+        """The members that were admitted as short-lived."""
+        return frozenset(one for one in self.members if self.records[one].is_short_lived)
 
     @property
     def voters(self) -> frozenset[int]:
         """The members that count in majorities: the lasting ones, or all if none is lasting."""
-        members = self.members
-        return frozenset(one for one in members if not self.records[one].is_short_lived) or members
+        return self.members - self.short_lived or self.members
 
     @property
     def is_member(self) -> bool:
@@ -461,8 +522,8 @@ class Epoch:
         """
         covers = self._stable.covers
         return frozenset(
-            replica
-            for replica, member in self.records.items()
+            member.replica
+            for member in map(self.records.__getitem__, self.members)
             if member.is_founder or any(covers(dot) for dot in member.admissions)
         )
 
@@ -478,8 +539,8 @@ class Epoch:
         ``origin`` may rescue them. Each rescued dot is marked, so nothing is written twice.
         """
         claims = []
-        for replica, member in self.records.items():
-            last = None if replica in self.settled else self._last_as(replica, origin)
+        for replica in self.members:
+            member, last = self.records[replica], self._last_as(replica, origin)
             if last is not None:
                 missing = max(0, sequence - last)
                 claims.append((missing, member.order, member.admissions[0], replica))
@@ -510,11 +571,11 @@ class Epoch:
         """
         if header.replica != self.own:
             self.has_news = True
-            newest = self._known(header.replica).newest
+            progress = self._known(header.replica)
             if header.dependencies:
-                newest.join(header.dependencies)
-            if (last := header.last) > newest.get(header.replica, 0):
-                newest[header.replica] = last
+                progress.note(header.dependencies)
+            if (last := header.last) > progress.newest.get(header.replica, 0):
+                progress.newest[header.replica] = progress.uncounted[header.replica] = last
 
     def acknowledge(self, replica: int, vector: Mapping[int, int]) -> None:
         """Record that ``replica`` has durably joined ``vector``.
@@ -523,11 +584,11 @@ class Epoch:
         replica on the same connection; it includes the replica's own sequence whenever that
         changed. An older acknowledgement never replaces a newer one.
         """
-        if replica != self.own:
-            newest = self._known(replica).newest
-            if not newest.dominates(vector):
-                self.has_news = True
-                newest.join(vector)
+        if replica in self.settled:
+            # A former member has greeted us; ``Membership.rejoin`` needs no more than this.
+            vector = {member: vector.get(member, 0) for member in sorted(self.members)}
+        if replica != self.own and self._known(replica).note(vector):
+            self.has_news = True
 
     def _known(self, replica: int) -> _Progress:
         progress = self._progress.get(replica)
@@ -539,6 +600,26 @@ class Epoch:
         """Return all that a replica is known to have joined durably. Do not modify the result."""
         progress = self._progress.get(replica)
         return VersionVector() if progress is None else progress.newest
+
+    def held_elsewhere(self) -> int:
+        """Return the last of our own sequences that any other replica is known to have held."""
+        held = (progress.newest.get(self.own, 0) for progress in self._progress.values())
+        return max([self._held_by_former, *held])
+
+    def _holds_ended(self, replica: int) -> bool:
+        """Return whether some origins have ended, and a member is known to hold all stable dots.
+
+        It has acknowledged each such dot, or its admission follows that dot.
+        """
+        if not self._ended or replica not in self.members:
+            return False
+        return any(map(self.acknowledged(replica).covers, self.records[replica].admissions))
+
+    def _active_origins(self, own_vector: Mapping[int, int]) -> list[int]:
+        """Return the origins of the published vector that have not ended."""
+        if not self._ended or len(self._active) + len(self._ended) != len(own_vector):
+            self._active = [origin for origin in own_vector if origin not in self._ended]
+        return self._active
 
     def counted(self, replica: int, own_vector: VersionVector) -> VersionVector:
         """Return the acknowledged part that counts for stability. Do not modify the result."""
@@ -565,7 +646,8 @@ class Epoch:
         if replica == self.own:
             return 0
         known = self.acknowledged(replica)
-        return sum(max(0, last - known.get(origin, 0)) for origin, last in own_vector.items())
+        origins = self._active_origins(own_vector) if self._holds_ended(replica) else own_vector
+        return sum(max(0, own_vector.get(origin, 0) - known.get(origin, 0)) for origin in origins)
 
     # ------------------------------------------------------------------ stability
 
@@ -575,13 +657,15 @@ class Epoch:
         It never shrinks: what was stable before a newcomer was known stays stable.
         """
         if self.is_member:
-            lowest = own_vector.copy()
+            active = self._active_origins(own_vector)
+            lowest = VersionVector({origin: own_vector.get(origin, 0) for origin in active})
             for replica in self.members:
                 if not lowest:
                     break
                 if replica != self.own:
                     lowest = lowest.meet(self.counted(replica, own_vector))
             self._stable.join(lowest)
+            self._ended.update(one for one, last in lowest.items() if self.settled.get(one) == last)
         return self._stable.copy()
 
     def is_stable(self, dot: int) -> bool:
@@ -591,12 +675,25 @@ class Epoch:
     # ------------------------------------------------------------------ checkpoints
 
     def to_value(self) -> dict[str, Any]:
-        """Return the acknowledgements as a storable value; its loss only delays stability."""
+        """Return the acknowledgements as a storable value; its loss only delays stability.
+
+        The vectors of the members in ``abridged`` leave out the origins that have ended.
+        """
+        kept = sorted(replica for replica in self._progress if replica not in self.settled)
+        abridged = [*filter(self._holds_ended, kept)]
+
+        def flat(replica: int, vector: VersionVector) -> list[int]:
+            if replica in abridged:
+                vector = VersionVector({one: vector[one] for one in vector.keys() - self._ended})
+            return vector.flat()
+
         return {
+            "abridged": abridged,
             "acknowledged": [
-                [replica, progress.newest.flat(), progress.counted.flat()]
-                for replica, progress in sorted(self._progress.items())
+                [one, flat(one, self._progress[one].newest), flat(one, self._progress[one].counted)]
+                for one in kept
             ],
+            "held_by_former": self._held_by_former,
             "stable": self._stable.flat(),
         }
 
@@ -612,12 +709,17 @@ class Epoch:
                 (replica, VersionVector.from_flat(newest), VersionVector.from_flat(counted))
                 for replica, newest, counted in value["acknowledged"]
             ]
+            abridged = frozenset(value.get("abridged", ()))
+            held_by_former = max(self._held_by_former, value.get("held_by_former", 0))
         except (TypeError, KeyError) as error:
             raise ValueError(f"no exported epoch: {error}") from error
         if not all(type(replica) is int and replica > 0 for replica, _, _ in read):
             raise ValueError("no exported epoch: replica ids are positive integers")
         self._stable.join(stable)
+        self._held_by_former = held_by_former
         for replica, newest, counted in read:
             progress = self._known(replica)
-            progress.newest.join(newest)
+            if replica in abridged:
+                newest.join(stable)
+            progress.note(newest)
             progress.counted.join(counted)

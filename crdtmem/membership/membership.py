@@ -14,6 +14,7 @@ next start takes a new replica id and quarantines the deltas beyond the cuts.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Final
 
 from crdtmem.crdt.features import FEATURES, unread_features
@@ -141,7 +142,9 @@ class Membership:
         # Newcomers that hold more of an evicted replica than we do. They are admitted once we hold
         # as much, which shows that nothing of it lies beyond the cut.
         self._deferred: set[int] = set()
-        self._inherited: set[int] = set()
+        # How many of ``epoch.settled`` are ended in the inbox, and have left us their expiries.
+        self._ended = 0
+        self._inherited = 0
         # Peers that this side has evicted and that have evicted us, with the cuts that they sent.
         self.evicted_by: dict[int, int] = {}
         # The tips of histories that this store gave up: see ``runtime.replica_id_change``.
@@ -175,7 +178,8 @@ class Membership:
         self.epoch.refresh(state)
         self.evictions.refresh(state)
         self.state_wait.start()
-        self._undisputed_sequence = self._held_elsewhere()
+        # Only up to there is our history certain to equal that of a copied store.
+        self._undisputed_sequence = self.epoch.held_elsewhere()
         self._is_member = self.replica.writable = self._may_write()
         self._must_react = True
         self._refresh_clustered()
@@ -227,15 +231,6 @@ class Membership:
     def unstaged(self) -> None:
         """Set ``clustered`` back to the published state after a failed flight."""
         self._refresh_clustered()
-
-    def _held_elsewhere(self) -> int:
-        """Return the last of our own sequences that any other replica is known to hold.
-
-        At the start, only up to there is our history certain to equal that of a copied store.
-        """
-        others = self.epoch.records.keys() | self.replica.state.vector.keys()
-        known = (self.epoch.acknowledged(other) for other in others)
-        return max((vector.get(self.own, 0) for vector in known), default=0)
 
     def former_ids(self) -> set[int]:
         """Return the known former ids of this store."""
@@ -362,6 +357,7 @@ class Membership:
                 predecessor_last=hello.predecessor_last,
                 features=hello.features,
                 limit=self.replica.limits.members,
+                compact=bool(self.evictions.closed),
             )
         except LocalError as error:
             return [Alarm("not admitted", str(error), {"newcomer": newcomer})]
@@ -447,7 +443,7 @@ class Membership:
             if beyond:
                 names = ", ".join(map(replica_text, sorted(beyond)))
                 return self.retire(f"this newcomer took more of {names} than it may", beyond)
-        self._is_member = self.replica.writable = True
+        self._is_member = self.replica.writable = self._must_react = True
         effects = [*self.react(now_us), *self._evict_former_ids(now_us), *self._announce(now_us)]
         for hello in self._greeted.values():
             # A disconnected newcomer may never return, and stability would wait for it.
@@ -458,7 +454,7 @@ class Membership:
     def acknowledge(self, replica: int, vector: Mapping[int, int], now_us: int) -> list[Effect]:
         """Record a replica's durable vector, and carry out what it decides."""
         self.epoch.acknowledge(replica, vector)
-        if self.evictions.proposals or self.evictions.promises:
+        if not self.evictions.is_idle:
             self._must_react = True
         return [*self.react(now_us), *self._become_member(now_us)]
 
@@ -469,8 +465,11 @@ class Membership:
             return []
         self._must_react = False
         operations, consequences = self.evictions.react(self.epoch, replica.state.vector)
-        for gone, last in self.epoch.settled.items():
-            replica.inbox.settle(gone, last)
+        for gone in self._settled_after(self._ended):
+            replica.inbox.settle(gone, self.epoch.settled[gone])
+            self._greeted.pop(gone, None)
+            self._sponsored.discard(gone)
+            self._ended += 1
         self._take_over_expiries()
         effects: list[Effect] = []
         for consequence in consequences:
@@ -487,19 +486,29 @@ class Membership:
             effects += self._write(operations, now_us)
         return effects
 
+    def _settled_after(self, count: int) -> list[int]:
+        """Return the former members except the first ``count``."""
+        settled = self.epoch.settled
+        return list(islice(reversed(settled), len(settled) - count))
+
     def _take_over_expiries(self) -> None:
         """Take over the expiries of finally evicted members, on the member with the lowest id."""
         if self._is_member and self.epoch.lowest_live_member() == self.own:
-            left = self.epoch.settled.keys() - self._inherited
+            left = set(self._settled_after(self._inherited))
             if left:
-                self._inherited |= left
+                self._inherited += len(left)
                 self.replica.expiry.inherit(self.replica.state, left)
 
-    def propose(self, victim: int, *, forced: bool, now_us: int) -> list[Effect]:
-        """Propose to evict a member. Raises ``LocalError``s; see ``Evictions.propose``."""
+    def propose(self, *victims: int, forced: bool, now_us: int) -> list[Effect]:
+        """Propose to evict members. Raises ``LocalError``s; see ``Evictions.propose``."""
         operations = self.evictions.propose(
-            self.epoch, self.replica.state.vector, victim, forced=forced
+            self.epoch, self.replica.state.vector, *victims, forced=forced
         )
+        return self._write(operations, now_us) if operations else []
+
+    def propose_retirement(self, now_us: int) -> list[Effect]:
+        """Propose to evict this member. Raises as ``Evictions.propose_retirement`` does."""
+        operations = self.evictions.propose_retirement(self.epoch, self.replica.state.vector)
         return self._write(operations, now_us) if operations else []
 
     def exclude(self, replica: int, now_us: int) -> list[Effect]:

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.membership.eviction_votes import PROMISE_PREFIX, DecidedEviction
+from crdtmem.membership.eviction_votes import PROMISE_PREFIX, DecidedEviction, promise_of
 from crdtmem.membership.members import REGISTER, replica_text
 from simulations.checkers.base import Checker
 from simulations.checkers.operations import Places
@@ -35,6 +35,8 @@ class Membership(Checker):
         super().__init__(world, history)
         self._places = history.index(Places)
         self._final: set[int] = set()
+        # Per evictee, the verdicts that any node has seen: closing an eviction removes them there.
+        self._verdicts: dict[int, list[DecidedEviction]] = {}
 
     def started(self, machine: Machine) -> None:
         """Take evictions that are final at a start as given."""
@@ -43,6 +45,10 @@ class Membership(Checker):
     def published(self, machine: Machine) -> None:
         """Check evictions that have become final, and every decided cut."""
         engine = machine.engine
+        for verdict in engine.membership.evictions.verdicts:
+            for evictee in sorted(verdict.evicted - self._final):
+                if verdict not in self._verdicts.setdefault(evictee, []):
+                    self._verdicts[evictee].append(verdict)
         for evictee in sorted(engine.epoch.settled.keys() - self._final):
             self._final.add(evictee)
             self._require_known(machine, evictee)
@@ -54,12 +60,7 @@ class Membership(Checker):
 
         Only the first node that calls an eviction final is checked, since others may rely on it.
         """
-        verdicts = [
-            verdict
-            for verdict in machine.engine.membership.evictions.verdicts
-            if evictee in verdict.evicted
-        ]
-        lacks = [self._lacks(verdict) for verdict in verdicts]
+        lacks = [self._lacks(verdict) for verdict in self._verdicts.pop(evictee, [])]
         if lacks and all(lacks):
             message = f"the eviction of {evictee:016x} is final here, but {lacks[0]}"
             raise self.fail(message, machine)
@@ -79,13 +80,10 @@ class Membership(Checker):
 
         Later promises repeat it to add what has changed.
         """
-        wanted = {replica_text(replica) for replica in verdict.evicted}
         key = PROMISE_PREFIX + replica_text(author)
         said = self._places.deltas(SYSTEM_SPACE, REGISTER, key)
-        return min(
-            (d.dot for d in said if not d.removes_only and d.value["evictees"].keys() == wanted),
-            default=0,
-        )
+        votes = (promise_of(author, (d.dot, d.value, d.stamp)) for d in said if not d.removes_only)
+        return min((one.dot for one in votes if one and one.evicted >= verdict.evicted), default=0)
 
     def _require_kept(self, verdict: DecidedEviction) -> None:
         """Fail if a survivor holds deltas beyond the cut."""

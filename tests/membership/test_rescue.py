@@ -101,6 +101,7 @@ def rejoin(cluster: Cluster, evicted: Node, name: str = "d") -> Node:
     cluster["a"].admit(successor, predecessor=evicted.id)
     successor.pull(cluster["a"])
     cluster.sync("ab" + name)
+    successor.stable()
     assert successor.epoch.successor(evicted.id) == successor.id
     return successor
 
@@ -258,6 +259,7 @@ def test_lost_rescue_is_rescued_once() -> None:
     a.admit(f, predecessor=d.id)
     f.pull(a)
     cluster.sync("abef")
+    f.stable()
     assert f.epoch.successor(c.id) == f.id
     second = Rescue(d.id, a.epoch.settled[d.id], d.log[d.id])
     assert rescue_all(f, second) == 1

@@ -37,7 +37,7 @@ ACTIONS = (
     *("write", "write", "write", "deliver", "deliver", "deliver"),
     *("pull", "pull", "hear", "gossip", "collect"),
 )
-"""The common actions; schedules add the rarer ``admit`` and ``evict``."""
+"""The common actions; schedules add the rarer ``admit``, ``evict``, ``suspect`` and ``retire``."""
 
 
 class Step(NamedTuple):
@@ -68,8 +68,10 @@ class Event(NamedTuple):
 class World:
     """A cluster of four first members, with a record of all writes, stable vectors and cuts."""
 
-    def __init__(self, names: str = "abcd", node: type[Node] = Node) -> None:
-        self.cluster = Cluster(names, node)
+    def __init__(
+        self, names: str = "abcd", node: type[Node] = Node, short_lived: str | None = None
+    ) -> None:
+        self.cluster = Cluster(names, node, short_lived)
         self.events: list[Event] = []
         self.claims: dict[int, VersionVector] = {}
         self.cuts: dict[int, int] = {}
@@ -140,6 +142,14 @@ class World:
     def _evict(self, node: Node, other: Node, _detail: int) -> None:
         if node is not other and node.epoch.is_member:
             node.evict(other)
+
+    def _suspect(self, node: Node, other: Node, detail: int) -> None:
+        if other.id in node.epoch.short_lived:
+            self._evict(node, other, detail)
+
+    def _retire(self, node: Node, _other: Node, _detail: int) -> None:
+        if node.epoch.is_member:
+            node.retire()
 
     # ------------------------------------------------------------------ checks
 

@@ -14,13 +14,19 @@ from typing import Any
 from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.entries import pack_dot
+from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.deduplication import Retries
 from crdtmem.membership.eviction import Evictions, Halt, SetCut
 from crdtmem.membership.garbage_collection import Collector
-from crdtmem.membership.members import Epoch, admission_operations, founding_operations
+from crdtmem.membership.members import (
+    Epoch,
+    admission_operations,
+    founding_operations,
+    greeting_features,
+)
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Alarm, Persist, Reply
 from crdtmem.replica.replica import Identity, Replica
@@ -47,6 +53,7 @@ class Node:
         self.log: dict[int, list[Batch]] = {}
         # The vector before each of its own batches, by the batch's first sequence.
         self.pasts: dict[int, VersionVector] = {}
+        self.features = greeting_features(cluster.features, short_lived=name in cluster.short_lived)
         self.sponsor: Node | None = None
         self.halted: Halt | None = None
         self.alarms: list[Alarm] = []
@@ -192,12 +199,19 @@ class Node:
             newcomer.name,
             predecessor=predecessor,
             predecessor_last=predecessor_last,
+            features=newcomer.features,
+            compact=bool(self.evictions.closed),
         )
         if operations:
             self.write(*operations)
 
     def evict(self, victim: Node, *, forced: bool = False) -> None:
         operations = self.evictions.propose(self.epoch, self.vector, victim.id, forced=forced)
+        if operations:
+            self.write(*operations)
+
+    def retire(self) -> None:
+        operations = self.evictions.propose_retirement(self.epoch, self.vector)
         if operations:
             self.write(*operations)
 
@@ -226,9 +240,16 @@ class Node:
 
 
 class Cluster:
-    """Nodes by name. The first founds the cluster and sponsors the others."""
+    """Nodes by name. The first founds the cluster and sponsors the others.
 
-    def __init__(self, names: str = "abc", kind: type[Node] = Node) -> None:
+    ``short_lived`` has the names of such members. Without it, the nodes announce no features.
+    """
+
+    def __init__(
+        self, names: str = "abc", kind: type[Node] = Node, short_lived: str | None = None
+    ) -> None:
+        self.features = frozenset() if short_lived is None else FEATURES
+        self.short_lived = set(short_lived or "")
         self.now = 1_000_000
         self.kind = kind
         self.nodes: dict[str, Node] = {}
@@ -237,7 +258,9 @@ class Cluster:
             node = self.node(name)
             if first is None:
                 first = node
-                node.write(*founding_operations(node.replica.identity, name))
+                node.write(
+                    *founding_operations(node.replica.identity, name, features=self.features)
+                )
             else:
                 first.admit(node)
                 node.pull(first)
