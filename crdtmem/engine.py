@@ -524,8 +524,7 @@ class Engine:
         if victims:
             words = f"no member has heard {', '.join(map(self._name_of, victims))}"
             try:
-                for victim in victims:
-                    effects += self.membership.propose(victim, forced=False, now_us=now_us)
+                effects += self.membership.propose(*victims, forced=False, now_us=now_us)
                 words += ": the eviction is proposed"
             except ConditionFailed as error:
                 words += f", but the eviction has to wait: {error.message}"

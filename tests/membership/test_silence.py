@@ -40,7 +40,7 @@ def _proposers(world: World) -> list[EngineNode]:
     return [node for node in nodes if any(alarm.name == "silent" for alarm in node.alarms)]
 
 
-@pytest.mark.parametrize("names", ["ab", "abc"])
+@pytest.mark.parametrize("names", ["a", "abc"])
 def test_killed_member_is_evicted_after_the_silence_and_not_before(names: str) -> None:
     world = World(1)
     lasting = _lasting(world, names)
@@ -160,3 +160,26 @@ def test_nothing_is_written_while_a_member_lacks_the_feature(
     pod.kill()
     world.spend(2 * SILENCE_S)
     assert a.engine.state.vector == before
+
+
+@pytest.mark.slow
+def test_twelve_of_fifteen_members_are_evicted_by_one_proposal() -> None:
+    world = World(9)
+    lasting = _lasting(world)
+    pods = [_joined(world, f"pod-{number}", lasting[0]) for number in range(12)]
+    for pod in pods:
+        pod.kill()
+    world.spend(SILENCE_S + 6)
+    assert all(_is_evicted(pod, *lasting) for pod in pods)
+    assert [alarm.name for alarm in lasting[0].alarms].count("silent") == 1
+
+
+@pytest.mark.slow
+def test_evictions_end_although_members_keep_dying() -> None:
+    world = World(10)
+    lasting, pods = _lasting(world, "ab"), []
+    for number in range(14):
+        pods.append(_joined(world, f"pod-{number}", lasting[0]))
+        pods[-1].kill()
+        world.spend(SILENCE_S / 3)
+    assert _is_evicted(pods[0], *lasting)

@@ -145,6 +145,7 @@ def test_rights_stay_stranded_until_the_member_accounts_for_them(regions: Region
     with pytest.raises(InsufficientRights):
         here.consume(1, timeout_ms=5_000)
     _await_rescue(regions)
+    regions.advance(5_000)
     here.consume(30, timeout_ms=20_000)
     with pytest.raises(InsufficientRights):
         here.consume(1, timeout_ms=5_000)
@@ -164,3 +165,17 @@ def test_writes_of_a_lasting_member_stay_quarantined(regions: Regions) -> None:
     regions.advance(40_000)
     assert regions.sync("eu").space("team").get("city") is None
     assert regions.run(regions["us"].rescue())["written"] == 1
+
+
+def test_buckets_of_a_consumer_at_a_killed_member_move_on(regions: Regions) -> None:
+    here, there = (regions.sync(name).space("shop").stream("orders") for name in ("eu", "pod"))
+    for number in range(4):
+        there.publish(number, key="customer")
+    consumer = there.subscribe("billing", shared=True)
+    assert len(consumer.take(2, timeout_ms=20_000)) == 2
+    consumer.commit()
+    regions.advance(1_000)
+    regions.crash("pod")
+    _await_eviction(regions)
+    taken = here.subscribe("billing", shared=True).take(4, timeout_ms=30_000)
+    assert [event.value for event in taken] == [2, 3]
