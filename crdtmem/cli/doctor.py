@@ -54,7 +54,7 @@ CHECKS: Final = MappingProxyType({
     "admission": ("not_admitted",),
     "members": (
         "member_dead", "member_stopped", "member_replaced", "name_twice", "member_lagging",
-        "eviction",
+        "region_lost", "eviction",
     ),
     "links": ("cut_off", "writes_missing"),
     "budgets": ("budget_stranded",),
@@ -139,7 +139,7 @@ def _examine(
             members = await client.call("members", ())
         except Forbidden:
             return health, None
-        notes.extend(ranking_notes(members))
+        notes.extend([*await _region_notes(client, members), *ranking_notes(members)])
         notes.extend(history_notes(members[0].get("history")))
         if "receiving" in health:
             notes.append(f"the node is catching up: {receiving_text(health['receiving'])}")
@@ -191,6 +191,18 @@ def _performed(checks: list[Check], health: dict[str, Any], notes: list[str]) ->
         notes.append("the disk of the store was not measured; on PostgreSQL, monitor the server's")
         checks = [one for one in checks if one.name != "disk" or one.problem]
     return [one for one in checks if one.name != "shards" or "shards" in health]
+
+
+async def _region_notes(client: Client, members: list[dict[str, Any]]) -> list[str]:
+    """Return a note on the work that waits, for each region in which no member is alive."""
+    if all(row["state"] == "alive" for row in members if row["member"]):
+        return []
+    from crdtmem.cli.lost_region import read_reports, waiting_text
+
+    try:
+        return [waiting_text(report) for report in await read_reports(client)]
+    except (Forbidden, UnknownName) as error:
+        return [f"the work that waits for absent members was not counted: {error.message}"]
 
 
 async def _old_erasure_warnings(client: Client) -> list[str]:
@@ -304,12 +316,15 @@ def _reasons(health: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def _deaths(health: dict[str, Any], members: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Yield the dead members that have no alarm yet, in the form of alarms."""
+    """Yield the dead lasting members that have no alarm yet, in the form of alarms."""
     alarms = health["alarms"]
     if any(alarm["name"] == "not_admitted" for alarm in alarms):
         return  # No member answers the node, which is no fault of theirs.
     alarmed = {alarm.get("subject") for alarm in alarms}
+    lost = {alarm["subject"] for alarm in alarms if alarm["name"] == "region_lost"}
     for row in members:
+        if row.get("region") in lost or row.get("short_lived"):
+            continue
         name = row["node"] or row["replica"]
         if row["state"] != "dead" or not row["member"] or alarmed & {name, row["replica"]}:
             continue

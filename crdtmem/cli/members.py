@@ -134,6 +134,8 @@ def _state_text(row: dict[str, Any]) -> str:
     marks = [mark for mark in ("degraded", "damped") if row[mark]]
     if row["state"] == "alive" and row.get("heard_by") in ("relay", "acknowledgements"):
         marks.append("by relay")
+    if row.get("short_lived"):
+        marks.append("short-lived")
     if not row["member"]:
         marks.append("no member")
     return f"{row['state']}, {', '.join(marks)}" if marks else str(row["state"])

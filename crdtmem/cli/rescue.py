@@ -2,33 +2,45 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
-from collections.abc import Sequence
 from string import hexdigits
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import click
 
 from crdtmem.api.history_text import period_text
 from crdtmem.cli.base import ask, node_options, request
+from crdtmem.cli.eviction import (
+    Outcome,
+    confirm_eviction,
+    follow_eviction,
+    outcome_text,
+    propose_eviction,
+)
 from crdtmem.cli.exit_codes import EXIT_FOUND, json_text, print_json, print_result
 from crdtmem.cli.keys import show_valid_keys, valid_keys_created_by
+from crdtmem.cli.lost_region import BUDGET_ACTIONS, evict_region
 from crdtmem.cli.members import find_member, is_alive
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
 from crdtmem.crdt.counted import counted
 from crdtmem.crdt.space_names import space_text
-from crdtmem.errors import ConditionFailed
 
 _RESCUE_MS: Final = 86_400_000
 _ID_DIGITS: Final = 16
-_POLL_S: Final = 0.1
 
 
 @click.command("evict")
-@click.argument("node", metavar="NODE")
+@click.argument("node", metavar="[NODE]", required=False)
+@click.option("--region", metavar="NAME", help="Evict all members of a lost region, in all shards.")
+@click.option(
+    "--budgets",
+    type=click.Choice(BUDGET_ACTIONS),
+    help="With --region: keep its rights stranded (the default), reclaim them as if it had spent "
+    "none unseen, or write them off as spent.",
+)
+@click.option("--dry-run", is_flag=True, help="With --region: only show what would be lost.")
 @click.option(
     "--force",
     "--forced",
@@ -48,9 +60,17 @@ _POLL_S: Final = 0.1
 )
 @node_options
 def evict_command(
-    node: str, forced: bool, exclude: bool, yes: bool, as_json: bool, **where: Any
+    node: str | None,
+    region: str | None,
+    budgets: str | None,
+    dry_run: bool,
+    forced: bool,
+    exclude: bool,
+    yes: bool,
+    as_json: bool,
+    **where: Any,
 ) -> None:
-    """Propose to evict the member NODE for good.
+    """Propose to evict the member NODE, or all members of a region, for good.
 
     NODE is its name (REGION/NAME, as `crdtmem members` shows it) or its replica id, 16 hexadecimal
     digits. The remaining members must agree. They must be a majority of all members, and also of
@@ -63,10 +83,28 @@ def evict_command(
     With --exclude it does not continue: all members refuse connections with that node, under any
     later id too, and it gets no more keys of the cluster.
 
+    --region is refused while a member of that region is alive. If the command cannot finish, it
+    exits with 4, and continues when you repeat it.
+
     \b
     crdtmem evict eu-west/node-2
+    crdtmem evict --region us-east --budgets reclaim
     """
+    flags = {"forced": forced, "yes": yes, "as_json": as_json}
+    if region and node is None and not exclude:
+        evict_region(region, where, budgets=budgets, dry_run=dry_run, **flags)
+    elif node is not None and region is None and not (budgets or dry_run):
+        _evict_member(node, where, exclude=exclude, **flags)
+    else:
+        raise click.UsageError(
+            "give either NODE or --region; --exclude needs NODE, --budgets and --dry-run need "
+            "--region"
+        )
 
+
+def _evict_member(
+    node: str, where: dict[str, Any], *, forced: bool, exclude: bool, yes: bool, as_json: bool
+) -> None:
     row = ask(lambda client: _find_victim(client, node, exclude=exclude), **where)
     number = int(row["replica"], 16)
     lost = (row.get("history") or {}).get("only_copy")
@@ -77,20 +115,16 @@ def evict_command(
             err=True,
         )
     if not (yes or as_json):
-        _explain(row, forced=forced)
-        try:
-            click.confirm("Evict it?", abort=True, err=True)
-        except click.Abort:
-            click.echo("\nnothing was evicted; without a terminal, add --yes", err=True)
-            raise
+        _explain(row)
+        confirm_eviction(forced=forced)
 
-    async def propose(client: Client) -> tuple[_Outcome, list[dict[str, Any]]]:
+    async def propose(client: Client) -> tuple[Outcome, list[dict[str, Any]]]:
         wait_ms = where["timeout_ms"]
         if exclude:
             await client.call("exclude", (number, wait_ms), wait_ms=wait_ms + 1_000)
-        await _propose(client, number, forced=forced, excluded=exclude, wait_ms=wait_ms)
+        await propose_eviction(client, (number, forced), excluded=exclude, wait_ms=wait_ms)
         keys = await valid_keys_created_by(client, name) if exclude else []
-        return await _follow(client, row["replica"], where["timeout_ms"]), keys
+        return await follow_eviction(client, row["replica"], where["timeout_ms"]), keys
 
     name = row["node"] or row["replica"]
     outcome, keys = ask(propose, **where)
@@ -101,7 +135,7 @@ def evict_command(
         said = {"final": is_final, "awaits": awaits, **({"history_lost": lost} if lost else {})}
         print_json({"proposed": f"{number:016x}", "forced": forced, **excluded, **said})
     else:
-        words = _outcome_text(row["replica"], outcome)
+        words = outcome_text(row["replica"], outcome)
         click.echo(f"{'excluded; eviction ' if exclude else ''}proposed; {one_line(words)}")
         show_valid_keys(name, keys)
 
@@ -125,69 +159,6 @@ async def _find_victim(client: Client, node: str, *, exclude: bool) -> dict[str,
     return found
 
 
-async def _propose(
-    client: Client, number: int, *, forced: bool, excluded: bool, wait_ms: int
-) -> None:
-    """Propose an eviction, and repeat it for ``wait_ms`` while acknowledgements may still arrive.
-
-    An exclusion closes connections, so there may be no majority at all for a while.
-    """
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + wait_ms / 1_000
-    while True:
-        try:
-            await client.call("evict", (number, forced))
-        except ConditionFailed as error:
-            may_pass = excluded or error.details.get("passing")
-            if not may_pass or loop.time() >= deadline_s:
-                raise
-            await asyncio.sleep(_POLL_S)
-        else:
-            return
-
-
-class _Outcome(NamedTuple):
-    """Whether an eviction is final, or else the members that still have to agree."""
-
-    is_final: bool
-    awaited: Sequence[dict[str, Any]] = ()
-
-
-async def _follow(client: Client, victim: str, timeout_ms: int) -> _Outcome:
-    """Return the outcome of an eviction once it is final, or cannot be, or at the deadline.
-
-    It cannot be final once it awaits only members that do not answer.
-    """
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + timeout_ms / 1_000
-    while True:
-        rows = {row["replica"]: row for row in await client.call("members", ())}
-        row = rows.get(victim)
-        if row is None or not row["member"]:
-            return _Outcome(is_final=True)
-        awaited = [rows[one] for one in row.get("eviction_awaits") or () if one in rows]
-        is_stuck = bool(awaited) and not any(map(is_alive, awaited))
-        if is_stuck or loop.time() >= deadline_s:
-            return _Outcome(is_final=False, awaited=awaited)
-        await asyncio.sleep(_POLL_S)
-
-
-def _outcome_text(victim: str, outcome: _Outcome) -> str:
-    if outcome.is_final:
-        return f"{victim} is not a member any more"
-    later = f"`crdtmem members` shows when {victim} is not a member any more"
-    if not outcome.awaited:
-        return f"all members have agreed, but not all have acknowledged it yet; {later}"
-    names = ", ".join(
-        f"{one['node'] or one['replica']} ({one['state']})" for one in outcome.awaited
-    )
-    words = f"all remaining members must agree; it waits for {names}. "
-    absent = [one["node"] or one["replica"] for one in outcome.awaited if not is_alive(one)]
-    if absent:
-        words += f"Start it, or if it is lost for good too: crdtmem evict {absent[0]} --force. "
-    return f"{words}Then {later}"
-
-
 def _is_replica(text: str) -> bool:
     """Return whether a text has the form of a replica id."""
     return (
@@ -195,7 +166,7 @@ def _is_replica(text: str) -> bool:
     )
 
 
-def _explain(row: dict[str, Any], *, forced: bool) -> None:
+def _explain(row: dict[str, Any]) -> None:
     name = one_line(row["node"] or row["replica"])
     state, lag = row.get("state", "unknown"), row.get("lag")
     click.echo(f"{name} ({row['replica']}) is {state} as this node sees it.", err=True)
@@ -213,12 +184,6 @@ def _explain(row: dict[str, Any], *, forced: bool) -> None:
         "quarantined in its own store, for `crdtmem rescue`.",
         err=True,
     )
-    if forced:
-        click.echo(
-            "FORCED: it does not count in the majority. If it still runs with other members, there "
-            "will be two clusters, and the nodes of one must `crdtmem rejoin` the other.",
-            err=True,
-        )
 
 
 @click.command("rejoin")

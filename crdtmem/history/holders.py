@@ -162,13 +162,13 @@ def unbroken_since_us(parts: Iterable[Part]) -> int:
     return max([part.until_us for part in parts if not part.holders], default=0)
 
 
-def held_only_by(parts: Iterable[Part], replica: int) -> list[Part]:
-    """Return the parts that a member holds, whether it answers or not, and no other present one."""
+def held_only_by(parts: Iterable[Part], *replicas: int) -> list[Part]:
+    """Return the parts that some members hold, present or not, and no other present member."""
     return [
         part
         for part in parts
-        if all(one.replica == replica for one in part.holders)
-        and any(one.replica == replica for one in (*part.holders, *part.away))
+        if all(one.replica in replicas for one in part.holders)
+        and any(one.replica in replicas for one in (*part.holders, *part.away))
     ]
 
 

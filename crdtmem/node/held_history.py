@@ -98,9 +98,9 @@ class HeldHistory:
             value |= {**node.history.progress(), "cluster": self._cluster()}
         return value
 
-    def only_copy(self, replica: int) -> dict[str, int] | None:
-        """Return the period that the cluster would lose with a member, or ``None``."""
-        parts = held_only_by(self._parts, replica)
+    def only_copy(self, *replicas: int) -> dict[str, int] | None:
+        """Return the period that the cluster would lose with some members, or ``None``."""
+        parts = held_only_by(self._parts, *replicas)
         return self.period(parts) if parts else None
 
     def _since(self, since_us: int) -> dict[str, Any]:

@@ -46,8 +46,22 @@ groups:
           summary: "{{ $labels.instance }} no longer sees which members run"
           runbook_url: deploy/runbook.md#alerts
 
+      - alert: CrdtmemRegionLost
+        expr: max by (job, subject) (crdtmem_alarm{name="region_lost"}) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "No member of the region {{ $labels.subject }} answers"
+          runbook_url: deploy/runbook.md#lost-region
+
+      # The members of a lost region do not page one by one.
       - alert: CrdtmemMemberDead
-        expr: max by (job, subject) (crdtmem_alarm{name="member_dead"}) == 1
+        expr: |
+          max by (job, subject) (
+            label_replace(crdtmem_alarm{name="member_dead"}, "lost", "$1", "subject", "(.*)/.*")
+            unless on (job, lost)
+            label_replace(crdtmem_alarm{name="region_lost"}, "lost", "$1", "subject", "(.*)")
+          ) == 1
         for: 10m
         labels: {severity: page}
         annotations:

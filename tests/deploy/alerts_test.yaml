@@ -57,6 +57,20 @@ tests:
           - {labels: '{alertname="CrdtmemMemoryHigh"}', value: 1}
           - {labels: '{alertname="CrdtmemWritesRefused"}', value: 1}
 
+  - name: a region is lost, and one member of another region
+    interval: 1m
+    input_series:
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="region_lost", subject="us"}', values: "1x30"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="member_dead", subject="us/a"}', values: "1x30"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="member_dead", subject="us/b"}', values: "1x30"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="member_dead", subject="ap/a"}', values: "1x30"}
+    promql_expr_test:
+      - expr: count by (alertname, subject) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CrdtmemRegionLost", subject="us"}', value: 1}
+          - {labels: '{alertname="CrdtmemMemberDead", subject="ap/a"}', value: 1}
+
   - name: everything else goes wrong
     interval: 1m
     input_series:

@@ -64,7 +64,9 @@ def _exported_space(body: Any) -> str:
 
 def _evicted_replica(body: Any) -> str:
     is_number = type(body) is tuple and len(body) > 0 and type(body[0]) is int
-    return f"replica {body[0]:016x}" if is_number else ""
+    if not is_number:
+        return ""
+    return f"{'the region of ' if body[2:] == (True,) else ''}replica {body[0]:016x}"
 
 
 def _revoked_key(body: Any) -> str:

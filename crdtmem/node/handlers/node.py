@@ -15,6 +15,7 @@ from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.cluster import held_history, members_of, mesh_status, mesh_verbs
 from crdtmem.node.handlers.links import links_of
+from crdtmem.node.handlers.regions import evict_region, region_reports
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.store import is_postgres
@@ -67,8 +68,15 @@ class _NodeVerbs:
         request.set_result(True)
         self._node.stopping.set()
 
-    async def evict(self, _: VerbRequest, replica: int, forced: bool) -> bool:
-        await self._node.memory.evict(replica, forced=forced)
+    async def regions(self, _: VerbRequest, name: str) -> dict[str, Any]:
+        return {"regions": await region_reports(self._node, name)}
+
+    async def evict(self, _: VerbRequest, replica: int, forced: bool, whole_region: bool) -> bool:
+        record = self._node.memory.engine.epoch.records.get(replica)
+        if whole_region and record is not None:
+            evict_region(self._node, record.region, forced=forced)
+        else:
+            await self._node.memory.evict(replica, forced=forced)
         return True
 
     async def rejoin(self, _: VerbRequest) -> bool:

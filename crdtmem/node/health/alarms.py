@@ -31,6 +31,11 @@ class Finding:
     message: str
     remedy: str
     subject: str = ""
+    cause: str = ""
+    """The id of an alarm that explains this one, and is listed and logged in its place.
+
+    Metrics have both, since alert rules may name either.
+    """
 
     @property
     def id(self) -> str:
@@ -73,7 +78,8 @@ class AlarmBoard:
     def update(self, findings: Iterable[Finding], now_us: int) -> list[StandingAlarm]:
         """Replace the findings by those of now.
 
-        Returns the alarms that were raised or cleared, or whose severity changed.
+        Returns the alarms that were raised or cleared, or whose severity or cause changed, except
+        those that another alarm explains.
         """
         found = {finding.id: finding for finding in findings}
         changed = []
@@ -90,15 +96,18 @@ class AlarmBoard:
                 self.standing[name] = alarm
                 changed.append(alarm)
             else:
-                if standing.finding.severity != finding.severity:
+                if (standing.finding.severity, standing.finding.cause) != (
+                    finding.severity,
+                    finding.cause,
+                ):
                     changed.append(standing)
                 standing.finding = finding
-        return changed
+        return [alarm for alarm in changed if not alarm.finding.cause]
 
     def as_value(self) -> list[dict[str, Any]]:
         """Return the standing alarms as plain values: critical ones first, then by age."""
         alarms = sorted(
-            self.standing.values(),
+            (alarm for alarm in self.standing.values() if not alarm.finding.cause),
             key=lambda alarm: (alarm.finding.severity != CRITICAL, alarm.since_us),
         )
         return [alarm.as_value() for alarm in alarms]

@@ -54,6 +54,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "isolated": "the node was started with --isolated, and connects to no other node",
     "not_admitted": "no member has admitted the node yet, or the members have removed it",
     "mesh": "the mesh of the node does not run",
+    "region_lost": "no member of a region with several members answers",
     "member_dead": "a member does not answer",
     "member_stopped": "a member was stopped over ten minutes ago, and still counts",
     "member_older": "a member runs an older version than this node",
@@ -210,9 +211,10 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
     yield from _duplicate_name_findings(rows)
     if not node.settings.isolated:
         yield from node.health.links.findings(rows)
+        yield from node.health.regions.findings(rows, elapsed_us())
         yield from history_findings(node, _lasting_presence(rows))
     for row in rows:
-        if row["here"] or not row["member"]:
+        if row["here"] or not row["member"] or _awaits_automatic_eviction(node, row):
             continue
         name = row["node"] or row["replica"]
         if row["replaced_by"]:
@@ -250,6 +252,12 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
             )  # fmt: skip
             continue
         yield from node.health.links.lag_finding(row)
+
+
+def _awaits_automatic_eviction(node: NodeParts, row: dict[str, Any]) -> bool:
+    """Return whether a short-lived member is gone, and its eviction is not overdue yet."""
+    patience_us = 2 * (node.settings.evict_after_ms * 1_000 + _DEAD_US)
+    return bool(row["short_lived"] and row["state"] != "alive" and row["since_us"] < patience_us)
 
 
 def _lasting_presence(rows: list[dict[str, Any]]) -> dict[int, bool]:

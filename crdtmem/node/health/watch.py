@@ -22,6 +22,7 @@ from crdtmem.node.health.lag_clock import LagClock
 from crdtmem.node.health.links import LinkWatch
 from crdtmem.node.health.load import LoadHistory
 from crdtmem.node.health.machine import CertificateLifetime, DiskUsage, measure_disk
+from crdtmem.node.health.regions import RegionWatch, with_causes
 from crdtmem.node.settings import Settings
 from crdtmem.runtime.allocator import resident_bytes
 from crdtmem.wall_clock import elapsed_us, now_us
@@ -90,6 +91,7 @@ class HealthWatch:
         self.load = LoadHistory()
         self.catch_up = CatchUp(elapsed_us())
         self.links = links
+        self.regions = RegionWatch()
         self._progress_due_us = 0
         self.disk: DiskUsage | None = None
         self.footprint = Footprint(memory)
@@ -152,7 +154,7 @@ class HealthWatch:
             # A node that has paused replication for lack of memory would never catch up, so it
             # counts as ready and serves what it has.
             self.catch_up.done |= engine.sync.intake.waiting > 0
-        for alarm in self.board.update(self._find_problems(), at_us):
+        for alarm in self.board.update(with_causes([*self._find_problems()]), at_us):
             finding = alarm.finding
             fields = {"alarm": finding.id, "severity": finding.severity}
             if alarm.cleared_us is not None:

@@ -14,7 +14,7 @@ from crdtmem.node.handlers.node import node_status
 from crdtmem.node.node import Node
 from crdtmem.runtime import shelf
 from tests.support.inside import cluster, run, settings_of, started
-from tests.support.waiting import eventually
+from tests.support.waiting import PATIENCE_S, eventually
 
 
 def problems(node: Node) -> dict[str, str]:
@@ -169,6 +169,33 @@ def test_two_running_members_of_one_name_are_both_named(tmp_path: Path) -> None:
                 for node in (two, namesake):
                     assert f"{node.memory.replica_id:016x} at {node.peers.address}" in said
             await eventually(lambda: "called here/n1" not in str(problems(one)), "end of the alarm")
+
+    run(play)
+
+
+@pytest.mark.slow
+def test_short_lived_member_gets_few_rights_and_no_alarm_until_its_eviction_is_overdue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("crdtmem.node.health.findings._STOPPED_US", 0)
+
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (one, two):
+            budget = one.memory.space("shop").bounded_counter("calls")
+            minted = await budget.mint(1_600)
+            given = {"mesh__keyring": two.settings.mesh.keyring, "join": one.peers.address}
+            async with started(settings_of(tmp_path, "pod", short_lived=True, **given)) as pod:
+                await eventually(lambda: pod.memory.engine.replica.writable, "admission")
+                await pod.memory.wait_for(minted.context)
+                there = pod.memory.space("shop").bounded_counter("calls")
+                await there.consume(1, timeout_ms=int(PATIENCE_S * 1_000))
+                assert await budget.held() > 1_200
+            await eventually(lambda: members_of(one)[-1]["state"] == "left", "stop")
+            assert "members" not in problems(one)
+            assert pod.memory.replica_id in one.memory.engine.reachability.doubted
+            no_patience_us = -one.settings.evict_after_ms * 1_000
+            monkeypatch.setattr("crdtmem.node.health.findings._DEAD_US", no_patience_us)
+            assert "here/pod" in problems(one)["members"]
 
     run(play)
 

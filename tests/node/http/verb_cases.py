@@ -457,6 +457,7 @@ def _cases_of_nodes(folder: Path) -> list[Case]:
         Case("move_facts", (_TEAM, True),
              asks("POST", "/v1/admin/move-facts", {"space": list(_TEAM), "dry_run": True}),
              _result),
+        Case("regions", ("",), asks("GET", "/v1/admin/regions"), _result),
         Case("stranded", (), asks("GET", "/v1/admin/stranded"), _result),
         Case("reclaim", (0, ("shop",), "tokens", _STRANGER, 100),
              asks("POST", "/v1/admin/reclaim",

@@ -87,6 +87,7 @@ def inspect_node(step: Step) -> None:
     cluster, node = step.cluster, step.cluster.nodes[step.region]
     step.doors = [one for one in step.doors if cluster.node_of_door(step.region, one.name) is node]
     step.read(MEMORY.call("audit", (10,)), view=outline, role="operator")
+    step.read(MEMORY.call("regions", ("",)), view=outline, role="operator")
     for verb in ("status", "health", "members", "peers", "links"):
         step.read(MEMORY.call(verb, ()), view=outline)
     if not cluster.is_sharded:
