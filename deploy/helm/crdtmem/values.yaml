@@ -84,6 +84,23 @@ clients:
   #    add --key-file /etc/crdtmem/admin/key.
   adminKeySecret: ""
 
+# Agents that scale up and down, as the Deployment RELEASE-pool. Each pod has a short-lived node without a lasting
+# disk, which joins the nodes above and retires when the pod ends. Needs Kubernetes 1.29. Not with shards.
+pool:
+  # -- The agents' containers; empty for no pool. They get the node's socket as clients.sidecars do.
+  containers: []
+  # -- Further volumes of the pod, for them.
+  volumes: []
+  replicas: 1
+  # -- true leaves the number of pods to an autoscaler of your own.
+  autoscaled: false
+  # -- Time for the agents to stop. Agents that take longer use up the node's time to retire.
+  stopSeconds: 30
+  # -- Time for the node to hand over its writes afterwards.
+  retireSeconds: 20
+  # -- Settings that differ from `settings` for these nodes.
+  settings: {}
+
 # Kafka's clients: see ../../../docs/kafka-clients.md. They come over TLS, with an API key each, and begin
 # at RELEASE-kafka.NAMESPACE.svc:PORT. Not with shards.
 kafka:

@@ -33,6 +33,19 @@ app.kubernetes.io/name: crdtmem
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
+{{- define "crdtmem.poolSelector" -}}
+app.kubernetes.io/name: crdtmem-pool
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end -}}
+
+{{/* The script that gives a new volume the key ring of the Secret. */}}
+{{- define "crdtmem.copyRing" -}}
+umask 077
+ring=/var/lib/crdtmem/node.db.keys
+test -s "$ring" || { cp /etc/crdtmem/ring/keys "$ring.new"; mv "$ring.new" "$ring"; }
+chmod 600 "$ring"
+{{- end -}}
+
 {{- define "crdtmem.labels" -}}
 {{ include "crdtmem.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}

@@ -26,6 +26,10 @@ spec:
         - {port: 7420, protocol: UDP}
       {{- with .Values.networkPolicy.meshFrom }}
       from: {{- toYaml . | nindent 8 }}
+        {{- if $.Values.pool.containers }}
+        - podSelector:
+            matchLabels: {{- include "crdtmem.poolSelector" $ | nindent 14 }}
+        {{- end }}
       {{- end }}
     {{- if and .Values.clients.tlsSecret .Values.clients.httpPort }}
     - ports:

@@ -39,10 +39,7 @@ spec:
             - sh
             - -ec
             - |
-              umask 077
-              ring=/var/lib/crdtmem/node.db.keys
-              test -s "$ring" || { cp /etc/crdtmem/ring/keys "$ring.new"; mv "$ring.new" "$ring"; }
-              chmod 600 "$ring"
+              {{- include "crdtmem.copyRing" . | nindent 14 }}
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
