@@ -12,10 +12,11 @@ smallest id founds the cluster.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from crdtmem.coordination.decisions import Decider, DecisionTicket
+from crdtmem.coordination.departure import Attempt, Departure, Obstacle, departing
 from crdtmem.coordination.reachability import Reachability
 from crdtmem.coordination.reclaiming import Reclaimer, ReclaimTicket
 from crdtmem.coordination.rights import RightsRequests
@@ -100,6 +101,7 @@ class Engine:
         self.rights = RightsRequests(self.epoch, self.replica.erased, self.reachability)
         tasks = TaskHome(self.epoch, self.replica.erased, self.reachability, self.replica.policy)
         self.deciders: dict[str, Decider] = {one.label: one for one in (tasks, self.rights)}
+        self.departure = Departure(self.membership, self.rights)
         self.task_index = TaskIndex(self.replica.erased)
         # Whether a member may lack features of tasks, so that each write of tasks is checked.
         self._has_earlier_members = True
@@ -151,6 +153,7 @@ class Engine:
         self._recover_deciders()
         effects = self.membership.start(now_us, found=found)
         self.silence.members_changed(now_us)
+        effects += self.departure.start(now_us)
         return [*news, *effects, *self._record_seen_erasures(now_us)]
 
     def advance(self, now_us: int) -> list[Effect]:
@@ -224,7 +227,7 @@ class Engine:
     def refuse_everyone(self, error: CrdtmemError) -> list[Effect]:
         """Answer all waiting transactions and readers with an error, since the engine closes."""
         refused = [*self.refuse_queued(error), *self.reclaimer.refuse(error)]
-        return [*refused, *self.replica.refuse_readers(error)]
+        return [*refused, *self.departure.refuse(error), *self.replica.refuse_readers(error)]
 
     # ------------------------------------------------------------------ commands
 
@@ -242,6 +245,8 @@ class Engine:
             return [Reply(ticket, error=_read_only_copy())]
         if self.sync.is_excluded:
             return [Reply(ticket, error=excluded())]
+        if self.departure.refuses_writes and self.departure.refuses(transaction):
+            return [Reply(ticket, error=departing())]
         if transaction.features:
             features = transaction.features
             if SUBJECTS in transaction.metadata:
@@ -297,6 +302,8 @@ class Engine:
         """Settle stranded rights once every member has agreed: see ``coordination.reclaiming``."""
         if self.sync.is_excluded:
             return [Reply(ticket, error=excluded())]
+        if self.departure.refuses_writes:
+            return [Reply(ticket, error=departing())]
         if not self._may_decide:
             error = _read_only_copy() if self.node.isolated else not_caught_up()
             halted = self.replica.halted
@@ -314,6 +321,23 @@ class Engine:
         made = self.rights.hand_over_transactions(self.state, among)
         effects = [effect for one in made for effect in self.replica.submit(None, one, now_us)]
         return not (made or self.rights.awaits_rights(self.state)), effects
+
+    def retire(
+        self,
+        ticket: Any,
+        now_us: int,
+        deadline_us: int,
+        reachable: Callable[[], Collection[int]] | None = None,
+        obstacle: Obstacle | None = None,
+    ) -> list[Effect]:
+        """Hand everything over and have this member evicted: see ``coordination.departure``.
+
+        ``reachable`` returns the members that may answer; by default the connected ones.
+        """
+        if self.sync.is_excluded:
+            return [Reply(ticket, error=excluded())]
+        attempt = Attempt(ticket, deadline_us, reachable or self.sync.by_replica.keys, obstacle)
+        return self.departure.begin(attempt, now_us)
 
     def exclude(self, replica: int, now_us: int) -> list[Effect]:
         """Exclude a member's node under any replica id. Raises ``LocalError``s."""
@@ -376,6 +400,7 @@ class Engine:
         effects += self.membership.published(system_changed, now_us)
         if system_changed:
             self.silence.members_changed(now_us)
+            self.departure.note_system_change()
             self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES)))
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
@@ -396,9 +421,10 @@ class Engine:
 
     @property
     def _may_decide(self) -> bool:
-        """Whether this replica may answer requests: it is admitted, not halted and not excluded."""
+        """Whether this replica may answer requests: its writes reach the other members."""
         replica = self.replica
-        return replica.writable and replica.halted is None and not self.sync.is_excluded
+        is_out = self.sync.is_excluded or self.departure.has_proposed
+        return replica.writable and replica.halted is None and not is_out
 
     def _record_seen_erasures(self, now_us: int) -> list[Effect]:
         """Record that this replica has seen each new erasure, ahead of all queued writes."""
@@ -493,6 +519,8 @@ class Engine:
         effects += self._decide(now_us)
         effects += self._reclaim(now_us)
         effects += self._evict_silent(now_us)
+        if self.departure.is_running:
+            effects += self._consume_internal_replies(self.departure.due(now_us))
         until_us = self.membership.state_wait.until_us
         if until_us is not None and until_us <= now_us:
             self.membership.state_wait.published(self.state.vector, VersionVector, now_us)
@@ -536,7 +564,8 @@ class Engine:
         effects: list[Effect] = []
         made: list[Transaction] = []
         # Not during an erasure: a compaction would copy erased data into a new entry, which stays.
-        if self.replica.halted is None and not self.eraser.has_work:
+        is_out = self.replica.halted is not None or self.departure.has_proposed
+        if not (is_out or self.eraser.has_work):
             made = self.collector.transactions(
                 self.epoch,
                 self.replica.state,
@@ -565,6 +594,7 @@ class Engine:
             self.acknowledgements.next_deadline_us(),
             self.durability.next_deadline_us() if len(self.durability) else None,
             self._collect_at_us,
+            self.departure.next_us,
             self.reclaimer.next_us() if self._may_decide else None,
             self.silence.next_us if self._may_decide else None,
             self.membership.state_wait.until_us,
@@ -725,6 +755,9 @@ class Engine:
 
     def greeted(self, hello: Hello, now_us: int, *, dialled: bool) -> list[Effect]:
         """Note the ``Hello`` of a compatible peer."""
+        if self.departure.has_proposed:
+            # An admission would lie beyond the cut.
+            return []
         return self.membership.greeted(hello, now_us, dialled=dialled)
 
     def identity_questioned(self, peer: int, sequence: int, reason: str) -> list[Effect]:

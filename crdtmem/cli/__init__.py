@@ -118,6 +118,7 @@ _GROUPS: Final = {
         "shards": CommandEntry(
             "crdtmem.cli.shards.command", "Run, show and split the shards of a memory."
         ),
+        "retire": CommandEntry("crdtmem.cli.retire", "Take a node out of the cluster for good."),
         "leave": CommandEntry("crdtmem.cli.members", "Stop a node once others have its changes."),
         "evict": CommandEntry("crdtmem.cli.rescue", "Evict a member for good."),
         "keys": CommandEntry("crdtmem.cli.keys", "Create, list and revoke clients' API keys."),

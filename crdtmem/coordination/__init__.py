@@ -7,6 +7,7 @@
 * ``rights``: moves the rights of a bounded counter to the replica that lacks them.
 * ``stranded``: finds the rights that an evicted replica held, and how many of them it had spent.
 * ``reclaiming``: takes those rights back under a cluster-wide lock, so that none is doubled.
+* ``departure``: a member hands its writes and rights to another, and has itself evicted.
 
 The package is pure: no sockets, clocks or randomness. It imports ``membership``, ``replica`` and
 ``crdt``.

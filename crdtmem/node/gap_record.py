@@ -8,7 +8,8 @@ records in the system space: the gaps, which is all that 0.4.0 reads and writes,
 Writes are rare. A node with a whole history and default settings writes nothing, and neither does
 the only member of a cluster. A gap that opens or closes is announced at once, one that only shrinks
 every ten minutes, and the beginning once it has moved by a thirtieth of the retention. The records
-of evicted members are deleted.
+of evicted members are deleted. A departing member must not take a missing record for a whole
+history, so its notice makes each lasting member without a record write one.
 """
 
 from __future__ import annotations
@@ -172,7 +173,8 @@ class OwnHistory:
         """Read and announce the history after each change of it. Runs until cancelled."""
         memory = self._memory
         installed = memory.histories.installed
-        memory.services.after_restart.append(installed.set)
+        memory.services.after_restart += [installed.set, self._watch_departures]
+        self._watch_departures()
         wait_s = _CHECK_S
         while True:
             with suppress(TimeoutError):
@@ -189,6 +191,20 @@ class OwnHistory:
             wait_s = _CHECK_S if memory.engine.epoch.is_member else _PAUSE_S
             # Snapshots and cuts that follow each other closely share one announcement.
             await asyncio.sleep(_PAUSE_S)
+
+    def _watch_departures(self) -> None:
+        def announce_soon() -> None:
+            if self._owes_record:
+                self._memory.histories.installed.set()
+
+        self._memory.engine.departure.on_notice = announce_soon
+
+    @property
+    def _owes_record(self) -> bool:
+        """Whether a departing member waits for the first record of this one."""
+        engine = self._memory.engine
+        has_record = announcement_of(engine, engine.replica_id).record is not None
+        return not has_record and engine.departure.may_inherit
 
     async def _read(self) -> None:
         histories = self._memory.histories
@@ -212,7 +228,8 @@ class OwnHistory:
         ]
         own, announced = self.announcement(), announcement_of(engine, memory.replica_id)
         age_us = elapsed_us() - self._announced_us
-        if len(engine.epoch.members) > 1 and is_news(own, announced, age_us):
+        is_asked = self._owes_record and not self._is_outdated
+        if is_asked or (len(engine.epoch.members) > 1 and is_news(own, announced, age_us)):
             assert own.record is not None
             values = [[*gap] for gap in own.gaps], own.record._asdict()
             operations += [

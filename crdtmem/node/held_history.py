@@ -103,6 +103,19 @@ class HeldHistory:
         parts = held_only_by(self._parts, *replicas)
         return self.period(parts) if parts else None
 
+    def lost_by_departure(self) -> dict[str, int] | None:
+        """Return the period within this node's retention that only it holds, or ``None``.
+
+        Changes that another member has yet to receive are left out: replication brings them.
+        """
+        own = self._members[self._node.memory.replica_id]
+        parts = [
+            part
+            for part in held_only_by(self._parts, own.replica)
+            if not part.behind and own.retains(part.until_us, self._now_us)
+        ]
+        return self.period(parts) if parts else None
+
     def _since(self, since_us: int) -> dict[str, Any]:
         return {"since_us": since_us or self._founded_us, "whole": not since_us}
 

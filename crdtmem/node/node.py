@@ -43,6 +43,7 @@ from crdtmem.node.access.tokens import find_key
 from crdtmem.node.checks import check_start
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
+from crdtmem.node.handlers.departure import retire_and_stop
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.handlers.node import node_verbs
@@ -129,6 +130,7 @@ class Node:
         self.history_fetch = _history_fetch(memory.runtime, settings)
         self.history = OwnHistory(memory, settings.history, self.history_fetch)
         self.stopping = asyncio.Event()
+        self._is_retiring = False
         memory.runtime.on_defect.append(self.stopping.set)
         self.started_at_us = elapsed_us()
         """The monotonic time, for durations: the wall clock may be set."""
@@ -325,9 +327,13 @@ class Node:
         return connect_as_node(self.settings, [self.readiness()["control"]], key)
 
     def stop_for(self, signal_name: str) -> None:
-        """Log a signal, and begin to stop."""
+        """Log a signal, and begin to stop; with ``retire_on_stop``, SIGTERM retires first."""
         _log.info("%s received", signal_name)
-        self.stopping.set()
+        if signal_name != "SIGTERM" or not self.settings.retire_on_stop or self.stopping.is_set():
+            self.stopping.set()
+        elif not self._is_retiring:
+            self._is_retiring = True
+            self.runtime.spawn(retire_and_stop(self))
 
     def _report_free_memory(self) -> None:
         """Tell the engine how much memory is left for replication, and recall for its indexes."""

@@ -949,6 +949,14 @@ class Settings(Section):
     """How long a short-lived member may be without any connection before it is evicted. The
     lasting nodes decide that, so set it on all of them."""
 
+    retire_on_stop: bool = False
+    """Makes SIGTERM take the node out of the cluster for good, as crdtmem retire does. Set it where
+    the disk ends with the process. SIGINT still only stops the node."""
+
+    retire_timeout_ms: Annotated[int, Field(ge=100, le=3_600_000)] = 20_000
+    """Longest time that retire_on_stop delays a stop; the node then stops without having retired.
+    Keep it some seconds below the grace period of the pod or service."""
+
     control_socket: Annotated[str, After(check_socket_path)] = "crdtmem.sock"
     """Path of the Unix socket that the command line and local clients use. Every program that can
     open it controls the node."""

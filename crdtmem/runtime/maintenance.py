@@ -105,6 +105,9 @@ class Services:
                 _note_verdict, executor.store, retirement, old.tips, is_whole=effect.is_whole
             )
             yield from self._retry(note)
+            if old.departure.ends_process:
+                # Under a new id the node would be admitted again. A later start takes one.
+                return
             for prepare in self.before_restart:
                 prepare()
             new = yield from self._retry(

@@ -143,6 +143,7 @@ AUDITED: Final[Mapping[str, tuple[str, Callable[[Any], str | None]]]] = {
     "move_facts": ("move facts", _moved_space),
     "reclaim": ("reclaim", _reclaim_summary),
     "leave": ("leave", _no_details),
+    "retire": ("retire", _no_details),
     "stop": ("stop", _no_details),
     "create_api_key": ("create key", _created_key),
     "revoke_api_key": ("revoke key", _revoked_key),

@@ -133,16 +133,16 @@ class _MeshVerbs:
             material = new_key() if key is None else key
             _command(node, lambda mesh, now, wall: mesh.install_key(material, now, wall))
             key = key_id(material)
-            await _wait_until(lambda: all(key in held for held in _key_ids_held(node)), timeout_ms)
+            await wait_until(lambda: all(key in held for held in _key_ids_held(node)), timeout_ms)
         elif action == "use":
             _check_holders(node, key)
             _command(node, lambda mesh, now, wall: mesh.use_key(key, now, wall))
-            await _wait_until(
+            await wait_until(
                 lambda: all(first == key for first in _sealing_key_ids(node)), timeout_ms
             )
         elif action == "revoke":
             _command(node, lambda mesh, now, wall: mesh.revoke_key(key, now, wall))
-            await _wait_until(
+            await wait_until(
                 lambda: all(key not in held for held in _key_ids_held(node)), timeout_ms
             )
         else:
@@ -151,7 +151,7 @@ class _MeshVerbs:
                 node,
                 lambda mesh, now, wall: mesh.remove_key(key, now, wall, compromised=compromised),
             )
-            await _wait_until(
+            await wait_until(
                 lambda: all(key not in held for held in _key_ids_held(node)), timeout_ms
             )
         return _changed_ring(node, key)
@@ -180,7 +180,7 @@ class _MeshVerbs:
                 or (views[one].record.profile.keys != (key,) and views[one].state != State.LEFT)
             ]
 
-        confirmed = await _wait_until(lambda: not lacking(), timeout_ms)
+        confirmed = await wait_until(lambda: not lacking(), timeout_ms)
         # The first announcement of the new key was sealed with that key, which the other members
         # did not hold yet, so repeat it.
         node.meshing.announce()
@@ -196,7 +196,7 @@ class _MeshVerbs:
         runtime, engine = node.runtime, node.memory.engine
         _check_identities(node, replica)
         runtime.apply(engine.exclude(replica, runtime.now_us()))
-        if not await _wait_until(lambda: replica in engine.epoch.excluded, timeout_ms):
+        if not await wait_until(lambda: replica in engine.epoch.excluded, timeout_ms):
             raise ConditionFailed("the exclusion is not durable yet", hint="see `crdtmem status`")
         return await self._exchange(timeout_ms, but=replica)
 
@@ -204,7 +204,7 @@ class _MeshVerbs:
         node = self._node
         await node.history.refresh()
         if not forced:
-            await self._hand_over(timeout_ms)
+            await hand_over(node, timeout_ms)
         holders = _holders(node)
         lost = held_history(node, members_of(node)).only_copy(node.memory.replica_id)
         node.stopping.set()
@@ -216,44 +216,44 @@ class _MeshVerbs:
             **({"history_lost": lost} if lost else {}),
         }
 
-    async def _hand_over(self, timeout_ms: int) -> None:
-        """Wait until every reachable member has acknowledged all that this node holds.
 
-        That includes the transfer of this node's rights of bounded counters to one of them.
+async def hand_over(node: NodeParts, timeout_ms: int) -> None:
+    """Wait until every reachable member has acknowledged all that this node holds.
 
-        Raises ``ConditionFailed`` if none is reachable, ``NotCovered`` after ``timeout_ms``.
-        """
-        node = self._node
-        if not _reachable_members(node):
-            raise ConditionFailed(
-                "no other member can be reached: changes that only this node holds would be lost",
-                hint="wait until a member is back, or leave without handing over: --forced",
-            )
+    That includes the transfer of this node's rights of bounded counters to one of them.
 
-        def handed_over() -> bool:
-            reached = _reachable_members(node)
-            engine = node.memory.engine
-            if not reached or engine.replica.flight is not None or not reached <= _holders(node):
-                return False
-            is_done, effects = engine.hand_over(reached, node.runtime.now_us())
-            node.runtime.apply(effects)
-            return is_done
+    Raises ``ConditionFailed`` if none is reachable, ``NotCovered`` after ``timeout_ms``.
+    """
+    if not reachable_members(node):
+        raise ConditionFailed(
+            "no other member can be reached: changes that only this node holds would be lost",
+            hint="wait until a member is back, or leave without handing over: --forced",
+        )
 
-        is_handed_over = False
-        try:
-            is_handed_over = await _wait_until(handed_over, timeout_ms)
-        finally:
-            node.memory.engine.rights.is_leaving = is_handed_over
-        if not is_handed_over:
-            lacking = ", ".join(f"{one:016x}" for one in _reachable_members(node) - _holders(node))
-            raise NotCovered(
-                f"not yet acknowledged by: {lacking or 'any member, as none can be reached'}",
-                hint="stop writes to this node, allow more time, or leave without handing over: "
-                "--forced",
-            )
+    def handed_over() -> bool:
+        reached = reachable_members(node)
+        engine = node.memory.engine
+        if not reached or engine.replica.flight is not None or not reached <= _holders(node):
+            return False
+        is_done, effects = engine.hand_over(reached, node.runtime.now_us())
+        node.runtime.apply(effects)
+        return is_done
+
+    is_handed_over = False
+    try:
+        is_handed_over = await wait_until(handed_over, timeout_ms)
+    finally:
+        node.memory.engine.rights.is_leaving = is_handed_over
+    if not is_handed_over:
+        lacking = ", ".join(f"{one:016x}" for one in reachable_members(node) - _holders(node))
+        raise NotCovered(
+            f"not yet acknowledged by: {lacking or 'any member, as none can be reached'}",
+            hint="stop writes to this node, allow more time, or leave without handing over: "
+            "--forced",
+        )
 
 
-async def _wait_until(condition: Callable[[], bool], timeout_ms: int) -> bool:
+async def wait_until(condition: Callable[[], bool], timeout_ms: int) -> bool:
     """Wait for a condition that other nodes bring about; return whether it holds in time."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_ms / 1_000
@@ -337,7 +337,7 @@ def _sealing_key_ids(node: NodeParts) -> list[int]:
     return [next(iter(view.record.profile.keys), 0) for view in _live(node)]
 
 
-def _reachable_members(node: NodeParts) -> frozenset[int]:
+def reachable_members(node: NodeParts) -> frozenset[int]:
     """Return the other members that are alive, or have a connection with this node."""
     living = node.meshing.liveness().items()
     alive = {member for member, one in living if one.state in (State.ALIVE, State.SUSPECT)}

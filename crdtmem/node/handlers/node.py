@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.cluster import held_history, members_of, mesh_status, mesh_verbs
+from crdtmem.node.handlers.departure import retire
 from crdtmem.node.handlers.links import links_of
 from crdtmem.node.handlers.regions import evict_region, region_reports
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
@@ -78,6 +79,9 @@ class _NodeVerbs:
         else:
             await self._node.memory.evict(replica, forced=forced)
         return True
+
+    async def retire(self, _: VerbRequest, forced: bool, timeout_ms: int) -> dict[str, Any]:
+        return await retire(self._node, forced, timeout_ms)
 
     async def rejoin(self, _: VerbRequest) -> bool:
         await self._node.memory.rejoin()

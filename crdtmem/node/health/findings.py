@@ -121,6 +121,8 @@ def not_ready(node: NodeParts) -> list[str]:
     reasons = []
     if node.stopping.is_set():
         reasons.append("the node is stopping")
+    elif engine.departure.refuses_writes:
+        reasons.append("the node retires from the cluster")
     if runtime.defect is not None:
         reasons.append(str(runtime.defect))
     if runtime.broken is not None:

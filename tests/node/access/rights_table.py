@@ -43,6 +43,7 @@ _UNCLEAR: Final = (400, 401, 405, 415, 500)
 
 _STUBBED: Final = (
     "backup", "checkpoint", "evict", "exclude", "leave", "rejoin", "rescue", "rotate", "stop",
+    "retire",
     "verify",
 )  # fmt: skip
 _PLACE: Final = {"space": ["{space}"], "key": "k"}

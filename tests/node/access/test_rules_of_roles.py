@@ -30,7 +30,7 @@ _ADMINS: Final = {"status", "members", "member_changes", "peers", "links"}
 _OPERATORS: Final = {
     "verify", "backup", "checkpoint", "rescue_list", "rescue", "evict", "exclude", "rejoin",
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",
-    "regions",
+    "regions", "retire",
     "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts", "hand_over",
     "release", "load", "record", "erasure_sources", "shard_records",
 }  # fmt: skip

@@ -481,6 +481,8 @@ def _cases_of_nodes(folder: Path) -> list[Case]:
                    {"addresses": ["home.example.org:7420"], "valid_ms": 60_000}), _names),
         Case("rejoin", (), accepts("/v1/admin/rejoin"),
              refused="condition_failed"),
+        Case("retire", (False, 10), asks("POST", "/v1/admin/retire", {"timeout_ms": 10}),
+             refused="condition_failed"),
         Case("leave", (False, 10), asks("POST", "/v1/admin/leave", {"timeout_ms": 10}),
              refused="condition_failed"),
     ]  # fmt: skip

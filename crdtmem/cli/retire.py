@@ -1,0 +1,61 @@
+"""``crdtmem retire``: takes a running node out of its cluster for good."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import click
+
+from crdtmem.api.history_text import period_text
+from crdtmem.cli.base import node_address, node_options, request_with_wait
+from crdtmem.cli.exit_codes import print_json
+from crdtmem.cli.join import undo_join
+from crdtmem.cli.terminal import one_line
+
+_EVICTION: Final = {
+    "decided": "the members have agreed on its eviction",
+    "proposed": "the members complete its eviction by themselves; it waits for {awaited}",
+    "unconfirmed": "no member has confirmed its eviction: if `crdtmem members` still lists it, "
+    "run `crdtmem evict {node}`",
+}
+
+
+@click.command("retire")
+@click.option(
+    "--force",
+    "forced",
+    is_flag=True,
+    help="Give up the history and the quarantined writes that only this node holds.",
+)
+@node_options
+def retire_command(forced: bool, as_json: bool, **where: Any) -> None:
+    """Take a node out of its cluster for good, and stop it.
+
+    The node refuses new writes, hands its writes and its rights of budgets to a lasting member,
+    waits until its history has another holder, and has itself evicted. Its tasks then get another
+    home, and its disk is no longer needed. If it is started again, it joins as a new member.
+
+    If the hand-over does not end within --timeout-ms, or no lasting member would stay, the command
+    exits with 4 and the node works on.
+
+    Service and settings that `crdtmem join` has made for this node are removed; the store stays.
+    """
+    # Found now: a node that was not named is found by its socket.
+    node_url = node_address(where["node_url"], where["config_path"])
+    outcome = request_with_wait(where, "retire", forced)
+    if undone := undo_join(node_url, where["config_path"]):
+        outcome["undone"] = undone
+    if as_json:
+        print_json(outcome)
+        return
+    node, awaited = outcome["node"], ", ".join(outcome["awaited"]) or "their acknowledgements"
+    lines = [
+        f"{node} has retired; {outcome['heir'] or 'another member'} holds its writes and rights",
+        _EVICTION[outcome["eviction"]].format(node=node, awaited=awaited),
+    ]
+    if lost := outcome.get("history_lost"):
+        lines.append(f"only its store holds the history of {period_text(lost)}")
+    if count := outcome.get("writes_lost"):
+        lines.append(f"only its store holds {count} quarantined writes")
+    for line in (*lines, *undone):
+        click.echo(one_line(line))

@@ -1,0 +1,152 @@
+"""A node retires by a command or by SIGTERM: its clients, tasks, history and later starts."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from crdtmem import connect
+from crdtmem.cli import _root
+from crdtmem.errors import ConditionFailed, NotCovered
+from crdtmem.node.handlers.departure import retire
+from crdtmem.node.health.findings import not_ready
+from crdtmem.node.node import Node
+from crdtmem.node.settings import Settings
+from tests.support.inside import cluster, run, settings_of, started
+from tests.support.waiting import PATIENCE_S, eventually, every
+
+PATIENCE_MS = int(PATIENCE_S * 1_000)
+
+pytestmark = pytest.mark.slow
+
+
+def url(node: Node) -> str:
+    return f"unix://{node.settings.control_socket}"
+
+
+async def command(node: Node, *flags: str) -> Result:
+    words = ["retire", f"--node={url(node)}", f"--timeout-ms={PATIENCE_MS}", *flags]
+    return await asyncio.to_thread(CliRunner().invoke, _root, words)
+
+
+def joining(folder: Path, first: Node, **given: Any) -> Settings:
+    ring = str(folder / "n0" / "store.db.keys")
+    return settings_of(folder, "n1", mesh__keyring=ring, join=first.peers.address, **given)
+
+
+async def until_alone(node: Node) -> None:
+    await eventually(lambda: len(node.memory.engine.epoch.members) == 1, "eviction")
+
+
+def test_client_and_tasks_move_on_and_the_store_later_joins_as_a_new_member(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (one, two):
+            former = two.memory.replica_id
+            async with await connect([url(two), url(one)], timeout_ms=PATIENCE_MS) as client:
+                tasks = client.space("s").tasks
+                await tasks.add("running")
+                running = await tasks.claim(lease_ms=600_000)
+                await tasks.add("waiting")
+                assert (await command(two)).stdout.splitlines() == [
+                    "here/n1 has retired; here/n0 holds its writes and rights",
+                    "the members have agreed on its eviction",
+                ]
+                assert running is not None
+                await tasks.done(running, "finished elsewhere")
+                waiting = await tasks.claim(timeout_ms=PATIENCE_MS)
+                assert waiting is not None
+                assert waiting.value == "waiting"
+            assert (two.stopping.is_set(), two.memory.replica_id) == (True, former)
+            await two.stop()
+            await until_alone(one)
+            assert [record["node"] for record in one.audit.latest(9, "retire")] == ["here/n1"]
+            async with started(two.settings) as again:
+                await eventually(lambda: not not_ready(again), "new admission")
+                assert again.memory.replica_id != former
+                assert await again.memory.set_aside() == []
+
+    run(play)
+
+
+def test_node_stops_although_the_caller_has_gone(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (one, two):
+            call = asyncio.ensure_future(retire(two, False, PATIENCE_MS))
+            await eventually(lambda: two.memory.engine.departure.refuses_writes, "departure")
+            call.cancel()
+            await two.stopping.wait()
+            await until_alone(one)
+
+    run(play)
+
+
+@pytest.mark.parametrize("fetches", [True, False])
+def test_only_holder_of_history_retires_once_it_is_fetched_or_given_up(
+    tmp_path: Path, fetches: bool
+) -> None:
+    async def play() -> None:
+        async with started(settings_of(tmp_path, "n0")) as first:
+            space = first.memory.space("s")
+            early = (await space.put("k", "early")).context
+            await space.put("k", "late")
+            # After an erasure, nodes join by a snapshot.
+            await first.memory.session(about="vera").space("s").put("ticket", "of vera")
+            erasure = await first.memory.erase("vera", reason="asked")
+            async for _ in every(0.02):
+                if (await first.memory.receipt(erasure))["acknowledgements"]:
+                    break
+            async with started(joining(tmp_path, first, history__fetch=fetches)) as second:
+                await eventually(lambda: second.memory.engine.epoch.is_member, "admission")
+                if fetches:
+                    assert "history_lost" not in await retire(first, False, PATIENCE_MS)
+                    await first.stop()
+                    assert await second.memory.space("s").get("k", as_of=early) == "early"
+                    return
+                async for _ in every(0.02):
+                    with pytest.raises(NotCovered) as refusal:
+                        await retire(first, False, 500)
+                    if "to fetch the history" in refusal.value.message:
+                        break
+                assert "only its store holds the hist" in (await command(first, "--force")).stdout
+
+    run(play)
+
+
+def test_quarantined_writes_keep_a_node_from_retiring(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (one, two):
+            await two.memory.space("s").put("k", "first")
+            await two.stop()
+            async with started(settings_of(tmp_path, "n1", isolated=True)) as alone:
+                await alone.memory.space("s").put("k", "only here")
+            await one.memory.evict(two.memory.replica_id, forced=True)
+            await until_alone(one)
+            async with started(two.settings) as back:
+                await eventually(lambda: len(one.memory.engine.epoch.members) == 2, "admission")
+                await eventually(lambda: not not_ready(back), "readiness")
+                with pytest.raises(ConditionFailed, match="quarantined writes"):
+                    await retire(back, False, PATIENCE_MS)
+                assert (await retire(back, True, PATIENCE_MS))["writes_lost"]
+
+    run(play)
+
+
+def test_sigterm_stops_a_node_that_cannot_retire_and_logs_it(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def play() -> None:
+        async with started(settings_of(tmp_path, "n0")) as first:
+            settings = joining(tmp_path, first, retire_on_stop=True, retire_timeout_ms=200)
+            async with started(settings) as second:
+                await second.memory.space("s").put("k", 1)
+                await first.stop()
+                second.stop_for("SIGTERM")
+                await second.stopping.wait()
+
+    run(play)
+    assert "stops without having retired" in caplog.text
+    assert "here/n0 to acknowledge its writes" in caplog.text
