@@ -68,6 +68,13 @@ SHARD: Final = "shard"
 
 _EARLIER_MOST: Final = 100
 
+_HIGHEST_IDS: Final = 0xFFF << 51
+"""Set in the id of a short-lived replica, which then exceeds all but one in 4,096 other ids.
+
+The lowest ids of a region are its gateways, and other regions often cannot reach a pod. Fifty
+random bits are left; an id that holds the number of a shard has none to spare.
+"""
+
 
 @without_collections()
 def open_engine(
@@ -157,6 +164,8 @@ def _identified(
         replica = id_in_shard(draw_id(), shard)
         if shard:
             store.put_metadata({SHARD: pack(shard)})
+        elif node.short_lived:
+            replica |= _HIGHEST_IDS
         retirement = None if retired is None else Retirement.decode(retired)
         written = store.heads().get(former, 0)
         reason, account = store.boot.reason, None
