@@ -37,7 +37,9 @@ def until_only_members(*nodes: EngineNode) -> None:
     world, ids = nodes[0].world, {node.id for node in nodes}
     world.until(lambda: all(node.engine.epoch.members == ids for node in nodes), "evictions")
     world.settle()
-    assert not [*system_entries(nodes[0].engine.state, NOTICE_PREFIX)]
+    state = nodes[0].engine.state
+    world.until(lambda: not [*system_entries(state, NOTICE_PREFIX)], "removal of all notices")
+    world.settle()
 
 
 def test_one_of_two_members_departs_with_its_queued_writes_and_rights() -> None:

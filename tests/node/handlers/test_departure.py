@@ -17,9 +17,8 @@ from crdtmem.node.health.findings import not_ready
 from crdtmem.node.node import Node
 from crdtmem.node.settings import Settings
 from tests.support.inside import cluster, run, settings_of, started
-from tests.support.waiting import PATIENCE_S, eventually, every
-
-PATIENCE_MS = int(PATIENCE_S * 1_000)
+from tests.support.shard_fleet import PATIENCE_MS, fleet_of
+from tests.support.waiting import eventually, every
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +67,20 @@ def test_client_and_tasks_move_on_and_the_store_later_joins_as_a_new_member(tmp_
                 await eventually(lambda: not not_ready(again), "new admission")
                 assert again.memory.replica_id != former
                 assert await again.memory.set_aside() == []
+
+    run(play)
+
+
+def test_node_of_a_shard_retires_from_that_shard_alone() -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0]}, ("us",)) as fleet:
+            await (await fleet.client(0, "us")).space("europe", "a").put("city", "Bonn")
+            await fleet.split(0, 1, ("europe",), whole=True, regions=("us", "eu"))
+            assert (await command(fleet.nodes[1, "us"])).exit_code == 0
+            await fleet.stop(1, "us")
+            await until_alone(fleet.nodes[1, "eu"])
+            assert await fleet.nodes[1, "eu"].memory.space("europe", "a").get("city") == "Bonn"
+            assert not fleet.nodes[0, "us"].stopping.is_set()
 
     run(play)
 
