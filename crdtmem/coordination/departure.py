@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Literal, NamedTuple
 
-from crdtmem.coordination.decisions import entries_of
+from crdtmem.coordination.decisions import PATIENCE_US, entries_of
 from crdtmem.coordination.rights import RightsRequests
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.features import SHORT_LIVED_MEMBERS
@@ -71,6 +71,9 @@ class Attempt:
     replaced: int | None = None
     # Whether a notice follows the last write of a client.
     is_drained: bool = False
+    # How long the heir may take to acknowledge a notice, and when that time ends.
+    patience_us: int = PATIENCE_US
+    pass_over_us: int = 0
     waits_for: str = "its admission"
 
 
@@ -188,16 +191,19 @@ class Departure:
             return []
         attempt.waits_for = f"{self._names(heirs, 'or')} to acknowledge its writes"
         answering = [one for one in heirs if one in reachable]
-        holders = self._holders(staying, notice) if attempt.heir and notice else frozenset()
-        # A member that has just failed still seems reachable, so the first to answer is taken.
-        best = [one for one in answering if one in holders] or answering
-        if not best:
+        holders = self._holders(staying, notice)
+        if not answering:
             return []
-        if attempt.heir not in (answering if attempt.is_drained else best):
-            attempt.heir = best[0]
+        if attempt.heir not in answering or not notice:
+            attempt.heir = answering[0]
             return self._write_notice(attempt, now_us)
         if attempt.heir not in holders:
-            return []
+            # A member that hangs, or has just failed, still seems reachable.
+            faster = [one for one in answering if one in holders]
+            if not faster or now_us < attempt.pass_over_us:
+                return []
+            attempt.heir, attempt.patience_us = faster[0], 2 * attempt.patience_us
+            return self._write_notice(attempt, now_us)
         transfers = self._rights.hand_over_transactions(state, [attempt.heir])
         if transfers or not attempt.is_drained:
             attempt.is_drained = True
@@ -293,7 +299,7 @@ class Departure:
         """Write this member's notice, and delete those of members that were lost as they left."""
         own, noticed = self._epoch.own, system_entries(self._replica.state, NOTICE_PREFIX)
         stale = [_deletion(member) for member, _ in noticed if member in self._epoch.settled]
-        attempt.replaced = self._notice_dot(own)
+        attempt.replaced, attempt.pass_over_us = self._notice_dot(own), now_us + attempt.patience_us
         heir = replica_text(attempt.heir)
         notice = Operation(SYSTEM_SPACE, REGISTER, _place(own)[1], "set", (heir,))
         return self._write([*stale, notice], now_us)

@@ -48,7 +48,7 @@ def test_client_and_tasks_move_on_and_the_store_later_joins_as_a_new_member(tmp_
             async with await connect([url(two), url(one)], timeout_ms=PATIENCE_MS) as client:
                 tasks = client.space("s").tasks
                 await tasks.add("running")
-                running = await tasks.claim(lease_ms=600_000)
+                running = await tasks.claim(for_ms=600_000)
                 await tasks.add("waiting")
                 assert (await command(two)).stdout.splitlines() == [
                     "here/n1 has retired; here/n0 holds its writes and rights",
@@ -117,7 +117,7 @@ def test_only_holder_of_history_retires_once_it_is_fetched_or_given_up(
                 if fetches:
                     assert "history_lost" not in await retire(first, False, PATIENCE_MS)
                     await first.stop()
-                    assert await second.memory.space("s").get("k", as_of=early) == "early"
+                    assert await second.memory.space("s").register("k").get(as_of=early) == "early"
                     return
                 async for _ in every(0.02):
                     with pytest.raises(NotCovered) as refusal:
