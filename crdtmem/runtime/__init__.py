@@ -5,7 +5,7 @@
 - ``streams`` reads and cuts streams; ``subjects`` erases a person.
 - ``change_feed`` and ``shared_changes`` deliver changes to readers.
 - ``maintenance``, ``replica_id_change``, ``rescue_writes`` and ``stranded_rights`` repair a replica
-  and handle the consequences of an eviction.
+  and handle the consequences of an eviction; ``rescuer`` starts a rescue without an operator.
 - ``admission``, ``memory_pressure`` and ``process_tuning`` keep a process within its limits.
 
 Imports ``engine``, ``store`` and their imports.
