@@ -66,6 +66,7 @@ def test_repeated_rescue_counts_once() -> None:
     cluster.sync("ab")
     d = rejoin(cluster, c, "d")
     cluster.sync("abd")
+    a.stable()
     assert a.epoch.successor(c.id) == d.id
     assert rescue_all(d, c) == 3
     assert rescue_all(d, c) == 0
