@@ -149,12 +149,7 @@ def choose(
     is_freed = any(one.victim == epoch.own and one.heirs & by_force for one in proposals)
     if epoch.own in weights.retiring and not is_freed:
         return Choice(evicted, forced, {})
-    accepted = _NONE.union(*(vote.retiring for vote in promises.values()))
-    proposals = [
-        one
-        for one in proposals
-        if not one.heirs or epoch.own in one.heirs or one.victim in accepted
-    ]
+    proposals = _without_revocable(epoch.own, proposals, promises)
     weightless = epoch.members - epoch.voters if weights.is_compact else _NONE
     decided = {verdict.evicted for verdict in verdicts}
     while True:
@@ -180,6 +175,23 @@ def choose(
             if united == evicted or not _can_carry(epoch, united, forced, weights):
                 return Choice(evicted, forced, refused)
             evicted = united
+
+
+def _without_revocable(
+    own: int, proposals: list[EvictionProposal], promises: Mapping[int, Promise]
+) -> list[EvictionProposal]:
+    """Return the proposals without those retirements that may yet be withdrawn.
+
+    A retirement stands if a member has accepted it, or an heir is this replica or retired later.
+    """
+    accepted = _NONE.union(*(vote.retiring for vote in promises.values()))
+    later, kept = {own}, []
+    for proposal in reversed(proposals):
+        if not proposal.heirs or proposal.heirs & later or proposal.victim in accepted:
+            kept.append(proposal)
+        if proposal.heirs:
+            later.add(proposal.victim)
+    return kept[::-1]
 
 
 def _most_promised(
@@ -653,7 +665,7 @@ class Evictions:
             if author in choice.evicted or author == self.own or author not in epoch.records:
                 continue
             others = vote.evicted - choice.evicted
-            if others and self.own not in self.retiring:
+            if others and not (self._is_retirement_queued or self.own in self.retiring):
                 alarms[f"{author:x}"] = Alarm(
                     "eviction_contested",
                     f"{replica_text(author)} evicts {_names(others)}, this replica does not",

@@ -294,7 +294,7 @@ def _member(replica: int, entries: list[Entry]) -> Member:
     region, node = record.get("region"), record.get("node")
     last = record.get("predecessor_last")
     sponsor = dot >> SEQUENCE_BITS
-    features = _features(record.get("features"))
+    features = read_features(record.get("features"))
     return Member(
         replica,
         region if type(region) is str else "",
@@ -310,8 +310,8 @@ def _member(replica: int, entries: list[Entry]) -> Member:
     )
 
 
-def _features(names: object) -> frozenset[str]:
-    """Return the announced features; none for a malformed announcement."""
+def read_features(names: object) -> frozenset[str]:
+    """Return the features that an admission or announcement lists; none if it is malformed."""
     listed = names if type(names) is tuple else ()
     named = frozenset(name for name in listed if type(name) is str)
     return named - {_FOR_IMPLIED} | _IMPLIED if _FOR_IMPLIED in named else named
@@ -324,7 +324,7 @@ def _read_member(state: State, replica: int) -> Member | None:
         return None
     member = _member(replica, admissions)
     if announced := records_of(state, FEATURES_PREFIX, replica):
-        member = replace(member, features=_features(announced[-1][1]))
+        member = replace(member, features=read_features(announced[-1][1]))
     # A public key counts only if the member wrote it itself.
     keys = records_of(state, IDENTITY_PREFIX, replica)
     own = [key for dot, key, _ in keys if dot >> SEQUENCE_BITS == replica]
@@ -666,6 +666,7 @@ class Epoch:
                     lowest = lowest.meet(self.counted(replica, own_vector))
             self._stable.join(lowest)
             self._ended.update(one for one, last in lowest.items() if self.settled.get(one) == last)
+            self._active = [origin for origin in active if origin not in self._ended]
         return self._stable.copy()
 
     def is_stable(self, dot: int) -> bool:

@@ -151,6 +151,10 @@ class Membership:
         self.lost: Mapping[int, tuple[int, bytes]] = {}
         self._greeted: dict[int, Hello] = {}
         self._must_react = False
+        # Our last vote. At most one is queued, or an older promise could supersede a newer one.
+        self._vote: Transaction | None = None
+        # Whether this replica has halted because of its own eviction.
+        self.is_evicted = False
         self._is_member = False
         self._announced = False
         self._identified = False
@@ -297,11 +301,13 @@ class Membership:
         return effects
 
     def _write(self, operations: list[Operation], now_us: int) -> list[Effect]:
+        return self.replica.submit(None, self._transaction(operations), now_us, first=True)
+
+    def _transaction(self, operations: list[Operation]) -> Transaction:
         transaction = Transaction(author=_AUTHOR)
         for operation in operations:
             transaction.add(operation)
-        transaction.finalize(self.replica.limits)
-        return self.replica.submit(None, transaction, now_us, first=True)
+        return transaction.finalize(self.replica.limits)
 
     def greeted(self, hello: Hello, now_us: int, *, dialled: bool) -> list[Effect]:
         """Handle a peer's introduction: sponsor a newcomer, or found a cluster of new nodes.
@@ -464,6 +470,10 @@ class Membership:
         if not self._must_react or replica.flight is not None:
             return []
         self._must_react = False
+        if self._vote is not None:
+            # The votes of other members may have kept it from being staged, and have outdated it.
+            replica.withdraw(self._vote)
+            self._vote = None
         operations, consequences = self.evictions.react(self.epoch, replica.state.vector)
         for gone in self._settled_after(self._ended):
             replica.inbox.settle(gone, self.epoch.settled[gone])
@@ -483,7 +493,8 @@ class Membership:
             # Admitted but not yet allowed to write: repeated when it is.
             self._must_react = True
         elif operations:
-            effects += self._write(operations, now_us)
+            self._vote = self._transaction(operations)
+            effects += replica.submit(None, self._vote, now_us, first=True)
         return effects
 
     def _settled_after(self, count: int) -> list[int]:
@@ -506,11 +517,6 @@ class Membership:
         )
         return self._write(operations, now_us) if operations else []
 
-    def propose_retirement(self, now_us: int) -> list[Effect]:
-        """Propose to evict this member. Raises as ``Evictions.propose_retirement`` does."""
-        operations = self.evictions.propose_retirement(self.epoch, self.replica.state.vector)
-        return self._write(operations, now_us) if operations else []
-
     def exclude(self, replica: int, now_us: int) -> list[Effect]:
         """Exclude a member, and its node under any later replica id. Raises ``LocalError``s."""
         return self._write([exclusion_operation(self.epoch, replica)], now_us)
@@ -527,6 +533,7 @@ class Membership:
         if self.replica.halted is not None:
             return []
         is_whole = is_whole and self.own not in self.replica.inbox.fenced
+        self.is_evicted = is_whole and self.own in cuts
         return [
             *self.without_internal_replies(self.replica.halt(reason)),
             Retire(reason, dict(cuts), is_whole),

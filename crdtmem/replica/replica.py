@@ -217,6 +217,10 @@ class Replica(ReadSide):
         self._waiting.expect(ticket, vector, deadline_us)
         return []
 
+    def withdraw(self, transaction: Transaction) -> None:
+        """Drop a transaction without a ticket, unless it is staged already."""
+        self._queue.discard(transaction)
+
     def forget(self, ticket: Any) -> None:
         """Cancel the ``wait`` of a ticket, after its caller has gone."""
         self._waiting.forget(ticket)

@@ -90,6 +90,15 @@ class TransactionQueue(deque[Pending]):
         self.size -= pending.transaction.size
         return pending
 
+    def discard(self, transaction: Transaction) -> None:
+        """Remove a transaction, if it is queued."""
+        for index, pending in enumerate(self):
+            if pending.transaction is transaction:
+                del self[index]
+                self.members -= transaction.members
+                self.size -= transaction.size
+                return
+
     def take(self) -> list[Pending]:
         """Remove and return all transactions."""
         items = list(self)

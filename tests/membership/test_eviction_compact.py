@@ -8,12 +8,16 @@ import pytest
 
 from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS, used_features
 from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.eviction import LISTED_FORMER_MEMBERS, Evictions
 from crdtmem.membership.members import REGISTER, Epoch, announcement_operation
 from crdtmem.replica.transaction import Operation
+from crdtmem.runtime.subjects.earlier_versions import written_by_earlier_versions
 from tests.membership.world import ACTIONS, Step, World
+from tests.support import engines
 from tests.support.depth import deep
+from tests.support.former_members import add_former_members
 from tests.support.stepped_cluster import Cluster, Node, act
 
 
@@ -184,6 +188,21 @@ def test_stored_acknowledgements_omit_former_members_and_lose_nothing():
     assert restarted.acknowledged(b.id) == b.vector
     (newcomer,) = admitted(cluster, "d")
     assert [a.epoch.lag(one.id, a.vector) for one in (b, newcomer)] == [1, sum(a.vector.values())]
+
+
+def test_first_write_becomes_stable_directly_after_another_origin_has_ended():
+    _, a, b = nodes_of("ab")
+    a.epoch.settle(b.id, 1)
+    for origins in {b.id: 1}, {b.id: 1, 9: 1}:
+        published = VersionVector({**a.vector, **origins})
+        assert a.epoch.stable_vector(published) == published
+
+
+def test_compact_admission_is_not_taken_for_that_of_an_earlier_version():
+    lasting = engines.World(1).cluster("a")
+    add_former_members(lasting, 3 * LISTED_FORMER_MEMBERS, LISTED_FORMER_MEMBERS)
+    assert lasting[0].engine.membership.evictions.closed
+    assert not written_by_earlier_versions(lasting[0].engine)
 
 
 @pytest.mark.parametrize("value", [[], [0, b"short"], [0, "text"], [-1, b""], [0, b"", 4], -1])

@@ -197,6 +197,17 @@ def test_sides_that_evicted_each_other_go_on_until_one_rejoins():
     assert ending(node.membership.rejoin()) == ({1: 4, 2: 6, 5: 0}, True)
 
 
+def test_queued_promise_is_replaced_and_not_written_twice():
+    node = founder_with(2, 3)
+    node.apply(node.membership.propose(3, forced=False, now_us=0))
+    node.stage()
+    node.land()
+    written = node.replica.state.vector[1]
+    node.apply(node.membership.published(True, 0))
+    node.carry_out(node.membership.acknowledge(2, {3: 4}, 0))
+    assert node.replica.state.vector[1] == written + 1
+
+
 def test_proposal_binds_the_inbox_and_awaits_the_other_survivors():
     node = founder_with(2, 3)
     membership, evictions = node.membership, node.membership.evictions

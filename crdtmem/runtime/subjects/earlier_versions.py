@@ -22,7 +22,7 @@ from crdtmem.crdt.features import MARKED_COPIES
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
-from crdtmem.membership.members import FEATURES_PREFIX, MEMBER_PREFIX, system_entries
+from crdtmem.membership.members import FEATURES_PREFIX, MEMBER_PREFIX, read_features, system_entries
 
 CHECKED: Final = "checked "
 """The prefix of the key ``checked ERASURE REPLICA``, which holds the ids of the follow-ups."""
@@ -43,7 +43,7 @@ def written_by_earlier_versions(engine: Engine) -> VersionVector:
         member = engine.epoch.records.get(replica)
         if member is None or MARKED_COPIES not in member.features:
             vector.join({replica: state.vector.get(replica, 0)})
-        elif MARKED_COPIES not in admissions[0][1].get("features", ()):
+        elif MARKED_COPIES not in read_features(admissions[0][1].get("features")):
             vector.join({replica: announced[replica][-1][0] & SEQUENCE_MASK})
     return vector
 
