@@ -330,7 +330,10 @@ class Evictions:
             if not forced:
                 raise _no_majority(epoch, evicted, absent, weights)
             named |= evicted & epoch.members - absent
-        return [proposal_operation(victim, self.own, forced=forced) for victim in sorted(named)]
+        return [
+            proposal_operation(victim, self.own, forced=forced, compact=weights.is_compact)
+            for victim in sorted(named)
+        ]
 
     def propose_retirement(self, epoch: Epoch, vector: VersionVector) -> list[Operation]:
         """Return the write that proposes to evict this replica; the caller must submit it.

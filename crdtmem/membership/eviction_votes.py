@@ -136,8 +136,12 @@ class DecidedEviction:
         )
 
 
-def proposal_operation(victim: int, proposer: int, *, forced: bool) -> Operation:
-    """Return the write that proposes to evict ``victim``."""
+def proposal_operation(
+    victim: int, proposer: int, *, forced: bool, compact: bool = False
+) -> Operation:
+    """Return the write that proposes to evict ``victim``; its key and dot name both replicas."""
+    if compact:
+        return _write(PROPOSAL_PREFIX, victim, "set", {"forced": True} if forced else {})
     record = {
         "forced": forced,
         "proposer": replica_text(proposer),

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
-from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS, later_than
+from crdtmem.crdt.features import FEATURES, IMPORT_NOTES, SHORT_LIVED_MEMBERS, later_than
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE
@@ -56,7 +56,7 @@ _KEY_DIGITS: Final = 64
 
 _IMPLIED: Final = FEATURES.difference(later_than("0.5.0", FEATURES)) | {SHORT_LIVED_MEMBERS}
 _FOR_IMPLIED: Final = "*"
-"""Stands for the features ``_IMPLIED`` in a compact admission, of which they would be the most."""
+"""Stands for the features ``_IMPLIED`` in a compact admission, which would mostly consist of them."""
 
 
 @hashable_dataclass(slots=True)
@@ -242,7 +242,8 @@ def admission_operations(
         )
     former, features = (predecessor, predecessor_last), frozenset(features)
     if compact and features >= _IMPLIED:
-        features = features - _IMPLIED | {_FOR_IMPLIED}
+        # Clients of any version look for ``IMPORT_NOTES`` in the record itself.
+        features = features - _IMPLIED | {_FOR_IMPLIED, IMPORT_NOTES}
     return [_admission((newcomer, region, node), epoch.own, epoch.cluster_id, former, features)]
 
 
