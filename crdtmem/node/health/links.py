@@ -72,13 +72,12 @@ class _Missing:
         return self._clock.first_lacked(own)
 
     def note(self, held: VersionVector, own: VersionVector, size_bytes: int, now_us: int) -> None:
-        """Add a sample; ``held`` is the join of the other replicas' vectors."""
-        held.join(own)
-        if not held.dominates(self._held):
+        """Add a sample; ``held`` has the sequences in which other replicas exceed ``own``."""
+        if any(last > held.get(one, own.get(one, 0)) for one, last in self._held.items()):
             self._clock = LagClock()  # A holder is gone, or an eviction has cut its changes.
         self._held = held
         self._clock.note(held, now_us)
-        changes = sum(held.values()) - sum(own.values())
+        changes = sum(last - own.get(one, 0) for one, last in held.items())
         self.backlog.note(Sample(now_us, self._clock.lag_us(own, now_us), changes, size_bytes))
 
 
@@ -137,9 +136,9 @@ class LinkWatch:
             changes = epoch.lag(replica, own)
             link.backlog.note(Sample(now_us, lag_us, changes, link.sent_bytes, link.written_bytes))
         near = [link.vector for link in self._links.values()]
-        self._near.note(_joined(near, engine), own, self._received_bytes, now_us)
+        self._near.note(_ahead(near, engine), own, self._received_bytes, now_us)
         far = [epoch.acknowledged(one) for one in epoch.members if self._is_alive(one)]
-        self._far.note(_joined(far, engine), own, self._received_bytes, now_us)
+        self._far.note(_ahead(far, engine), own, self._received_bytes, now_us)
         is_alone = bool(replicas) and not sessions
         self._alone_us = self._alone_us + passed_us if is_alone else 0
 
@@ -285,13 +284,13 @@ def _follow(link: _Link, session: PeerSession | None, row: Mapping[str, Any], no
     return received_bytes
 
 
-def _joined(vectors: Sequence[Mapping[int, int]], engine: Engine) -> VersionVector:
-    """Return the join of vectors, as far as this replica may take their changes."""
-    joined = VersionVector()
+def _ahead(vectors: Sequence[Mapping[int, int]], engine: Engine) -> VersionVector:
+    """Return the sequences in which vectors exceed this replica's, as far as it may take them."""
+    own, joined = engine.state.vector, VersionVector()
     for vector in vectors:
-        joined.join(vector)
+        joined.join({one: vector[one] for one in vector.keys() - engine.epoch.settled.keys()})
     allowed = {one: min(last, engine.take_through(one)) for one, last in joined.items()}
-    return VersionVector({one: last for one, last in allowed.items() if last})
+    return VersionVector({one: last for one, last in allowed.items() if last > own.get(one, 0)})
 
 
 def rate_text(bytes_per_s: int) -> str:

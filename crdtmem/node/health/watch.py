@@ -140,7 +140,9 @@ class HealthWatch:
         engine, at_us = self._memory.engine, now_us()
         # Durations do not follow the wall clock, which may be set.
         vector, passed_us = engine.state.vector, elapsed_us()
-        self.lag_clock.note(vector, passed_us)
+        # A member that lacks a former member's write also lacks the later record of its eviction.
+        writing = vector.keys() - engine.epoch.settled.keys()
+        self.lag_clock.note({one: vector[one] for one in writing}, passed_us)
         others = engine.epoch.members - {engine.replica_id}
         if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):
             self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
