@@ -388,6 +388,8 @@ def members_of(node: NodeParts) -> list[dict[str, Any]]:
         row["state"] = "unknown" if state is None else state.name.lower()
         row["heard_by"], row["relay"] = heard_by or None, f"{relay:016x}" if relay else None
         row["degraded"] |= view is not None and view.state != state
+        if state is State.ALIVE and replica in node.health.links.hearsay.suspect_us:
+            row["state"], row["since_us"] = "suspect", node.health.links.hearsay.suspect_us[replica]
         if view is None:
             row["region"] = epoch.region_of(replica) if replica in epoch.members else ""
             row["node"] = epoch.name_of(replica)

@@ -16,6 +16,7 @@ from crdtmem.crdt.counted import counted, size_text, span_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.health.backlog import LEAST_BYTES_PER_S, Backlog, Course, Sample
+from crdtmem.node.health.hearsay import Hearsay, Sighting
 from crdtmem.node.health.lag_clock import LagClock
 from gossip.messages import State
 
@@ -95,6 +96,7 @@ class LinkWatch:
         self._written: Counter[int] = Counter()
         self._checked_us: int | None = None
         self._alone_us = 0
+        self.hearsay = Hearsay()
 
     def check(self, lag_clock: LagClock, now_us: int) -> None:
         """Take a sample of every link."""
@@ -141,10 +143,25 @@ class LinkWatch:
         self._far.note(_ahead(far, engine), own, self._received_bytes, now_us)
         is_alone = bool(replicas) and not sessions
         self._alone_us = self._alone_us + passed_us if is_alone else 0
+        self.hearsay.check(self._sightings(reached), now_us)
+
+    def _sightings(self, connected: set[int]) -> Iterator[Sighting]:
+        for view in self._meshing.views():
+            replica = view.record.member
+            if replica in self._links:
+                yield Sighting(
+                    replica,
+                    view.record.profile.region,
+                    is_alive=self._living[replica].state is State.ALIVE,
+                    is_probed=view.tier != "remote",
+                    is_connected=replica in connected,
+                    lag_us=self._links[replica].backlog.last.lag_us,
+                )
 
     def doubted(self) -> set[int]:
         """Return the members that were suspect, dead or stopped at the last check."""
-        return {one for one, seen in self._living.items() if seen.state not in (None, State.ALIVE)}
+        down = {one for one, seen in self._living.items() if seen.state not in (None, State.ALIVE)}
+        return down | self.hearsay.suspect_us.keys()
 
     def _is_alive(self, replica: int) -> bool:
         liveness = self._living.get(replica)
