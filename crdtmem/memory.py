@@ -48,6 +48,7 @@ from crdtmem.api.span_summary import trace_calls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import LOG, REGISTER
+from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import (
@@ -342,10 +343,10 @@ class Memory(MemoryBase, FormerNames):
         ticket: asyncio.Future[Context] = self.runtime.ticket()
         now = self.runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
-        self.runtime.apply(self.engine.wait(ticket, wanted, now, deadline_us))
+        self.runtime.apply(self.engine.wait(ticket, awaited(wanted), now, deadline_us))
         joined = await answered(self.runtime, ticket)
-        # With the writes of other shards too: a client waits until the answer covers its question.
-        return joined if self.engine.replica.shard is None else joined.merge(Context(wanted))
+        # With marks and other shards' writes: a client waits until the answer covers its question.
+        return joined if joined.vector.dominates(wanted) else joined.merge(Context(wanted))
 
     async def read(
         self,
@@ -413,7 +414,7 @@ class Memory(MemoryBase, FormerNames):
         if at_least is not None:
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
-        vector = None if after is None else after.vector
+        vector = None if after is None else self.engine.state.folds.unfold_known(after.vector)
         return await self.turns.run(self.engine.replica.read_updates(space, key, vector))
 
     async def read_events(

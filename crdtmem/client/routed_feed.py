@@ -20,6 +20,7 @@ from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, HistoryGap, WrongShard
@@ -75,7 +76,10 @@ class RoutedFeed(ChangeReader):
             assert router.map is not None
             known, number = router.map, client.nodes.shard or 0
             joined = await client.joined()
-            begin = Context(lowered(former.get(number, after).vector, number, joined.vector))
+            wanted = former.get(number, after).vector
+            # Only the node can tell whether a mark stands for writes that its shard has inherited.
+            marks = {name: wanted[name] for name in marks_in(wanted)}
+            begin = Context(lowered(wanted, number, joined.vector) | marks)
             feed = await self._subscribe(client, None if from_now else begin, known.version)
             held = joined.vector.items()
             inherited = Context({one: n for one, n in held if shard_of_replica(one) != number})

@@ -97,6 +97,9 @@ FORMER_PREFIX: Final = "former:"
 RETIRE_PREFIX: Final = "retire:"
 """The key prefix, before a replica id, of a member's proposal to be evicted itself."""
 
+FOLDED_TOKENS: Final = "folded-tokens"
+"""Announced by members that read the marks of ``crdt.folds``. Older versions ignore the records."""
+
 
 class Feature(NamedTuple):
     """A row of the table of features."""
@@ -264,6 +267,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.6.0",
         "counts short-lived and retiring members in no majority, and reads compact votes",
         [_record(SYSTEM_SPACE, _is_compact_vote)],
+    ),
+    FOLDED_TOKENS: Feature(
+        "0.6.0", "reads contexts in which one entry stands for many former members", _NO_DATA
     ),
 }
 """The features that this program reads, by name."""

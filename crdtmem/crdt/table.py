@@ -36,6 +36,7 @@ from crdtmem.crdt.columns import Distances
 from crdtmem.crdt.digest import DotDigest, SpaceDigests
 from crdtmem.crdt.entries import EMPTY, Entry, Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import FieldOrder, begins_with
+from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.join import join_bulk, join_column, join_slot
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.packing import Packing
@@ -244,6 +245,7 @@ class State:
         "digests",
         "evicted",
         "expiring",
+        "folds",
         "in_space",
         "index",
         "packing",
@@ -267,6 +269,7 @@ class State:
         self.vector = VersionVector()
         # The replicas whose eviction is final, as the membership knows them.
         self.evicted: Container[int] = frozenset()
+        self.folds = Folds()
         self.packing: Packing[Table] = Packing()
 
     def beside(self) -> State:

@@ -17,6 +17,7 @@ import base64
 import binascii
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 import msgpack
@@ -32,7 +33,10 @@ _OBSERVED_LIMIT_BYTES: Final = 32 * 1024 * 1024
 _TEXT_SLICE_BYTES: Final = 3 * 65_536
 """The bytes that become text in one slice: a multiple of three, which needs no padding."""
 
+_FEW_REPLICAS: Final = 16
+
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 
 _PACKER: Final = msgpack.Packer()
 """Shared, since each new packer allocates a buffer, and every answer has a token."""
@@ -90,7 +94,13 @@ class VersionVector(dict[int, int]):
 
     def flat(self) -> list[int]:
         """Return ``[replica, sequence, …]`` sorted by replica: the canonical form."""
-        return list(chain.from_iterable(sorted(self.items())))
+        if len(self) <= _FEW_REPLICAS:
+            return list(chain.from_iterable(sorted(self.items())))
+        # Sorting pairs would take three times as long.
+        numbers = [0, 0] * len(self)
+        numbers[::2] = replicas = sorted(self)
+        numbers[1::2] = itemgetter(*replicas)(self)
+        return numbers
 
     @classmethod
     def from_flat(cls, numbers: Sequence[int]) -> VersionVector:
@@ -219,6 +229,11 @@ class Context(_Token):
         vector.join(other.vector)
         return Context(vector)
 
+    def _packed(self) -> bytes:
+        """Return the flat vector as MessagePack, from the text that the context was made with."""
+        text = self.encode()[len(self._PREFIX) :].translate(_STANDARD)
+        return binascii.a2b_base64(text + b"==")
+
     def concurrent_with(self, other: Context) -> bool:
         """Return whether each context includes a dot that the other lacks."""
         return not self <= other and not other <= self
@@ -250,6 +265,42 @@ class Context(_Token):
 
     def __hash__(self) -> int:
         return hash(str(self))
+
+
+class ContextTemplate:
+    """Makes the contexts of long vectors that differ only in the sequences of a few replicas.
+
+    The entries that ``vector`` has in common with ``constant`` are sorted and encoded only once.
+    ``fixed`` is their number, and ``changing`` lists the other replicas.
+    """
+
+    def __init__(self, vector: Mapping[int, int], constant: Mapping[int, int]) -> None:
+        self._expected = dict(vector)
+        self.changing: list[int] = []
+        # The bytes before each changing sequence, and those after the last.
+        self._pieces = [bytearray(_PACKER.pack_array_header(2 * len(vector)))]
+        for replica, sequence in sorted(vector.items()):
+            self._pieces[-1] += _PACKER.pack(replica)
+            if constant.get(replica) == sequence:
+                self._pieces[-1] += _PACKER.pack(sequence)
+            else:
+                self.changing.append(replica)
+                self._pieces.append(bytearray())
+        self.fixed = len(vector) - len(self.changing)
+
+    def fits(self, vector: Mapping[int, int]) -> bool:
+        """Return whether a vector has the same replicas, and the same fixed entries."""
+        for replica in self.changing:
+            self._expected[replica] = vector.get(replica, 0)
+        return self._expected == vector
+
+    def context_of(self, vector: Mapping[int, int]) -> Context:
+        """Return ``Context(vector)`` for a vector that fits."""
+        sequences = [*[_PACKER.pack(vector[replica]) for replica in self.changing], b""]
+        packed = b"".join(chain.from_iterable(zip(self._pieces, sequences, strict=True)))
+        context = str.__new__(Context, _as_text(Context._PREFIX, packed))
+        context.vector = VersionVector(vector)
+        return context
 
 
 class Observed(_Token):

@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.replica.select.newest import SelectOrders
@@ -49,8 +50,10 @@ class LocalReads:
         self._key_orders = SelectOrders()
 
     def of_this_shard(self, given: AnyContext) -> Context:
-        """Return a context without the writes that only other shards have."""
+        """Return a context unfolded, and without the writes that only other shards have."""
         context, replica = Context.of(given), self._runtime.engine.replica
+        if marks_in(context.vector):
+            context = Context(replica.state.folds.unfold(context.vector, replica.state.vector))
         if replica.shard is None:
             return context
         return Context(replica.shard.lowered(context.vector, replica.state.vector))

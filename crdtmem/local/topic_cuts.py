@@ -41,7 +41,8 @@ def topic_cuts(state: State, transaction: Transaction) -> dict[SpaceKey, Version
         place, given = (step.space, step.key), step.arguments
         if step.name == "cut" and len(given) == 1:
             if topic.is_used_by_kafka(topic.fields_of(state, place), has_records=False):
-                cuts.setdefault(place, VersionVector()).join(Context.of(given[0]).vector)
+                before = state.folds.unfold_known(Context.of(given[0]).vector)
+                cuts.setdefault(place, VersionVector()).join(before)
         elif step.name == "delete" or (step.name == "set" and given[:1] == (topic.GONE,)):
             settled.add(place)
     return {place: cut for place, cut in cuts.items() if place not in settled}

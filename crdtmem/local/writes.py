@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.policy import (
     AUDIT_SPACE,
     ERASURES_SPACE,
@@ -232,7 +233,7 @@ class LocalWrites:
         runtime = self._runtime
         now = runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
-        after = None if context is None else Context.of(context).vector
+        after = None if context is None else awaited(Context.of(context).vector)
         runtime.queued(
             runtime.engine.submit(ticket, transaction, now, after=after, deadline_us=deadline_us),
             writer,

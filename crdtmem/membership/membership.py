@@ -23,6 +23,7 @@ from crdtmem.crdt.resolvers import BY_TRUST
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, LocalError
 from crdtmem.membership.eviction import Evictions, Halt, SetCut
+from crdtmem.membership.folding import Folding
 from crdtmem.membership.members import (
     MEMBER_PREFIX,
     REGISTER,
@@ -129,6 +130,7 @@ class Membership:
         self.epoch = Epoch(self.own)
         replica.state.evicted = self.epoch.settled
         self.evictions = Evictions(self.own)
+        self._folding = Folding(self.epoch)
         self.state_wait = StateWait(node, self.epoch)
         self._undisputed_sequence = 0
         # Our own id, set when we found a cluster. Peers see it before the founding is durable, so
@@ -187,7 +189,7 @@ class Membership:
         self._is_member = self.replica.writable = self._may_write()
         self._must_react = True
         self._refresh_clustered()
-        effects = self.react(now_us)
+        effects = [*self.react(now_us), *self._fold(now_us)]
         if self.replica.writable:
             if found:
                 words = "this store is a member already: nothing was founded"
@@ -386,7 +388,14 @@ class Membership:
             effects += self._sponsor_deferred(now_us)
         if system_changed:
             effects += [*self._announce(now_us), *self._upgrade_policies(now_us)]
+            effects += self._fold(now_us)
         return effects
+
+    def _fold(self, now_us: int) -> list[Effect]:
+        """Read the folds that shorten tokens, and write the next one if it is due."""
+        may_write = self._is_member and self.replica.halted is None
+        operations = self._folding.react(self.replica.state, may_write=may_write)
+        return self._write(operations, now_us) if operations else []
 
     def _upgrade_policies(self, now_us: int) -> list[Effect]:
         """Change trust-ordered spaces to be read by trust, once every member supports it.

@@ -91,7 +91,7 @@ class ReadSide:
     @property
     def context(self) -> Context:
         """The context that this replica has joined and published."""
-        return Context(self.state.vector)
+        return self.state.folds.context_of(self.state.vector)
 
     def policy(self, space: SpaceName) -> Policy:
         """Return a space's policy, from the replicated record or the default."""

@@ -186,7 +186,7 @@ class Replica(ReadSide):
             after = self.shard.lowered(after, self.state.vector)
         pending = Pending(ticket, transaction, deadline_us, after or {})
         if MADE_FROM in transaction.metadata:
-            detach_context(pending)
+            detach_context(pending, self.state.folds)
         pending.gather_needs()
         if not pending.covered(self.state.vector):
             pending.erasures = len(self.erased.erasures)
@@ -750,7 +750,7 @@ class Replica(ReadSide):
             notify(former)
 
     def _answers(self, flight: Flight) -> list[Reply]:
-        context = Context(flight.vector)
+        context = self.state.folds.context_of(flight.vector)
         replies = [
             Reply(staged.ticket, Committed(context, staged.results, staged.first, staged.count))
             for staged in flight.local

@@ -18,6 +18,7 @@ from crdtmem.api.listing import keys_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.folds import awaited, marks_in
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
@@ -183,6 +184,9 @@ async def events_at(
     if not parsed:
         return []
     vector = Context.of(context).vector.copy()
+    if marks_in(vector):
+        # A mark cannot be lowered, so begin from a context that includes its cuts.
+        vector = VersionVector(awaited((await backend.wait_for(Context(vector))).vector))
     for replica, sequence in parsed:
         vector[replica] = min(vector.get(replica, 0), sequence - 1)
     after = Context(VersionVector({one: last for one, last in vector.items() if last > 0}))

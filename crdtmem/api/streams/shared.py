@@ -22,11 +22,19 @@ from crdtmem.api.streams.rejected import REJECTED_SUFFIX, reject
 from crdtmem.api.streams.subscription import Subscription, cursor_before
 from crdtmem.crdt.codec import check_label
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.streams.consumer import Change, Consumer, Read, Taken
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.groups import check_change
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
-from crdtmem.errors import Closed, ConditionFailed, CrdtmemError, HistoryGap, InvalidValue
+from crdtmem.errors import (
+    Closed,
+    ConditionFailed,
+    CrdtmemError,
+    HistoryGap,
+    InvalidToken,
+    InvalidValue,
+)
 from crdtmem.replica.transaction import Operation
 
 if TYPE_CHECKING:
@@ -290,6 +298,11 @@ class SharedSubscription(Subscription):
         ``commit`` with a plain subscription of it; its running consumers follow.
         """
         wanted = Context.of(cursor)
+        if marks_in(wanted.vector):
+            raise InvalidToken(
+                "a shared group cannot store this folded cursor",
+                hint="read the stream after it, and pass the cursor of that page",
+            )
         if wanted < self.cursor:
             raise InvalidValue(
                 "a consumer of a shared group cannot go back",

@@ -346,7 +346,7 @@ def packed_outcomes(group: Committed) -> Iterator[bytes]:
 
     The outcomes differ only in their dots, so the rest is encoded once.
     """
-    head, events = encode_array(5, (encode_body(group.context.vector.flat()),)), set(group.results)
+    head, events = encode_array(5, (group.context._packed(),)), set(group.results)
     for dot in range(group.first, group.first + group.count):
         first = encode_wide(dot)
         yield head + (_ONE_RESULT + first if dot in events else _NO_RESULT) + first + _ONE_NEW_DELTA

@@ -29,6 +29,7 @@ from typing import Any, ClassVar, Final, Protocol
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import freeze, pack, thaw, unpack
 from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, without_copies
+from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
 from crdtmem.errors import InvalidValue, UnknownName
 
@@ -48,6 +49,10 @@ class WriteView(Protocol):
     @property
     def replica(self) -> int:
         """The id of the replica that writes."""
+
+    @property
+    def folds(self) -> Folds:
+        """The folds of the published state."""
 
     @property
     def joined(self) -> Mapping[int, int]:

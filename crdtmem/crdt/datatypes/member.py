@@ -26,6 +26,7 @@ from crdtmem.crdt.datatypes.base import OWN_DOT, WriteView
 from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field
 from crdtmem.crdt.field_order import begins_with
+from crdtmem.crdt.folds import Folds
 from crdtmem.errors import InvalidValue, LimitExceeded, MalformedFrame
 
 Path = tuple[str, ...]
@@ -163,6 +164,11 @@ class MemberView:
     def replica(self) -> int:
         """The id of the replica that writes."""
         return self._view.replica
+
+    @property
+    def folds(self) -> Folds:
+        """The folds of the published state."""
+        return self._view.folds
 
     @property
     def joined(self) -> Mapping[int, int]:

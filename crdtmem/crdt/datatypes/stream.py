@@ -28,6 +28,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, parse_dot
+from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
     LEASES,
@@ -103,14 +104,14 @@ class StreamType(NestedType):
         In a shared group this sets the position of every bucket.
         """
         _require_text(group, "group")
-        dot = _replace(view, GROUP + group, tuple(Context.of(position).vector.flat()))
+        dot = _replace(view, GROUP + group, tuple(_position(view, position).flat()))
         view.remove(view.supersede_all(view.slot(PROGRESS + group)), PROGRESS + group)
         return dot
 
     def commit_from(self, view: WriteView, group: Any, position: Any, expected: Any) -> None:
         """Commit a position; raises ``ConditionFailed`` unless the group is at ``expected``."""
         _require_text(group, "group")
-        stored, base = stored_group(view.slot, group), Context.of(expected).vector
+        stored, base = stored_group(view.slot, group), _position(view, expected)
         buckets = GroupState(*stored or (group, ())).buckets
         if any(bucket.position != base for bucket in buckets):
             raise ConditionFailed(
@@ -158,7 +159,7 @@ class StreamType(NestedType):
         if field not in CUTS:
             raise InvalidValue(f"{forms!r:.60} is no form of a cut", hint="leave it out")
         held = view.slot(field)
-        begin = Context.of(before).vector.meet(view.joined)
+        begin = _position(view, before).meet(view.joined)
         begin.join(joined_position(held))
         return view.put(tuple(begin.flat()), view.supersede_all(held), field)
 
@@ -272,6 +273,12 @@ def rules_of(state: State, space: SpaceName, name: str) -> dict[str, list[Any]]:
         for field, slot in fields.items()
         if type(field) is str and field.startswith(prefix)
     }
+
+
+def _position(view: WriteView, token: Any) -> VersionVector:
+    """Return the vector of a cursor without marks, which older versions could not read."""
+    vector = Context.of(token).vector
+    return view.folds.unfold(vector, view.joined) if marks_in(vector) else vector
 
 
 def _replace(view: WriteView, field: str, value: Any) -> int:

@@ -52,6 +52,9 @@ from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType, attributes_of, rules_of
+from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.folds import awaited
+from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.lifetime import forks_of
 from crdtmem.crdt.version_vector import Context
@@ -361,7 +364,7 @@ class _MemoryVerbs:
     def _has_joined(self, context: Context | None) -> bool:
         """Return whether a context has been joined; ``None`` asks for nothing."""
         vector = self._memory.engine.replica.state.vector
-        return context is None or vector.dominates(context.vector)
+        return context is None or vector.dominates(awaited(context.vector))
 
     def _answer_puts(self, requests: list[Any], committed: Committed) -> None:
         """Answer single writes that were committed together."""
@@ -839,6 +842,15 @@ class _MemoryVerbs:
 
     def context(self, request: VerbRequest) -> None:
         request.set_result(self._memory.engine.replica.context)
+
+    def folds(self, request: VerbRequest, wanted: str, known: str) -> None:
+        engine = self._memory.engine
+        folds, shard = engine.state.folds, shard_of_replica(engine.replica_id)
+        dot = parse_dot(wanted)
+        chain = folds.chain(dot) if dot else folds.chains_in_use().get(shard, [])
+        held = {fold.dot for fold in folds.chain(parse_dot(known) or 0)}
+        new = [fold for fold in chain if fold.dot not in held]
+        request.set_result([(str(unpack_dot(fold.dot)), fold.as_value()) for fold in new])
 
     def member_ids(self, request: VerbRequest, _: SpaceName) -> None:
         request.set_result(sorted(self._memory.engine.epoch.members))

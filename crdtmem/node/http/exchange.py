@@ -53,6 +53,7 @@ from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import is_long
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.slices import SLICE
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -79,6 +80,7 @@ from crdtmem.node.http.negotiation import (
 )
 from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import Route, RouteMatch, space_of, text_of
+from crdtmem.node.http.short_tokens import ShortTokens
 from crdtmem.node.pace import paced
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -171,7 +173,7 @@ class ExchangeServer(Protocol):
     sent_keys: IdempotencyKeys
     consumers: HttpConsumers
     slow_reads: SlowReads
-    latest_context: tuple[Mapping[int, int] | None, str]
+    tokens: ShortTokens
     errors: Counter[str]
     body_bytes: int
     receive_s: float
@@ -447,7 +449,11 @@ class HttpExchange:
     def at_least(self) -> Context | None:
         """Return the context that must be joined first; ``None`` if the client sent none."""
         token = self.request.headers.get(CONTEXT)
-        return None if token is None else Context.parse(token)
+        return None if token is None else awaited_context(Context.parse(token))
+
+    async def unfolded(self, token: str) -> Context:
+        """Return the context of a token. The mark of an unknown fold stays, and reads refuse it."""
+        return Context(self.face.tokens.folds.unfold_known(Context.parse(token).vector))
 
     async def moment(self, text: str | None) -> Context | None:
         """Return the context of ``as_of``: a token, a time, TIME@REGION or a dot."""
@@ -458,7 +464,7 @@ class HttpExchange:
         except InvalidValue as error:
             raise InvalidToken(f"{text!r:.60} is not a moment", hint=error.hint) from error
         if isinstance(asked, Context):
-            return asked
+            return await self.unfolded(asked)
         found = await self.ask("moment", tuple(asked))
         return found if isinstance(found, Context) else decode_context(found)
 
@@ -652,7 +658,7 @@ class HttpExchange:
             shows_state = answer.status < 400 or answer.status in _STATES_SHOWN
             if not shows_state or not self.route.path.startswith(_API_PATHS):
                 return
-            token = str(await self._present_context())
+            token = await self._present_context()
         answer.headers[CONTEXT] = self.with_sent_context(token)
 
     async def _present_context(self) -> Context:
@@ -664,11 +670,12 @@ class HttpExchange:
 
         That of another shard, of the past or of a route that does not wait may lack parts of it.
         """
+        token = self.face.tokens.of(token)
         sent = self.request.headers.get(CONTEXT, token)
         if sent != token:
             # Only a route that does not wait for the header gets here with an invalid one.
             with suppress(InvalidToken):
-                return str(Context.parse(token).merge(Context.parse(sent)))
+                return self.face.tokens.of(Context.parse(token).merge(Context.parse(sent)))
         return token
 
     @property
@@ -686,12 +693,12 @@ class HttpExchange:
         safe: bool = False,
     ) -> web.Response:
         """Return a response in the client's preferred format; ``safe`` is that of ``encode``."""
-        msgpack = self.msgpack
+        msgpack, plain = self.msgpack, self.face.tokens.in_answer(plain)
         return self._respond(encode(plain, msgpack=msgpack, safe=safe), status, context, msgpack)
 
     async def reply_long(self, plain: Any, *, context: str | None = None) -> web.Response:
         """Return a response that may be long; other requests are served during its encoding."""
-        msgpack = self.msgpack
+        msgpack, plain = self.msgpack, self.face.tokens.in_answer(plain)
         return self._respond(await self.encode_long(plain, msgpack=msgpack), 200, context, msgpack)
 
     async def encode_long(self, plain: Any, *, msgpack: bool = True) -> bytearray:
@@ -708,7 +715,7 @@ class HttpExchange:
         self, reading: Reading, *, siblings: bool, paged: bool = False
     ) -> web.Response:
         """Return the response to a read; ``paged`` adds the cursor of a log's page."""
-        context, is_large = self.context_text(reading.vector), len(reading.entries) > SLICE
+        context, is_large = self.face.tokens.of_vector(reading.vector), len(reading.entries) > SLICE
         answer = (
             await self.reading_as_value(reading, siblings=siblings)
             if is_large
@@ -730,23 +737,12 @@ class HttpExchange:
             return self._respond(write_json(answer), 200, context, False)
         return self.reply(answer, context=context)
 
-    def context_text(self, vector: Mapping[int, int] | None) -> str:
-        """Return the context token for a version vector, which must not be modified afterwards.
-
-        The latest token is cached by the vector's identity, since many responses share it.
-        """
-        latest, text = self.face.latest_context
-        if vector is not latest:
-            text = str(Context(vector))
-            self.face.latest_context = vector, text
-        return text
-
     def _respond(
         self, body: bytes | bytearray, status: int, context: str | None, msgpack: bool
     ) -> web.Response:
         named = {**HEADERS, "Content-Type": MSGPACK if msgpack else JSON}
         if context is not None:
-            named[CONTEXT] = context
+            named[CONTEXT] = self.face.tokens.of(context)
         return web.Response(body=body, status=status, headers=named)
 
 

@@ -51,6 +51,7 @@ from crdtmem.crdt.entries import (
     ascending,
 )
 from crdtmem.crdt.field_order import begins_with
+from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.name_changes import CHANGES, changes_of_write
@@ -169,6 +170,11 @@ class StagedView:
     def replica(self) -> int:
         """The id of the replica that writes."""
         return self._stage.batch.replica
+
+    @property
+    def folds(self) -> Folds:
+        """The folds of the published state."""
+        return self._stage.overlay.state.folds
 
     @property
     def joined(self) -> Mapping[int, int]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import copy
 
 from crdtmem.crdt.entries import NO_METADATA
+from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.subjects import MADE_FROM
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed
@@ -22,14 +23,14 @@ from crdtmem.replica.group_commit import Pending
 from crdtmem.replica.subjects.erased import ErasedSubjects
 
 
-def detach_context(pending: Pending) -> None:
+def detach_context(pending: Pending, folds: Folds) -> None:
     """Move ``MADE_FROM`` from a transaction's metadata to ``pending``, so that no entry stores it.
 
     The caller's transaction keeps the context, since the caller may commit it again.
     """
     pending.transaction = transaction = copy.copy(pending.transaction)
     metadata = dict(transaction.metadata)
-    pending.made_from = Context.parse(metadata.pop(MADE_FROM)).vector
+    pending.made_from = folds.unfold_known(Context.parse(metadata.pop(MADE_FROM)).vector)
     transaction.metadata = metadata or NO_METADATA
 
 

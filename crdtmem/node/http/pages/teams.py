@@ -73,13 +73,14 @@ class ShownTeam(NamedTuple):
     lacks_answers: bool
 
 
-def _answer(event: Event) -> _Answer | None:
+async def _answer(visit: Visit, event: Event) -> _Answer | None:
     basis: Any = event.headers.get("basis")
     match event.value, basis:
         case {"agents": dict(agents)}, {"context": str(context)}:
             with suppress(InvalidToken):  # Any client may have written the header.
                 text, facts = str(event.value.get("text", "")), frozenset(listed_in(basis, "facts"))
-                return _Answer(event, text, sorted(map(str, agents)), facts, Context.parse(context))
+                read = await visit.exchange.unfolded(context)
+                return _Answer(event, text, sorted(map(str, agents)), facts, read)
     return None
 
 
@@ -118,7 +119,7 @@ async def shown_team(visit: Visit) -> ShownTeam | None:
         facts.conflicts_page(limit=_CONTESTED),
         space.stream(ANSWERS).read(last=_ANSWERS),
     )
-    answers = [*filter(None, map(_answer, reversed(read.events)))]
+    answers = [*filter(None, [await _answer(visit, one) for one in reversed(read.events)])]
     # A program may use such a space for data of its own.
     if not (found.facts or answers or query.agent or query.cursor):
         return None

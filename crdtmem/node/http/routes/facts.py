@@ -416,7 +416,7 @@ async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
     """Stream disagreements, from a cursor or from now on."""
     query: DisagreementsQuery = exchange.query()
     token = exchange.request.headers.get("Last-Event-ID") or query.after
-    after = None if token is None else Context.parse(token)
+    after = None if token is None else await exchange.unfolded(token)
     facts = facts_of(exchange, query)
     feed = await facts.disagreements(after=after, everybody=query.everybody)
     events = EventWriter(exchange)
@@ -427,7 +427,7 @@ async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
         while True:
             now_s = asyncio.get_running_loop().time()
             if found or now_s >= due_s:
-                cursor = str(feed.cursor)
+                cursor = exchange.face.tokens.of(feed.cursor)
                 await events.send(
                     "disagreements", {"cursor": cursor, "disagreements": found}, cursor
                 )

@@ -226,7 +226,7 @@ async def _take(exchange: HttpExchange) -> web.StreamResponse:
     async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         subscription = await _subscription(exchange, consumer, body, options)
         if body.seek is not None:
-            subscription.seek(body.seek)
+            subscription.seek(await exchange.unfolded(body.seek))
         try:
             events = await subscription.take(body.max_events, timeout_ms=wait_ms)
         except ConditionFailed:

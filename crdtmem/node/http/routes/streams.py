@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Literal
 
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.crdt.folds import past_former_writers
+from crdtmem.errors import HistoryGap
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.models.responses import AnswerModel, ContextToken, DotText
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
+from crdtmem.node.http.short_tokens import LONG_TOKEN
 
 _ORDER: Final = (
     "Events come in the order in which this node got them; an event never comes before one that "
@@ -82,8 +87,23 @@ async def _read_events(exchange: HttpExchange) -> web.StreamResponse:
     query = exchange.query()
     await exchange.join_context()
     memory, place = RequestBackend(exchange), (exchange.space, exchange.key)
-    read = await memory.read_events(*place, **query.model_dump())
-    return await exchange.reply_long(read.as_value())
+    read = partial(memory.read_events, *place)
+    after = None if query.after is None else await exchange.unfolded(query.after)
+    chains = exchange.face.tokens.folds.chains_in_use()
+    page = await read(**query.model_dump(exclude={"after"}), after=after)
+    answer = page.as_value()
+    answer["cursor"] = exchange.face.tokens.of(page.cursor)
+    if chains and len(answer["cursor"]) > LONG_TOKEN:
+        # A cut may overtake these reads; the long cursor is right too.
+        with suppress(HistoryGap):
+            end = page
+            if not page.ended or query.last or query.order != "arrival":
+                # The inner read ignores events that this node still lacks; the outer one does not.
+                end = await read(after=(await read(last=1)).cursor)
+            if end.ended:
+                moved = past_former_writers(page.cursor.vector, end.cursor.vector, chains)
+                answer["cursor"] = exchange.face.tokens.of_vector(moved)
+    return await exchange.reply_long(answer)
 
 
 ROUTES: Final = (

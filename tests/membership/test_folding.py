@@ -1,0 +1,46 @@
+"""Members write folds by themselves, and all of them read each other's tokens."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem.crdt.features import FEATURES, FOLDED_TOKENS
+from crdtmem.membership.members import announcement_operation
+from tests.support.engines import World
+from tests.support.former_members import add_former_members
+
+pytestmark = pytest.mark.slow
+
+
+def test_token_keeps_its_meaning_after_restart_and_eviction_of_the_writer() -> None:
+    world = World(1)
+    nodes = world.cluster("abc")
+    add_former_members(nodes, 12, at_once=4)
+    world.spend(15)
+    state = nodes[1].engine.state
+    whole, held = state.vector.copy(), state.folds.fold(state.vector)
+    assert len(held) <= 4
+    (writer,) = {fold.writer for fold in state.folds.chains_in_use()[0]}
+    staying = [node for node in nodes if node.id != writer]
+    next(node for node in nodes if node.id == writer).kill()
+    staying[0].evict(writer)
+    add_former_members(staying, 3)
+    world.spend(15)
+    staying[1].kill()
+    for node in (staying[0], staying[1].start()):
+        state = node.engine.state
+        assert state.folds.unfold(held, state.vector) == whole
+    state = staying[0].engine.state
+    assert len(state.folds.fold(state.vector | held)) == 3
+
+
+def test_no_fold_is_written_beside_an_older_member() -> None:
+    world = World(2)
+    nodes = world.cluster("ab")
+    older = nodes[1].engine.membership
+    older._announced = True
+    announcement = announcement_operation(older.own, FEATURES - {FOLDED_TOKENS})
+    nodes[1].run(older._write([announcement], world.now_us))
+    world.settle()
+    add_former_members(nodes, 8)
+    assert [node.engine.state.folds.base_for(node.id) for node in nodes] == [0, 0]
