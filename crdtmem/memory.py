@@ -822,6 +822,10 @@ class Memory(MemoryBase, FormerNames):
 
         return await streams_with_key(self.runtime, space, key)
 
+    async def shorten(self, context: AnyContext) -> str:
+        self.runtime.check_alive()
+        return str(Context(self.engine.state.folds.fold(Context.of(context).vector)))
+
     async def erasures_digest(self) -> int:
         self.runtime.check_alive()
         return NO_ERASURES | self.engine.replica.erased.digest

@@ -21,10 +21,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.version_vector import Context, ContextTemplate, VersionVector
 from crdtmem.errors import NotCovered
+
+FIRST_CUTS: Final = 8
+"""A cluster with fewer former members has no fold."""
 
 _ID_BIT: Final = 1 << 63
 _TAG_SHIFT: Final = 48
@@ -105,18 +108,24 @@ class Folds:
     def __contains__(self, dot: int) -> bool:
         return dot in self._by_dot
 
-    def add(self, folds: Iterable[Fold], *, are_shared: bool = False) -> None:
+    def add(self, folds: Iterable[Fold]) -> None:
         """Note folds, each after its base; a fold whose base is unknown is ignored."""
+        self._unshared += self._register(folds)
+
+    def add_sent(self, rows: Iterable[tuple[str, Any]]) -> None:
+        """Note the answer to the verb ``folds``, whose folds are in use at their shard."""
+        sent = [Fold.from_value(parse_dot(dot) or 0, value) for dot, value in rows]
+        if added := self._register(filter(None, sent)):
+            self._use(added)
+
+    def _register(self, folds: Iterable[Fold]) -> list[int]:
         added = []
         for fold in folds:
-            if fold.base in self._sizes:
+            if fold.base in self._sizes and fold.dot not in self._sizes:
                 self._by_dot[fold.dot] = fold
                 self._sizes[fold.dot] = self._sizes[fold.base] + len(fold.cuts)
                 added.append(fold.dot)
-        if are_shared and added:
-            self._use(added)
-        else:
-            self._unshared += added
+        return added
 
     def base_for(self, writer: int) -> int:
         """Return the dot of the fold that a writer extends: its own largest, else its shard's."""

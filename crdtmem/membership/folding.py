@@ -11,7 +11,7 @@ from typing import Final
 
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import FOLDED_TOKENS
-from crdtmem.crdt.folds import Fold
+from crdtmem.crdt.folds import FIRST_CUTS, Fold
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
@@ -21,9 +21,6 @@ from crdtmem.replica.transaction import Operation
 
 FOLD_PREFIX: Final = "fold:"
 """The key prefix, before the number of cuts and the writer. So a fold sorts after its base."""
-
-_FIRST_CUTS: Final = 8
-"""A cluster with fewer former members has no fold."""
 
 _LEAST_CUTS: Final = 4
 _MOST_CUTS: Final = 1_000
@@ -41,7 +38,7 @@ class Folding:
         """Read new folds after a change of the system space; return the record that is due."""
         epoch, folds = self._epoch, state.folds
         table = state.find(SYSTEM_SPACE, REGISTER)
-        if table is None or len(state.vector) < _FIRST_CUTS:
+        if table is None or len(state.vector) < FIRST_CUTS:
             return []
         folds.is_shared = self._is_shared
         folds.is_enabled = not epoch.lacking([FOLDED_TOKENS])
@@ -71,7 +68,7 @@ class Folding:
         cuts = VersionVector(islice(unfolded, _MOST_CUTS))
         size = len(folded) + len(cuts)
         # The last record may not be published yet, and must not be overwritten.
-        if size < max(_FIRST_CUTS, max(len(folded), self._written_size) + _LEAST_CUTS):
+        if size < max(FIRST_CUTS, max(len(folded), self._written_size) + _LEAST_CUTS):
             return []
         self._written_size = size
         key = f"{FOLD_PREFIX}{size:08x}:{replica_text(own)}"

@@ -32,6 +32,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
+from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import State, Table
@@ -326,6 +327,7 @@ class _Trial:
     restores = False
     trust_ordered = False
     evicted = frozenset[int]()
+    folds = Folds()
     joined: Mapping[int, int] = {}
     now_us = 0
 

@@ -24,8 +24,8 @@ from crdtmem.api.wire.verb_reads import is_unknown_verb
 from crdtmem.api.wire.verbs import VERBS, Access, Merge, Routing
 from crdtmem.client.routed_calls import named_space
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.entries import parse_dot, unpack_dot
-from crdtmem.crdt.folds import Fold, marks_in
+from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -240,8 +240,7 @@ class ShardedExchange(HttpExchange):
             # Tokens then stay long, and a shard that needs an unknown fold refuses the request.
             _log.debug("shard %d has not sent its folds: %r", number, error)
             return
-        found = [Fold.from_value(parse_dot(dot) or 0, value) for dot, value in rows]
-        folds.add(filter(None, found), are_shared=True)
+        folds.add_sent(rows)
 
     # ------------------------------------------------------------------ the context of the answer
 

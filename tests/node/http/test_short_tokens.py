@@ -74,7 +74,8 @@ async def _check_python(memory: Any, labels: tuple[str, ...], context: str, curs
     assert Context.parse(context) <= await memory.wait_for(context)
     assert (await memory.read(labels, "register", "k", at_least=context)).value == "new"
     assert (await memory.read(labels, "register", "last", as_of=context)).value == _FORMER - 1
-    assert not await space.facts.recall("anything", everybody=True, at_least=context)
+    now = _short(await memory.shorten(await memory.joined()))
+    assert (await memory.read(labels, "register", "last", as_of=now)).value == _FORMER - 1
     async with await memory.changes(labels, after=context) as feed:
         assert (await feed.next()).changes[0].key == "k"
     first = (await memory.read_events(labels, "s", limit=1)).events[0]
