@@ -56,7 +56,7 @@ _KEY_DIGITS: Final = 64
 
 _IMPLIED: Final = FEATURES.difference(later_than("0.5.0", FEATURES)) | {SHORT_LIVED_MEMBERS}
 _FOR_IMPLIED: Final = "*"
-"""Stands for the features ``_IMPLIED`` in a compact admission, which would mostly consist of them."""
+"""Stands for the features ``_IMPLIED`` in a compact admission, to keep that small."""
 
 
 @hashable_dataclass(slots=True)
