@@ -31,6 +31,9 @@ async def _write(node: NodeProcess, written: Counter[str], *, is_pod: bool) -> N
     name = node.folder.name
     async with await connect(node.url, timeout_ms=PATIENCE_MS, retry=False) as client:
         space = client.space("team")
+        async for _ in every(0.2):
+            if (await client.call("health", ()))["ready"]:
+                break
         if is_pod:
             await space.bounded_counter("tokens").mint(10)
             await space.tasks.add(name)
