@@ -7,10 +7,11 @@ from typing import Any, Final
 import click
 
 from crdtmem.api.history_text import period_text
-from crdtmem.cli.base import node_address, node_options, request_with_wait
+from crdtmem.cli.base import ask, node_address, node_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.join import undo_join
 from crdtmem.cli.terminal import one_line
+from crdtmem.client.client import Client
 
 _EVICTION: Final = {
     "decided": "the members have agreed on its eviction",
@@ -18,6 +19,12 @@ _EVICTION: Final = {
     "unconfirmed": "no member has confirmed its eviction: if `crdtmem members` still lists it, "
     "run `crdtmem evict {node}`",
 }
+
+
+async def _retire(client: Client, forced: bool, timeout_ms: int) -> Any:
+    """Send the request once: behind a load balancer, a repetition would retire a second node."""
+    body = forced, timeout_ms
+    return await client.call("retire", body, wait_ms=timeout_ms + 1_000, again=False)
 
 
 @click.command("retire")
@@ -42,7 +49,7 @@ def retire_command(forced: bool, as_json: bool, **where: Any) -> None:
     """
     # Found now: a node that was not named is found by its socket.
     node_url = node_address(where["node_url"], where["config_path"])
-    outcome = request_with_wait(where, "retire", forced)
+    outcome = ask(lambda client: _retire(client, forced, where["timeout_ms"]), **where)
     if undone := undo_join(node_url, where["config_path"]):
         outcome["undone"] = undone
     if as_json:

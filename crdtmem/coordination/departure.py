@@ -273,10 +273,11 @@ class Departure:
 
     def _result(self, attempt: Attempt, now_us: int) -> Departed | None:
         """Return the result once the eviction is decided, or waiting for that is of no use."""
-        if self._replica.halted is not None:
+        if self._membership.is_evicted:
             return Departed(attempt.heir, "decided")
         staying, dot = self._staying(), self._proposal_dot()
-        is_late = now_us >= attempt.deadline_us
+        # A replica that has halted for another reason joins no more votes.
+        is_late = now_us >= attempt.deadline_us or self._replica.halted is not None
         if dot is None or not self._holders(staying, dot):
             return Departed(attempt.heir, "unconfirmed") if is_late else None
         awaited = self._membership.evictions.awaited(self._epoch, self._epoch.own) or frozenset()

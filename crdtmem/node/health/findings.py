@@ -147,7 +147,7 @@ def _store_findings(node: NodeParts) -> Iterator[Finding]:
     if runtime.defect is not None:
         yield Finding("defect", CRITICAL, str(runtime.defect), "start the node again")
     yield from writing_findings(runtime)
-    if replica.halted:
+    if replica.halted and not node.memory.engine.departure.ends_process:
         yield Finding(
             "halted", CRITICAL, f"the node may not write: {replica.halted}",
             "start the node again: it continues under a new replica id",
