@@ -87,6 +87,7 @@ def test_lost_region_is_one_alarm_and_one_command(
 
             assert "stranded: 20 rights" in (await evict("--yes", "--force")).out
             assert len(epoch.members) == 2
+            assert "region us" not in (await command(run, here, "doctor")).out
             assert await shop.tasks.claim(kinds=["keyed"], timeout_ms=PATIENCE_MS) is not None
             for returned in (20, 0):
                 (report,) = (await evict("--json", "--budgets=reclaim")).json["clusters"]

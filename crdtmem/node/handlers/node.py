@@ -44,8 +44,11 @@ class _NodeVerbs:
         return await node_status(self._node, request.grant, brief=brief)
 
     def health(self, request: VerbRequest) -> None:
+        is_admin = request.grant is None or request.grant.role is Role.ADMIN
+        if is_admin and self._node.health.board.standing:
+            self._node.health.check()  # The operator may just have removed an alarm's cause.
         found = dict(self._node.health.as_value())
-        if request.grant is not None and request.grant.role is not Role.ADMIN:
+        if not is_admin:
             # Alarms name members, which only admins may list.
             found["alarms"] = []
         else:
