@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.crdt.counted import span_text
+from crdtmem.node.handlers.regions import silent_regions
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 
 _LOST_US: Final = 20_000_000
@@ -19,21 +20,6 @@ _FIRST_CONTACT_US: Final = 30_000_000
 
 _CONSEQUENCES: Final = ("member_dead", "member_stopped", "member_lagging", "erasure_pending")
 
-Row = Mapping[str, Any]
-
-
-def silent_regions(rows: Iterable[Row]) -> dict[str, list[Row]]:
-    """Return the members of each region in which none is alive, from rows of ``members_of``."""
-    regions: dict[str, list[Row]] = {}
-    for row in rows:
-        if row["member"] or row["here"]:
-            regions.setdefault(row["region"], []).append(row)
-    return {
-        region: members
-        for region, members in regions.items()
-        if all(row["state"] != "alive" for row in members)
-    }
-
 
 class RegionWatch:
     """Keeps since when each region has been silent; call ``findings`` about once a second."""
@@ -41,7 +27,7 @@ class RegionWatch:
     def __init__(self) -> None:
         self._since_us: dict[str, int] = {}
 
-    def findings(self, rows: Iterable[Row], now_us: int) -> Iterator[Finding]:
+    def findings(self, rows: Iterable[Mapping[str, Any]], now_us: int) -> Iterator[Finding]:
         """Yield a finding for each silent region that needs an operator.
 
         A single member has its own alarm, and the cluster evicts short-lived members by itself.
