@@ -65,7 +65,7 @@ class _Cluster:
         checkpoint = encode_header(engine.snapshot_header()), *encode_chunks(engine.state)
         self.checkpoint_bytes = sum(map(len, checkpoint))
         self.log_bytes = (self._nodes[0].folder / "store.db").stat().st_size
-        self.writes_us: dict[str, list[float]] = {"local": [], "majority": []}
+        self.writes_us: dict[str, list[float]] = {"local": [], "region": []}
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Start the lasting nodes, and let a fourth one join and write."""
@@ -77,7 +77,8 @@ class _Cluster:
             await converge(clients)
         before_s = _processor_s(self._nodes)
         address = self._nodes[0].ready["listen"]
-        new = member_in(self._folder / "new", "a", _NO_MODEL, f"--join={address}")
+        arguments = _NO_MODEL, f"--join={address}", "--set=node_name=new"
+        new = member_in(self._folder / "new", "a", *arguments)
         self._nodes.append(stack.enter_context(new))
         self.memory = await stack.enter_async_context(connect(new.url, timeout_ms=_PATIENCE_MS))
         await self.memory.session(timeout_ms=_PATIENCE_MS).space("load").put("key", 0)
