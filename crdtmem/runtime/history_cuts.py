@@ -30,6 +30,11 @@ _HISTORY_POINTS: Final = 1_000
 _POINTS_PER_RETENTION: Final = 30
 """Under a deadline, a store with new writes gets at least so many points within the retention."""
 
+_MANY_WRITERS: Final = 100
+_FEW_POINTS: Final = 2 * _POINTS_PER_RETENTION + 1
+"""A point names every former member. Beyond ``_MANY_WRITERS``, only so many points are stored,
+which still keeps the spacing of a deadline."""
+
 
 class HistoryCuts:
     """Cuts the log of one executor's store. The checkpointer runs one procedure at a time."""
@@ -87,7 +92,8 @@ class HistoryCuts:
                 yield from self.cut_sync_log(cut)
         yield from compact(self._executor, (yield InStore(partial(read_beginning, store))).vector)
         kept = points[len(old) :]
-        if len(kept) > _HISTORY_POINTS:
+        most = _FEW_POINTS if len(point.vector) > _MANY_WRITERS else _HISTORY_POINTS
+        while len(kept) > most:
             del kept[min(range(1, len(kept) - 1), key=lambda at: kept[at + 1][0] - kept[at - 1][0])]
         yield InStore(partial(_note_points, store, pack(kept)))
 
@@ -95,8 +101,10 @@ class HistoryCuts:
         """Cut the sync log up to a point, as far as checkpoints cover it."""
         store = self._executor.store
         yield from self._note(_SYNC_LOG, point)
+        floors = yield InStore(store.floors)
         for origin, last in point.vector.items():
-            yield InStore(partial(store.cut_sync_log, origin, last + 1, deletes=False))
+            if origin in floors and floors[origin] <= last:
+                yield InStore(partial(store.cut_sync_log, origin, last + 1, deletes=False))
 
     def begin_at(self, point: Beginning) -> Procedure[None]:
         """Let the history begin at a point, unless it begins later."""
