@@ -29,11 +29,15 @@ from crdtmem.crdt.batch import Batch, Segment, decode_batch, superseded_dots
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Metadata
+from crdtmem.crdt.folds import Fold
+from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
+from crdtmem.membership.folding import FOLD_PREFIX
+from crdtmem.replica.dependencies import add_folded
 from crdtmem.store.base import KIND_BATCH, LogRecord, content_digest
 from crdtmem.store.identity_check import Fingerprint, judge
 from simulations.client_steps import Step
@@ -179,6 +183,7 @@ class History(Watcher):
         # The last sequence of each replica, over all its histories.
         self._furthest = VersionVector()
         self._contexts: dict[bytes, VersionVector] = {}
+        self._folds: list[Fold] = []
         self._effects: dict[bytes, tuple[list[int], list[int]]] = {}
         self._open: dict[str, dict[int, Call]] = {}
         self._indexes: dict[type, Any] = {}
@@ -328,6 +333,7 @@ class History(Watcher):
             return
         batch = decode_batch(record.data, known_fields=NESTED)
         self.by_hash[batch.hash] = batch
+        self._folds += _folds_in(batch)
         self._furthest.join({record.replica: record.last_sequence})
         name = (record.replica, record.first_sequence)
         if machine not in self.machines_of.get(record.replica, ()):
@@ -446,10 +452,12 @@ class History(Watcher):
         is_whole = before is not None or pending[-1].header.first == 1
         for item in reversed(pending):
             header = item.header
+            unfollowed = [fold for fold in self._folds if not base.covers(fold.dot)]
             base = base.copy()
             base.join(header.dependencies)
             if header.first > 1:
                 base[header.replica] = header.first - 1
+            add_folded(base, unfollowed)
             if is_whole:
                 self._contexts[item.hash] = base
         return base
@@ -492,6 +500,17 @@ class History(Watcher):
         ends = [*(item[3] for item in batch.transactions[1:]), len(batch.segments)]
         for item, end in zip(batch.transactions, ends, strict=True):
             yield Written(batch, *item[:3], batch.segments[item[3] : end])
+
+
+def _folds_in(batch: Batch) -> list[Fold]:
+    """Return the folds that a batch writes, whose cuts later batches need not name."""
+    return [
+        fold
+        for segment in batch.segments
+        if segment.space == SYSTEM_SPACE
+        for dot, key, _, value, _ in segment.deltas()
+        if key.startswith(FOLD_PREFIX) and (fold := Fold.from_value(dot, value))
+    ]
 
 
 def _installed(record: LogRecord) -> VersionVector:

@@ -108,6 +108,9 @@ class Folds:
     def __contains__(self, dot: int) -> bool:
         return dot in self._by_dot
 
+    def __iter__(self) -> Iterator[Fold]:
+        return iter(self._by_dot.values())
+
     def add(self, folds: Iterable[Fold]) -> None:
         """Note folds, each after its base; a fold whose base is unknown is ignored."""
         self._unshared += self._register(folds)

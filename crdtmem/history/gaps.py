@@ -12,6 +12,7 @@ An announcement is only a hint: the member that is asked answers from its own lo
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.holders import members_hint
@@ -87,10 +88,36 @@ def record_of(gaps: Sequence[SnapshotGap]) -> list[SnapshotGap]:
     return [SnapshotGap(max(gap.until_us for gap in old), tuple(hull.values())), *new]
 
 
+def shortened(engine: Engine, vector: VersionVector) -> VersionVector:
+    """Return a vector for an announcement: folded, once no older version can join and read it."""
+    return engine.state.folds.fold(vector) if engine.membership.evictions.closed else vector
+
+
+def gaps_value(engine: Engine, gaps: Iterable[SnapshotGap]) -> list[list[Any]]:
+    """Return the value that announces gaps. One span stands for all folded former members."""
+    return [[*_with_whole_spans(gap, partial(shortened, engine))] for gap in gaps]
+
+
+def read_gaps(engine: Engine, value: Iterable[Any]) -> list[SnapshotGap]:
+    """Return the gaps of a ``gaps_value``."""
+    unfold = engine.state.folds.unfold_known
+    return [_with_whole_spans(SnapshotGap(*gap[:2]), unfold) for gap in value]
+
+
+def _with_whole_spans(
+    gap: SnapshotGap, convert: Callable[[VersionVector], VersionVector]
+) -> SnapshotGap:
+    """Return a gap whose spans from sequence 1 on are converted, as a version vector."""
+    ends = convert(VersionVector({one: last for one, first, last in gap.spans if first == 1}))
+    spans = [span for span in gap.spans if span[1] != 1]
+    spans += [(one, 1, last) for one, last in ends.items()]
+    return gap._replace(spans=tuple(sorted(spans)))
+
+
 def announced_gaps(engine: Engine) -> dict[int, list[SnapshotGap]]:
     """Return the gaps that each member has announced."""
     return {
-        replica: [SnapshotGap(*gap[:2]) for gap in entries[-1][1]]
+        replica: read_gaps(engine, entries[-1][1])
         for replica, entries in system_entries(engine.state, GAPS_PREFIX)
     }
 

@@ -31,6 +31,7 @@ from crdtmem.history.batch_excerpt import last_by, read_dependencies, region_of,
 from crdtmem.history.log_index import LogIndex
 from crdtmem.history.log_indexer import LogIndexer
 from crdtmem.history.timeline import JoinedState, history_gap
+from crdtmem.replica.dependencies import add_folded
 from crdtmem.replica.install_snapshot import Kind
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import batch_holding
@@ -161,6 +162,7 @@ class Moments:
                 raise history_gap(_NOT_FETCHED, state.vector, missing=[[replica, first, last]])
             if first <= sequence:
                 vector.join(state.vector)
+        add_folded(vector, self._runtime.engine.state.folds)
         return vector
 
 

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.folds import Folds, awaited
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, DurabilityTimeout, UnknownName
 from crdtmem.lean_dataclass import lean_dataclass
@@ -81,12 +82,15 @@ class _Wait:
     vector: Mapping[int, int]
     durability: str
     deadline_us: int
+    # Implies ``vector`` without naming former members, since each acknowledgement checks it.
+    needed: Mapping[int, int]
 
 
 class DurabilityWaits:
     """The callers that wait for their writes to become durable on other nodes."""
 
-    def __init__(self, epoch: Epoch, region: str) -> None:
+    def __init__(self, epoch: Epoch, region: str, folds: Folds | None = None) -> None:
+        self._folds = folds or Folds()
         self._epoch = epoch
         self._region = region
         # By the ticket's ``id``, so that ``forget`` finds it.
@@ -116,7 +120,8 @@ class DurabilityWaits:
         if len(self._waits) >= limit:
             # With the deadline now, the answer still names the regions reached.
             deadline_us = now_us
-        self._waits[id(ticket)] = _Wait(ticket, vector, durability, deadline_us)
+        needed = awaited(self._folds.fold(vector))
+        self._waits[id(ticket)] = _Wait(ticket, vector, durability, deadline_us, needed)
         return self.check(now_us)
 
     def forget(self, ticket: Any) -> None:
@@ -128,7 +133,7 @@ class DurabilityWaits:
         effects: list[Effect] = []
         waiting, self._waits = self._waits, {}
         for number, item in waiting.items():
-            reached = sorted(self._epoch.regions_reached(item.vector))
+            reached = sorted(self._epoch.regions_reached(item.needed))
             if self._is_reached(item):
                 effects.append(Reply(item.ticket, reached))
             elif item.deadline_us <= now_us:
@@ -156,7 +161,7 @@ class DurabilityWaits:
         epoch = self._epoch
         if item.durability == "local":
             return True
-        holders = epoch.acknowledged_by(item.vector)
+        holders = epoch.acknowledged_by(item.needed)
         if item.durability == "region":
             staying = epoch.members - epoch.leaving
             mates = {member for member in staying if epoch.region_of(member) == self._region}

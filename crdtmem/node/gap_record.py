@@ -21,9 +21,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE
-from crdtmem.crdt.version_vector import Beginning
+from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError
-from crdtmem.history.gaps import GAPS_PREFIX, SnapshotGap, record_of
+from crdtmem.history.gaps import (
+    GAPS_PREFIX,
+    SnapshotGap,
+    gaps_value,
+    read_gaps,
+    record_of,
+    shortened,
+)
 from crdtmem.membership.members import REGISTER, canonical, replica_text
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.settings import HistorySettings
@@ -75,10 +82,9 @@ def announcement_of(engine: Engine, replica: int) -> Announcement:
     """Return what a member has announced. Fields that later versions add are ignored."""
     gaps, fields = (_latest(engine, key) for key in _keys(replica))
     known = {name: fields[name] for name in HistoryRecord._fields if name in (fields or ())}
-    return Announcement(
-        [SnapshotGap(*gap[:2]) for gap in gaps or ()],
-        None if fields is None else HistoryRecord(**known),
-    )
+    begins = engine.state.folds.unfold_known(VersionVector.from_flat(known.pop("begins", ())))
+    record = None if fields is None else HistoryRecord(tuple(begins.flat()), **known)
+    return Announcement(read_gaps(engine, gaps or ()), record)
 
 
 def _keys(replica: int) -> tuple[str, str]:
@@ -231,7 +237,8 @@ class OwnHistory:
         is_asked = self._owes_record and not self._is_outdated
         if is_asked or (len(engine.epoch.members) > 1 and is_news(own, announced, age_us)):
             assert own.record is not None
-            values = [[*gap] for gap in own.gaps], own.record._asdict()
+            begins = shortened(engine, VersionVector.from_flat(own.record.begins))
+            values = gaps_value(engine, own.gaps), own.record._asdict() | {"begins": begins.flat()}
             operations += [
                 Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))
                 for key, value in zip(_keys(memory.replica_id), values, strict=True)

@@ -1,8 +1,8 @@
 """Gives a cluster of ``engines.World`` many former members in little time.
 
 The lasting members admit each visitor, join its writes and evict it, with production code. The
-visitor saves the transfer of the state: it takes only its sponsor's vector and clock, writes its
-public key and one value, and is lost before it has voted.
+visitor saves the transfer of the state: it takes only its sponsor's vector, folds and clock, writes
+its public key and one value, and is lost before it has voted.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ def _first_batch(visitor: Engine, sponsor: EngineNode) -> Batch:
     """Return the batch that a visitor writes once it has joined all that its sponsor holds."""
     replica, world = visitor.replica, sponsor.world
     replica.state.vector = sponsor.engine.state.vector.copy()
+    replica.dependencies.folds = sponsor.engine.replica.dependencies.folds
     replica.clock.receive(sponsor.engine.replica.clock.order)
     transaction = Transaction()
     transaction.add(identity_operation(visitor.replica_id, world.random.randbytes(32).hex()))
