@@ -36,6 +36,7 @@ _ALLOWANCES = {"eu": 1 << 30, "us": 0, "ap": 20_000}
 _IDLE_MS = {"eu": 0, "us": 0, "ap": 200}
 """The last of them also packs what the latest steps have not used."""
 
+_SILENCE_MS = 1_000
 PATIENCE_MS = int(PATIENCE_S * 1_000)
 _schemas = count()
 
@@ -62,6 +63,7 @@ class Cluster:
         self.schemas = {REGIONS[-1]: f"product_{next(_schemas)}"} if server else {}
         """The schema of each region whose store is on the server."""
         self.nodes: dict[str, Node] = {}
+        self._guests: list[Node] = []
         self.packed = 0
         """The number of tables that ``pack`` has packed."""
         self._addresses: dict[str, str] = {}
@@ -132,7 +134,7 @@ class Cluster:
     def all_nodes(self) -> list[Node]:
         """The running nodes that hold spaces of the model."""
         running = [node for node in self.others if not node.stopping.is_set()]
-        return [*self.nodes.values(), *(running if self.is_spread else ())]
+        return [*self.nodes.values(), *self._guests, *(running if self.is_spread else ())]
 
     def run(self, call: Callable[[], Any]) -> Any:
         """Make a call on the loop of the nodes, and return its awaited result."""
@@ -153,29 +155,15 @@ class Cluster:
 
     def start(self, region: str, **changed: Any) -> None:
         """Start a node, at its former address, and wait until all have the same writes."""
-        others = [node.peers.address for node in self.nodes.values()]
-        ring = self.store(region).with_name("store.db.keys")
-        if others and not ring.exists():
-            ring.parent.mkdir()
-            shutil.copy(self.store(next(iter(self.nodes))).with_name(ring.name), ring)
-        settings = settings_of(
-            self.folder,
+        node = self._start_node(
             region,
             region=region,
-            store=self.url(region),
-            archive=f"file://{self.archive}",
-            listen=self._addresses.get(region, "127.0.0.1:0"),
-            control_socket=str(self.store(region).with_suffix(".sock")),
             memory__unpacked_bytes=_ALLOWANCES[region],
             memory__idle_ms=_IDLE_MS[region],
             http__listen="127.0.0.1:0",
-            reconnect__minimum_ms=10,
-            reconnect__maximum_ms=100,
             **self._of_shard(self.shard, region),
             **changed,
-            **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )
-        node = self.run(lambda: start(settings))
         self.nodes[region], self._addresses[region] = node, node.peers.address
         engine = node.memory.engine
         self.wait(lambda: node.memory.engine.epoch.is_member, f"admission of {region}")
@@ -184,6 +172,51 @@ class Cluster:
         if self.is_sharded:
             # Forwarded requests return from a failover only after some time.
             self.run(self.others[0].faces[0].close_forwarding)
+
+    def _start_node(self, name: str, **given: Any) -> Node:
+        others = [node.peers.address for node in self.nodes.values()]
+        ring = self.store(name).with_name("store.db.keys")
+        if others and not ring.exists():
+            ring.parent.mkdir()
+            shutil.copy(self.store(next(iter(self.nodes))).with_name(ring.name), ring)
+        settings = settings_of(
+            self.folder,
+            name,
+            store=self.url(name),
+            archive=f"file://{self.archive}",
+            listen=self._addresses.get(name, "127.0.0.1:0"),
+            control_socket=str(self.store(name).with_suffix(".sock")),
+            reconnect__minimum_ms=10,
+            reconnect__maximum_ms=100,
+            evict_after_ms=_SILENCE_MS,
+            **given,
+            **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
+        )
+        return self.run(lambda: start(settings))
+
+    def start_guest(self, name: str, region: str, **given: Any) -> Node:
+        """Start a further node, at which no door opens, and wait until it is a member."""
+        if self.is_sharded:
+            given |= {"shards__file": str(self._shard_file), "shards__number": self.shard}
+        node = self._start_node(name, region=region, **given)
+        self._guests.append(node)
+
+        def is_admitted() -> bool:
+            engine = node.memory.engine
+            epochs = [one.memory.engine.epoch for one in self.nodes.values()]
+            is_ready = engine.replica.writable and not engine.membership.state_wait.is_waiting
+            return is_ready and all(engine.replica_id in epoch.members for epoch in epochs)
+
+        self.wait(is_admitted, f"admission of {name}")
+        self.settle()
+        return node
+
+    def stop_guest(self, *, keeps_disk: bool = False) -> None:
+        """Stop the further node, and delete its files: no erasure reaches a former member."""
+        node = self._guests.pop()
+        self.run(node.stop)
+        if not keeps_disk:
+            shutil.rmtree(Path(node.settings.control_socket).parent)
 
     def stop(self, region: str) -> None:
         self.run(self.nodes.pop(region).stop)
@@ -282,7 +315,7 @@ class Cluster:
     def close(self) -> None:
         for region in list(self.nodes):
             self.stop(region)
-        for node in self.others:
+        for node in [*self._guests, *self.others]:
             self.run(node.stop)
         self._loop.close()
         for reserved in self._ports.values():

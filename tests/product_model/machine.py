@@ -23,6 +23,7 @@ from tests.product_model.rules import (  # noqa: F401 - they import the rest
     keeping,
     learning,
     links,
+    members,
     prompts,
     refusals,
     relearning,

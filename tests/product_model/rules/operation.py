@@ -262,18 +262,18 @@ def _lose_disk(step: Step, *, has_backup: bool) -> None:
     step.key = None
     step.region = step.one_of(*sorted(cluster.nodes.keys() - {region}))
     step.write(MEMORY.call("evict", (former, False)))
-    _await_eviction(step, former)
+    await_eviction(step, former)
     for tasks in step.model.tasks.values():
         for task in tasks.values():
             task.home = "" if task.home == region else task.home
-    _reclaim_budgets(step)
+    reclaim_budgets(step)
     step.region = region
     _check_history(step)
     check_disks(step)
     check_everything(step)
 
 
-def _reclaim_budgets(step: Step) -> None:
+def reclaim_budgets(step: Step) -> None:
     """Take back the rights of the former replica, which has spent nothing that the others lack."""
     stranded = step.read(MEMORY.call("stranded", ()), view=as_json)["stranded"]
     if stranded and not step.cluster.is_sharded and step.one_of(True, False):
@@ -304,7 +304,7 @@ def _move_store(store: Path, folder: Path) -> None:
         path.rename(folder / path.name)
 
 
-def _await_eviction(step: Step, replica: int) -> None:
+def await_eviction(step: Step, replica: int) -> None:
     def is_evicted() -> bool:
         nodes = step.cluster.nodes.values()
         return all(replica not in node.memory.engine.epoch.members for node in nodes)
@@ -353,7 +353,7 @@ def join_with_memories(step: Step) -> None:
     step.cluster.settle()
     evicted = _command(step).run("evict", status["replica"], exclude=True, yes=True)
     step.expect(evicted.get("history_lost"), None)
-    _await_eviction(step, int(status["replica"], 16))
+    await_eviction(step, int(status["replica"], 16))
     step.model.write(step.place("fact", fact_id, step.user), step.written(fact))
     step.model.write(step.place("register", "plan"), step.written(value))
     events = step.read(step.space.stream("diary").read()).events
