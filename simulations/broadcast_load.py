@@ -40,7 +40,7 @@ def send_last_broadcasts(world: World, turn: int) -> None:
 
 
 def _broadcast(world: World, name: str, text: str) -> None:
-    machine = world.machines[name]
+    machine = world.machine(name)
     executor, mesh = machine.executor, machine.mesh
     if executor is not None and mesh is not None:
         payload = f"{name}/{machine.run_number}/{text}".encode()

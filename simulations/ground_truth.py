@@ -179,6 +179,8 @@ class History(Watcher):
         self.views: dict[str, View] = {}
         self.past: dict[str, View] = {}
         self.harms: dict[str, list[str]] = {}
+        # All that the disks of lasting machines have ever held.
+        self.reached_lasting = VersionVector()
         self._firsts: dict[int, list[int]] = {}
         # The last sequence of each replica, over all its histories.
         self._furthest = VersionVector()
@@ -227,6 +229,11 @@ class History(Watcher):
             call.died = True
             self._close(call)
 
+    def removed(self, machine: Machine) -> None:
+        """Keep only the vectors of the machine's view."""
+        if (view := self.views.get(machine.name)) is not None:
+            view.tips, view.news = {}, []
+
     def published(self, machine: Machine) -> None:
         """Read new records, and set ``news`` to what the publication added."""
         view = self.views[machine.name]
@@ -267,9 +274,8 @@ class History(Watcher):
 
     def regions_reached(self, vector: Mapping[int, int]) -> frozenset[str]:
         """Return the regions in which a disk holds everything that a vector covers."""
-        machines = self.world.machines
         return frozenset(
-            machines[name].region
+            self.world.machine(name).region
             for name, view in self.views.items()
             if view.durable.dominates(vector)
         )
@@ -282,7 +288,8 @@ class History(Watcher):
                     self._read_disk(self.world.machines[name], view)
             assert call.context is not None
             call.reached = self.regions_reached(call.context)
-        call.result, call.error = result, error
+        # A traceback would keep the whole node alive.
+        call.result, call.error = result, error and error.with_traceback(None)
         call.code = "" if error is None else error.code
         call.outcome = {"": "ok", "store_undecided": "unknown"}.get(call.code, "refused")
         self._close(call)
@@ -309,14 +316,15 @@ class History(Watcher):
         records = machine.device.disk.records
         if not records or records[-1].ordinal <= view.seen_ordinal:
             return
-        durable = view.durable
         for record in machine.device.disk.after(view.seen_ordinal):
             if record.kind == KIND_BATCH:
                 self._read_record(record, machine.name)
-                if record.last_sequence > durable.get(record.replica, 0):
-                    durable[record.replica] = record.last_sequence
+                added = {record.replica: record.last_sequence}
             else:
-                durable.join(_installed(record))
+                added = _installed(record)
+            view.durable.join(added)
+            if not machine.is_short_lived:
+                self.reached_lasting.join(added)
         view.seen_ordinal = records[-1].ordinal
 
     def _read_record(self, record: LogRecord, machine: str) -> None:

@@ -7,6 +7,7 @@ time passing. This counts as a liveness violation.
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 from typing import Final
 
 from crdtmem.simulated.event_heap import EPOCH_US as EPOCH_US
@@ -41,6 +42,11 @@ class Kernel(EventHeap):
                     raise self._endless(event)
                 event.function(*event.arguments)
         self.now_us = max(self.now_us, until_us)
+
+    def drop_calls_of(self, function: Callable[..., None]) -> None:
+        """Remove all scheduled calls of a function, so that their arguments can be freed."""
+        self._heap[:] = [item for item in self._heap if item[2].function != function]
+        heapq.heapify(self._heap)
 
     def _endless(self, event: Event) -> LivenessViolation:
         name = getattr(event.function, "__qualname__", repr(event.function))

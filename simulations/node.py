@@ -31,6 +31,7 @@ from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.simulated.network import Stream
 from crdtmem.store.memory import MemoryStore
+from crdtmem.store.memory_disk import MemoryDisk
 from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.intake import Room
 from gossip.errors import GossipError
@@ -140,6 +141,9 @@ class Machine(Computer):
         self.founds = False
         self.protocol_versions = (1, 1)
         self.is_short_lived = False
+        # Whether the platform is about to remove the machine.
+        self.is_stopping = False
+        self._is_discarded = False
         self._connections: dict[int, VirtualConnection] = {}
         self._dialling: set[str] = set()
         self._dialled: set[str] = set()
@@ -179,7 +183,7 @@ class Machine(Computer):
 
         If the store cannot be opened, the node stays down, and the trace notes that.
         """
-        if self.executor is not None:
+        if self.executor is not None or self._is_discarded:
             return
         config = self.world.config
         self.run_number += 1
@@ -317,6 +321,12 @@ class Machine(Computer):
         self.world.network.reset(self.name, silent=silent)
         self.world.report("ended", self)
         self.mesh = None
+
+    def discard(self) -> None:
+        """Destroy the disk of a machine that is down; it never starts again."""
+        self._is_discarded = True
+        self.store, self.device.disk = None, MemoryDisk()
+        self.world.kernel.drop_calls_of(self.fire)
 
     def pause(self) -> None:
         """Pause the process: nothing runs, and its connections stay open."""

@@ -1,4 +1,4 @@
-"""Operator commands on simulated nodes: evict, rejoin, reclaim, cut the log, found a cluster.
+"""Operator commands on simulated nodes: add, retire, evict, rejoin, reclaim, cut the log, found.
 
 Each function does what a command of ``crdtmem`` does. It enters the node like any other work, so a
 fault can crash the node within it. Refusals are returned, not raised.
@@ -7,15 +7,61 @@ fault can crash the node within it. Refusals are returned, not raised.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.coordination.stranded import Settlement
 from crdtmem.errors import CrdtmemError, Overloaded
+from crdtmem.membership.members import Member
 from crdtmem.replica.effects import Effect
 from crdtmem.runtime.checkpoints import Checkpointer
 from simulations.executor import Ticket
 from simulations.node import Machine
-from simulations.world import World
+from simulations.world import SECOND, World
+
+_RETIRE_US: Final = 20 * SECOND
+_GRACE_US: Final = 30 * SECOND
+"""The time that a platform gives a pod between SIGTERM and SIGKILL."""
+
+
+def add_short_lived(world: World, region: str, peers: list[str]) -> Machine:
+    """Start a new machine whose member is declared short-lived."""
+    machine = world.add(f"pod-{len(world.machines) + len(world.former)}", region)
+    machine.is_short_lived = True
+    machine.configure_peers(peers)
+    machine.start()
+    return machine
+
+
+def retire(world: World, machine: Machine, ended: Callable[[bool], None]) -> None:
+    """Let a member retire, like ``crdtmem retire``; ``ended`` learns whether it has.
+
+    A node that is down or crashes gives no answer.
+    """
+
+    def answered(_: Any, error: CrdtmemError | None) -> None:
+        world.sometimes("a retirement failed" if error else "a member retired")
+        if error is None:
+            world.retired.add(machine.engine.replica_id)
+        world.kernel.after(0, ended, error is None)
+
+    def begin() -> list[Effect]:
+        assert machine.executor is not None
+        now_us = machine.executor.now_us()
+        return machine.engine.retire(Ticket(answered), now_us, now_us + _RETIRE_US)
+
+    _ask(machine, begin)
+
+
+def terminate(world: World, machine: Machine) -> None:
+    """Let a member retire, and remove its machine then, at the latest after the grace period."""
+
+    def stop(_has_retired: bool) -> None:
+        machine.stop()
+        world.remove(machine)
+
+    machine.is_stopping = True
+    world.kernel.after(_GRACE_US, world.remove, machine)
+    retire(world, machine, stop)
 
 
 def evict(machine: Machine, replica: int, *, forced: bool = False) -> CrdtmemError | None:
@@ -79,6 +125,25 @@ def evictions_pending(world: World) -> bool:
     return False
 
 
+def absent_members(world: World) -> list[Member]:
+    """Return the members that a running node lists, and that run on no machine."""
+    living = {machine.engine.replica_id for machine in world.up()}
+    epochs = [machine.engine.epoch for machine in world.up()]
+    return [epoch.records[one] for epoch in epochs for one in sorted(epoch.members - living)]
+
+
+def is_unattended(world: World) -> bool:
+    """Return whether a world with short-lived members has to do without an operator.
+
+    That ends with an operator's first eviction, and while a lasting member is absent.
+    """
+    return (
+        bool(world.former or len(world.lasting()) < len(world.machines))
+        and not world.reached["an eviction proposed"]
+        and all(member.is_short_lived for member in absent_members(world))
+    )
+
+
 def finish_evictions(world: World) -> None:
     """Evict all members that no longer exist, and so complete pending evictions.
 
@@ -86,6 +151,8 @@ def finish_evictions(world: World) -> None:
     disks never promise anything. The evictions are forced. That is safe because they all start on
     one machine: the first that is not being evicted itself.
     """
+    if is_unattended(world):
+        return
     living = {machine.engine.replica_id for machine in world.up()}
     for machine in world.up():
         engine = machine.engine

@@ -28,6 +28,7 @@ from simulations.faults import FAULTS, Fault, Shape
 from simulations.faults.mesh import MESH
 from simulations.faults.network import ACCESS_LINES
 from simulations.faults.shelf import SHELF
+from simulations.faults.short_lived import SHORT_LIVED
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
 from simulations.region_latency import REGIONS
@@ -45,6 +46,11 @@ _ALONE: Final = 1 / 16
 
 _THIN: Final = 1 / 12
 """The share of plans with large values on thin lines."""
+
+_SHORT_LIVED: Final = 1 / 5
+"""The share of plans with short-lived members; in half of these, lasting members retire too."""
+
+_SILENCE_US: Final = 10 * _SECOND
 
 _RECORDED: Final = 1 / 8
 _ADDED_STEPS: Final = 60
@@ -111,7 +117,7 @@ def draw_plan(seed: int) -> Plan:
     packing, shelf_faults = _packing(chance("swarm/packing"), shape)
     spaces = _tenants(chance("swarm/tenants"), shape) if packing and drawn is None else {}
     injections = (*_injections(chance("swarm/faults"), shape), *mesh_faults, *shelf_faults)
-    return Plan(
+    plan = Plan(
         seed=seed,
         machines=machines,
         topology=topology.choice(("mesh",) * 8 + ("ring", "star")),
@@ -122,6 +128,29 @@ def draw_plan(seed: int) -> Plan:
         injections=tuple(sorted(injections, key=lambda injection: injection.at_us)),
         safety_us=safety_us,
         steady_per_s=chance("swarm/steady").choice((0, 0, 20)),
+    )
+    return with_short_lived(plan) if chance("swarm/pods").random() < _SHORT_LIVED else plan
+
+
+def with_short_lived(plan: Plan) -> Plan:
+    """Return a plan to which short-lived members are added; every second client uses those."""
+    random = Kernel(plan.seed).random("swarm/short-lived")
+    regions = {place.name: place.region for place in plan.machines}
+    # The silence has to pass within the safety phase, or no member would return after its eviction.
+    shape = Shape(tuple(regions), regions, plan.safety_us + 2 * _SILENCE_US)
+    names = ["short_lived"] * random.randint(1, 2) + ["retirement"] * (random.random() < 0.5)
+    added = [
+        Injection(random.randrange(plan.safety_us // 2), name, FAULTS[name].draw(random, shape))
+        for name in names
+    ]
+    # Negative numbers name the newest machines.
+    steps = [replace(s, machine=-1 - s.machine % 3) if s.client % 2 else s for s in plan.steps]
+    return replace(
+        plan,
+        config={**plan.config, "evict_after_us": _SILENCE_US},
+        steps=tuple(steps),
+        injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
+        safety_us=shape.safety_us,
     )
 
 
@@ -266,9 +295,8 @@ def _merged(steps: tuple[Step, ...], more: Mapping[str, list[Step]]) -> tuple[St
 
 def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
     """Draw the kinds, number and times of faults. Some plans have none."""
-    ordinary = sorted(
-        name for name, fault in FAULTS.items() if fault not in MESH + SHELF + ACCESS_LINES
-    )
+    special = MESH + SHELF + ACCESS_LINES + SHORT_LIVED
+    ordinary = sorted(name for name, fault in FAULTS.items() if fault not in special)
     enabled = [name for name in ordinary if random.random() < random.choice((0.1, 0.3, 0.6))]
     count = random.choice((0, 1, 2, 3, 5, 8, 13, 20)) if enabled else 0
     drawn: list[tuple[int, str, dict[str, Any]]] = []

@@ -84,6 +84,8 @@ SOMETIMES: Final[dict[str, Rare]] = {
     "a node ended by its shelf": Rare("the fault failing_shelf", 12, ("failing_shelf",)),
     "an eviction proposed": Rare("the fault evict", 6, ("evict",)),
     "an eviction refused": Rare("the fault evict without a majority", 16, ("evict",)),
+    "a member retired": Rare("the fault short_lived", 8, ("short_lived",)),
+    "a retirement failed": Rare("the last member, or one that is cut off", 16, ("retirement",)),
     "a cluster founded anew": Rare("ids given up until no member is left", SELDOM),
     "a stream of version 1, of two programs": Rare("upgrade, of one end", 12, ("upgrade",)),
     "a stream of version 2, of two programs": Rare("upgrade, of both ends", 16, ("upgrade",)),

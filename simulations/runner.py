@@ -34,7 +34,13 @@ from simulations.errors import (
 )
 from simulations.faults import FAULTS, heal_all
 from simulations.ground_truth import History
-from simulations.operators import evictions_pending, finish_evictions, refound_cluster
+from simulations.operators import (
+    absent_members,
+    evictions_pending,
+    finish_evictions,
+    is_unattended,
+    refound_cluster,
+)
 from simulations.plan import Injection, Plan, build_world
 from simulations.workloads import WORKLOADS
 from simulations.world import SECOND, World
@@ -257,12 +263,20 @@ class Run:
         began_us = world.kernel.now_us
         within_s = self.plan.liveness_us / SECOND
         world.after(_BEFORE_OPERATOR_S, self._intervene)
+        world.run_until(self._have_retirements_ended, "end of all retirements", within_s=within_s)
         await_mesh(world)
         if self.plan.steady_per_s:
             catch_up(world, self.clients, self.plan.steady_per_s, within_s)
         world.run_until(self._is_quiet, "convergence", within_s=within_s, step_s=0.5)
         self.converged_us = world.kernel.now_us - began_us
+        world.run_until(
+            lambda: not (is_unattended(world) and absent_members(world)),
+            "eviction of the short-lived members that have gone",
+            within_s=within_s + world.config.evict_after_us / SECOND,
+            checker="former_members",
+        )
         finish_evictions(world)
+        world.run_until(self._have_rescues_ended, "end of all rescues", within_s=within_s)
         world.run(_SETTLE_S)
         world.run_until(self._is_quiet, "lasting convergence", within_s=_SETTLE_S * 4)
         world.run_until(self.is_scrubbed, "end of all erasures", within_s=_REPAIR_S)
@@ -290,6 +304,14 @@ class Run:
             finish_evictions(self.world)
         refound_cluster(self.world)
         self.world.after(_OPERATOR_EVERY_S, self._intervene)
+
+    def _have_retirements_ended(self) -> bool:
+        return not any(one.is_stopping for one in self.world.machines.values()) and not any(
+            one.engine.departure.refuses_writes for one in self.world.up()
+        )
+
+    def _have_rescues_ended(self) -> bool:
+        return not any(one.services and one.services.rescuer.is_running for one in self.world.up())
 
     def _is_quiet(self) -> bool:
         machines = self.world.machines.values()

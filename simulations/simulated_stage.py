@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 from gossip.messages import State
 from simulations.client_steps import Step
@@ -28,7 +29,7 @@ from simulations.ground_truth import Call
 from simulations.kernel import Kernel
 from simulations.mesh import name_of
 from simulations.node import Machine
-from simulations.operators import evict, rejoin
+from simulations.operators import add_short_lived, evict, rejoin, terminate
 from simulations.plan import Place, Plan
 from simulations.runner import Outcome, Run
 from simulations.scenarios import load_scenario
@@ -130,6 +131,13 @@ class SimulatedStage(Stage):
         machine.configure_peers(others)
         machine.start()
 
+    def add_short_lived(self, region: str) -> str:
+        """See ``Stage``."""
+        peers = [name for name in self.world.lasting() if name in self._in_region(region)]
+        if not peers:
+            raise BadPlan(f"{region} has no lasting machine: use add first")
+        return add_short_lived(self.world, region, peers).name
+
     @property
     def machines(self) -> list[str]:
         """See ``Stage``."""
@@ -193,8 +201,12 @@ class SimulatedStage(Stage):
 
     def do(self, machine: str, datatype: str, key: str, operation: str, *arguments: Any) -> Receipt:
         """See ``Stage``."""
-        (name,) = self.named(machine)
         row = [list(SPACE), datatype, key, operation, list(arguments)]
+        return self.ask(machine, "write", operations=[row])
+
+    def ask(self, machine: str, kind: str, **arguments: Any) -> Receipt:
+        """See ``Stage``."""
+        (name,) = self.named(machine)
         played, self._writes = self.played, self._writes + 1
         assert played is not None
         # Each write has its own client, so that none waits for the answer to another.
@@ -202,8 +214,8 @@ class SimulatedStage(Stage):
             at_us=0,
             client=_FIRST_WRITER_CLIENT + self._writes,
             machine=self.machines.index(name),
-            kind="write",
-            arguments={"operations": [row], "author": "scenario", "session": False},
+            kind=kind,
+            arguments={"author": "scenario", "session": False, **arguments},
         )
         played.clients.perform(step)
         call, receipt = played.history.calls[-1], Receipt()
@@ -357,6 +369,16 @@ class SimulatedStage(Stage):
         if refused is not None:
             raise BadPlan(f"{by} refuses to evict {victim}: {refused}")
 
+    def retire(self, whom: Whom) -> None:
+        """See ``Stage``."""
+        for name in self.named(whom):
+            terminate(self.world, self._running(name))
+
+    def remove(self, whom: Whom) -> None:
+        """See ``Stage``."""
+        for name in self.named(whom):
+            self.world.remove(self._machine(name))
+
     def rejoin(self, whom: Whom) -> None:
         """See ``Stage``."""
         for name in self.named(whom):
@@ -378,6 +400,19 @@ class SimulatedStage(Stage):
     def replica_id(self, machine: str) -> int:
         """See ``Stage``."""
         return self._running(machine).engine.replica_id
+
+    def members(self, machine: str) -> frozenset[int]:
+        """See ``Stage``."""
+        return self._running(machine).engine.epoch.members
+
+    def token(self, machine: str) -> str:
+        """See ``Stage``."""
+        state = self._running(machine).engine.state
+        return str(Context(state.folds.fold(state.vector)))
+
+    def is_writable(self, machine: str) -> bool:
+        """See ``Stage``."""
+        return self._running(machine).replica.writable
 
     def is_acknowledged(self, machine: str) -> bool:
         """See ``Stage``."""
@@ -432,7 +467,7 @@ class SimulatedStage(Stage):
         return took_s
 
     def _agree(self, names: list[str]) -> bool:
-        machines = [self.world.machines[name] for name in names]
+        machines = [self.world.machine(name) for name in names]
         running = [machine for machine in machines if machine.up]
         vectors = [machine.engine.state.vector for machine in running]
         return all(vector == vectors[0] for vector in vectors) and not any(

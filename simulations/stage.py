@@ -140,6 +140,10 @@ class Stage(ABC):
     def add(self, name: str, region: str) -> None:
         """Add a machine to the running cluster, with all others as peers, and start it."""
 
+    def add_short_lived(self, region: str) -> str:
+        """Start a short-lived member, with the region's lasting ones as peers; return its name."""
+        self._refuse("short-lived members")
+
     @property
     @abstractmethod
     def machines(self) -> list[str]:
@@ -196,6 +200,10 @@ class Stage(ABC):
     @abstractmethod
     def do(self, machine: str, datatype: str, key: str, operation: str, *arguments: Any) -> Receipt:
         """Start one operation on a key of the space ``stage``. Does not wait."""
+
+    def ask(self, machine: str, kind: str, **arguments: Any) -> Receipt:
+        """Start one step of any kind that ``simulations.client`` lists. Does not wait."""
+        self._refuse("single steps")
 
     @abstractmethod
     def reading(self, machine: str, key: str, datatype: str = "register") -> Reading:
@@ -324,6 +332,14 @@ class Stage(ABC):
     def evict(self, victim: str, *, by: str, forced: bool = False) -> None:
         """Let a machine propose to evict another one. The evicted node keeps running."""
 
+    def retire(self, whom: Whom) -> None:
+        """Let members retire; each machine is removed when that ends, or after a grace period."""
+        self._refuse("retiring")
+
+    def remove(self, whom: Whom) -> None:
+        """Kill machines and destroy their disks. They never return."""
+        self._refuse("removing machines")
+
     def rejoin(self, whom: Whom) -> None:
         """Let evicted machines join the cluster that evicted them, like ``crdtmem rejoin``."""
         self._refuse("rejoining")
@@ -341,6 +357,18 @@ class Stage(ABC):
     @abstractmethod
     def replica_id(self, machine: str) -> int:
         """Return the current replica id of a running machine."""
+
+    def members(self, machine: str) -> frozenset[int]:
+        """Return the replica ids that a running machine counts as members."""
+        self._refuse("looking at members")
+
+    def token(self, machine: str) -> str:
+        """Return the context of a running machine as it travels in an HTTP header."""
+        self._refuse("looking at tokens")
+
+    def is_writable(self, machine: str) -> bool:
+        """Return whether a running machine is admitted, and accepts writes."""
+        self._refuse("looking at admissions")
 
     def is_acknowledged(self, machine: str) -> bool:
         """Return whether a machine knows that all members hold all of its writes."""

@@ -61,7 +61,8 @@ def picture_of(title: str, world: World, divergence: Divergence | None, outcome:
     verdict = f"Seed {outcome.seed}, trace {outcome.trace_hash}: {outcome.verdict}"
     if not outcome.passed:
         verdict += f", {outcome.checker}: {outcome.message}"
-    return draw(title, world.trace.records(), world.machines.values(), divergence, verdict)
+    machines = [*world.machines.values(), *world.former.values()]
+    return draw(title, world.trace.records(), machines, divergence, verdict)
 
 
 def draw(

@@ -33,6 +33,9 @@ class Watcher:
     def ended(self, machine: Machine) -> None:
         """A node has ended."""
 
+    def removed(self, machine: Machine) -> None:
+        """A machine is gone for good, with its disk."""
+
     def published(self, machine: Machine) -> None:
         """A node has published a greater vector."""
 
@@ -93,6 +96,10 @@ class World(Environment):
     ) -> None:
         super().__init__(seed, config, keep=keep, mesh_kind=mesh_kind)
         self.machines: dict[str, Machine] = {}
+        self.former: dict[str, Machine] = {}
+        """The machines that were removed."""
+        self.retired: set[int] = set()
+        """The replicas whose retirement was reported as complete."""
         # The number of times that everything was healed. Faults cancel their scheduled work then.
         self.heals = 0
 
@@ -100,13 +107,32 @@ class World(Environment):
 
     def add(self, name: str, region: str | None = None) -> Machine:
         """Add a machine, not started. ``region`` is a key of ``REGIONS``, by default the name."""
-        machine = Machine(self, name, region or name, len(self.machines) + 1)
+        machine = Machine(self, name, region or name, len(self.machines) + len(self.former) + 1)
         self.machines[name] = machine
-        self.network.add(name, machine, self._latency_us)
+        self.network.add(name, machine, self.latency_us)
         return machine
 
-    def _latency_us(self, here: str, there: str) -> int:
-        return one_way_us(self.machines[here].region, self.machines[there].region)
+    def remove(self, machine: Machine) -> None:
+        """Kill a machine and destroy its disk, as a platform does with a pod."""
+        name, links = machine.name, self.network.links
+        if name in self.former:
+            return
+        machine.crash()
+        machine.discard()
+        self.former[name] = self.machines.pop(name)
+        # Bytes that a cut holds back stay on their old link, which never heals.
+        for pair in [pair for pair in links if name in pair]:
+            del links[pair]
+        self.note("remove", name)
+        self.report("removed", machine)
+
+    def machine(self, name: str) -> Machine:
+        """Return a machine by its name, also a removed one."""
+        return self.machines.get(name) or self.former[name]
+
+    def latency_us(self, here: str, there: str) -> int:
+        """Return the latency of a clean link between two machines."""
+        return one_way_us(self.machine(here).region, self.machine(there).region)
 
     def mesh(self, names: Iterable[str] | None = None) -> None:
         """Make all these machines peers of each other, by default all machines."""
@@ -169,6 +195,10 @@ class World(Environment):
     def up(self) -> Iterator[Machine]:
         """Yield the machines whose node is running."""
         return (machine for machine in self.machines.values() if machine.up)
+
+    def lasting(self) -> list[str]:
+        """Return the names of the machines that are not declared short-lived."""
+        return [name for name, machine in self.machines.items() if not machine.is_short_lived]
 
     def converged(self) -> bool:
         """Return whether all nodes have the same vector, and no work in progress."""

@@ -29,6 +29,7 @@ from simulations.packing import packed_as_before
 from simulations.world import SECOND, Watcher, World
 
 _LOOKS: Final = 0.02
+_FORMER_STEP: Final = 10
 _LOST_ENTRY: Final = "lost entry "
 T = TypeVar("T")
 
@@ -63,8 +64,11 @@ class Checker(Watcher):
         self._random = world.kernel.random(f"checker/{self.name}")
 
     def is_drawn(self, probability: float = _LOOKS) -> bool:
-        """Return true with this probability: now is a moment for an expensive comparison."""
-        return self._random.random() < probability
+        """Return true with this probability: now is a moment for an expensive comparison.
+
+        States and vectors grow with each removed machine, so the moments become rarer in step.
+        """
+        return self._random.random() * (1 + len(self.world.former) // _FORMER_STEP) < probability
 
     def fail(self, message: str, machine: Machine | str = "") -> SafetyViolation:
         """Return the violation to raise when something happened that must never happen."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.stream import CUTS, StreamType
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Stamp, unpack_dot
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_key
@@ -176,6 +177,11 @@ class Delivery(Checker):
         self._before[machine.name] = vector.copy()
         self._tips[machine.name] = self.history.views[machine.name].tips
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's last publication."""
+        self._before.pop(machine.name, None)
+        self._tips.pop(machine.name, None)
+
     def published(self, machine: Machine) -> None:
         """Check what a publication added to the node's vector."""
         view = self.history.views[machine.name]
@@ -186,8 +192,10 @@ class Delivery(Checker):
             if not vector.dominates(batch.header.dependencies):
                 raise self.fail(f"{_name(batch)} came before its dependencies", machine)
         for replica, last in vector.items():
+            if last == before.get(replica):
+                continue
             tip = view.tips.get(replica, (0, b""))[1]
-            if last != before.get(replica) and not self.history.ends_whole(replica, last, tip):
+            if not self.history.ends_whole(replica, last, tip):
                 message = f"its vector ends within a batch, at {replica:016x}:{last}"
                 raise self.fail(message, machine)
         self._require_chained(machine, self._tips[machine.name], view.tips)
@@ -490,11 +498,14 @@ class Stability(Checker):
 def collected_by(written: Written) -> Iterator[int]:
     """Yield the dots outside the system space that a client-less transaction supersedes.
 
-    Decisions about tasks and rights are no collection: they replace what clients wrote.
+    Decisions about tasks and rights are no collection: they replace what clients wrote. The same
+    holds for the transfers of a retiring member.
     """
     if any(segment.space[-1] in (SPACE_LABEL, RIGHTS_LABEL) for segment in written.segments):
         return
     for segment in written.segments:
+        if segment.datatype == BoundedCounterType.code and written.metadata.get("a") == "crdtmem":
+            continue
         if segment.space != SYSTEM_SPACE and segment.superseded is not None:
             for _, _, _, _, superseded in segment.deltas():
                 yield from (dot for dot in superseded if dot & SEQUENCE_MASK)

@@ -124,7 +124,8 @@ class Transactions(CallChecker):
     must change. A refused transaction must have written nothing, unless another attempt of it
     succeeded.
 
-    Operations that may have nothing to do, such as a removal, need not have written.
+    Operations that may have nothing to do, such as a removal, need not have written. Nor need a
+    rescue, which repeats no rights, positions of groups or erased data.
     """
 
     name = "transactions"
@@ -170,7 +171,7 @@ class Transactions(CallChecker):
 
     def _require_whole(self, applied: Applied) -> None:
         batch = self.history.batch_of(applied.first)
-        if batch is None:
+        if batch is None or applied.is_rescue:
             return
         written = {
             (segment.space, segment.datatype, key)
@@ -417,7 +418,7 @@ class Liveness(Checker):
                 raise self.late("batches still wait in its inbox", machine)
 
     def _require_punctual(self, call: Call) -> None:
-        machine = self.world.machines[call.machine]
+        machine = self.world.machine(call.machine)
         if call.died or call.ended_us is None or machine.pauses or machine.clock.changes:
             return
         waits = call.step.kind == "read" or (call.dots is not None and call.code)

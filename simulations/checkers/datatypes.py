@@ -128,7 +128,7 @@ class Counters(CallChecker):
     def _could_compensate(self, applied: Applied) -> bool:
         """Return whether the writer of a copy has run since then, under the same replica id."""
         call = applied.call
-        machine = self.world.machines[call.machine]
+        machine = self.world.machine(call.machine)
         same_run = machine.up and machine.run_number == call.run_number
         return same_run and machine.engine.replica_id == applied.replica
 

@@ -23,6 +23,8 @@ class Acknowledged(Checker):
     is checked by ``oracle``.
 
     A write also counts as acknowledged if the answer came after its client had stopped waiting.
+    A write may vanish with a removed machine, unless it had reached a lasting one, or its writer's
+    retirement was reported as complete.
     """
 
     name = "acknowledged"
@@ -45,7 +47,7 @@ class Acknowledged(Checker):
             behind = [m for m in machines if m.engine.state.vector.get(replica, 0) < last]
             if not behind:
                 self._require_content(call, first)
-            elif not any(
+            elif not self._went_with_its_disk(replica, last) and not any(
                 low <= sequence and last <= high for low, high in quarantined.get(replica, ())
             ):
                 message = (
@@ -53,6 +55,13 @@ class Acknowledged(Checker):
                     f"are neither joined nor quarantined ({_describe(call)})"
                 )
                 raise self.fail(message, behind[0])
+
+    def _went_with_its_disk(self, replica: int, last: int) -> bool:
+        return (
+            self.history.machines_of[replica][-1] in self.world.former
+            and replica not in self.world.retired
+            and self.history.reached_lasting.get(replica, 0) < last
+        )
 
     def _quarantined(self) -> dict[int, list[tuple[int, int]]]:
         """Return the quarantined ranges of sequences, by replica."""
@@ -125,7 +134,7 @@ class Durability(CallChecker):
                 f"{', '.join(sorted(named - call.reached))}, where no disk holds it"
             )
             raise self.fail(message, call.machine)
-        if self.world.machines[call.machine].region not in named:
+        if self.world.machine(call.machine).region not in named:
             message = f"call {call.number} is durable ({wanted}) in {sorted(named)}, not here"
             raise self.fail(message, call.machine)
 

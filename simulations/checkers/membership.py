@@ -15,7 +15,7 @@ from collections.abc import Mapping
 
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.membership.eviction_votes import PROMISE_PREFIX, DecidedEviction, promise_of
+from crdtmem.membership.eviction_votes import PROMISE_PREFIX, DecidedEviction, Promise, promise_of
 from crdtmem.membership.members import REGISTER, replica_text
 from simulations.checkers.base import Checker
 from simulations.checkers.operations import Places
@@ -35,6 +35,7 @@ class Membership(Checker):
         super().__init__(world, history)
         self._places = history.index(Places)
         self._final: set[int] = set()
+        self._promises: dict[int, list[Promise | None]] = {}
         # Per evictee, the verdicts that any node has seen: closing an eviction removes them there.
         self._verdicts: dict[int, list[DecidedEviction]] = {}
 
@@ -82,7 +83,11 @@ class Membership(Checker):
         """
         key = PROMISE_PREFIX + replica_text(author)
         said = self._places.deltas(SYSTEM_SPACE, REGISTER, key)
-        votes = (promise_of(author, (d.dot, d.value, d.stamp)) for d in said if not d.removes_only)
+        votes = self._promises.setdefault(author, [])
+        votes += [
+            None if d.removes_only else promise_of(author, (d.dot, d.value, d.stamp))
+            for d in said[len(votes) :]
+        ]
         return min((one.dot for one in votes if one and one.evicted >= verdict.evicted), default=0)
 
     def _require_kept(self, verdict: DecidedEviction) -> None:

@@ -16,7 +16,6 @@ from simulations.environment import MESHES
 from simulations.faults.mesh import LIED
 from simulations.ground_truth import History
 from simulations.node import Machine
-from simulations.region_latency import one_way_us
 from simulations.world import SECOND, World
 
 
@@ -128,7 +127,7 @@ class Incarnations(Checker):
         if homes is None or self._is_doubtful(member):
             return
         for home in sorted(homes):
-            self._record(self.world.machines[home])
+            self._record(self.world.machine(home))
         for pool in _pools(machine):
             highest = self._used.get((member, pool.pool), (0, 0))
             entry = pool._pool.table.get(member)
@@ -286,8 +285,7 @@ class FalseDeaths(Checker):
         world.kernel.after(SECOND if any(world.up()) else _IDLE_US, self._examine)
 
     def _is_impaired(self, here: str, there: str, link: Link) -> bool:
-        machines = self.world.machines
-        latency_us = one_way_us(machines[here].region, machines[there].region)
+        latency_us = self.world.latency_us(here, there)
         return (
             any(getattr(link, sign) for sign in _IMPAIRMENTS)
             or not (link.streams and link.datagrams)

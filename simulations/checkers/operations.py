@@ -27,6 +27,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Field, Stamp
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.rescue import RESCUE_PREFIX
+from crdtmem.replica.transaction import RESCUE
 from simulations.checkers.base import Checker, NewItems
 from simulations.client_steps import KEYED
 from simulations.ground_truth import Call, History
@@ -127,6 +128,7 @@ class Applied:
     rank: tuple[int, int]
     physical_us: int
     context: VersionVector
+    is_rescue: bool = False
 
     @property
     def replica(self) -> int:
@@ -197,6 +199,7 @@ class Operations:
                         rank,
                         written.physical_us,
                         context,
+                        RESCUE in written.metadata,
                     )
                     self.copies.setdefault(name, []).append(applied)
                     self.found.append(applied)

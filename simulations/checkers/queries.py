@@ -73,6 +73,10 @@ class Recall(SampledChecker):
         # By machine.
         self._services: dict[str, _Services] = {}
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's services."""
+        self._services.pop(machine.name, None)
+
     def look(self, machine: Machine) -> None:
         """Search a node, and compare with all nodes of equal knowledge."""
         spaces = [space for space, code in sorted(machine.engine.state.tables) if code == FACT]
@@ -182,6 +186,10 @@ class Past(SampledChecker):
         self._moments: list[_Moment] = []
         # By machine, with the process that they belong to.
         self._histories: dict[str, tuple[object, HistoryReader]] = {}
+
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's reader."""
+        self._histories.pop(machine.name, None)
 
     def published(self, machine: Machine) -> None:
         """Record a moment, or ask the node for recorded ones, at random."""

@@ -29,6 +29,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.replica.tasks import SPACE_LABEL
 from simulations.checkers.base import CallChecker
 from simulations.checkers.operations import Applied, Operations, Place, RequestedOperation, place_of
 from simulations.ground_truth import Call, History
@@ -108,6 +109,9 @@ class Semantics(CallChecker):
             self._check(place_of(arguments), call.result, call.context, call.machine)
 
     def _check(self, place: Place, reading: Any, vector: Mapping[int, int], where: str) -> None:
+        if place[0][-1] == SPACE_LABEL:
+            # The homes of tasks write these registers too.
+            return
         known = [applied for applied in self._operations.at(place) if applied.is_in(vector)]
         if place in self._operations.unchecked or any(_is_special(a) for a in known):
             return
@@ -179,7 +183,10 @@ def _is_special(applied: Applied) -> bool:
     """Return whether this checker does not model a transaction.
 
     That is so with a trust order, with a lifetime, and for changes of single names of a dict.
+    A rescue repeats an operation without what its new writer has seen, and omits outdated values.
     """
+    if applied.is_rescue:
+        return True
     return bool(applied.call.step.arguments.get("trust")) or any(
         item.expires or item.name == "change" for item in applied.asked
     )

@@ -99,6 +99,10 @@ class Oracle(Checker):
         self._models[machine.name] = Model(self.history)
         self._compare(machine)
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's model."""
+        self._models.pop(machine.name, None)
+
     def published(self, machine: Machine) -> None:
         """Compare the node with its model, at random moments."""
         if self.is_drawn():
@@ -400,6 +404,9 @@ class Repair(Checker):
         return model.live
 
 
+_MANY_BATCHES: Final = 200
+
+
 class Resurrection(Checker):
     """Checks that a superseded entry never becomes live again.
 
@@ -427,15 +434,21 @@ class Resurrection(Checker):
             superseded_dots.update(self.history.effects(batch)[1])
         self._check_state(machine)
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's superseded dots."""
+        self._superseded.pop(machine.name, None)
+
     def published(self, machine: Machine) -> None:
-        """Search the changed places; at random moments, the whole state."""
+        """Search the changed places; at random moments and after a snapshot, the whole state."""
         superseded_dots = self._superseded[machine.name]
-        for batch in self.history.views[machine.name].news:
+        news = self.history.views[machine.name].news
+        is_much = len(news) > _MANY_BATCHES
+        for batch in news:
             gone = self.history.effects(batch)[1]
-            if gone:
-                superseded_dots.update(gone)
+            superseded_dots.update(gone)
+            if gone and not is_much:
                 self._check_changed_places(machine, batch)
-        if self.is_drawn():
+        if self.is_drawn() or is_much:
             self._check_state(machine)
 
     def finished(self) -> None:

@@ -82,6 +82,10 @@ class Streams(SampledChecker):
                             self._check_cut((segment.space, segment.datatype, key), dot)
         super().published(machine)
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the machine's views."""
+        self._kept = {key: kept for key, kept in self._kept.items() if key[0] != machine.name}
+
     def look(self, machine: Machine) -> None:
         """Compare the events of a node with those that its vector covers."""
         if self.history.forked or not is_quiet(machine):
@@ -120,8 +124,8 @@ class Streams(SampledChecker):
                 if not applied.is_in(vector) or "publish" not in names:
                     continue
                 dots = [*range(applied.first, applied.first + applied.count)]
-                if names != ["publish"] * len(applied.asked):
-                    # The other operations of the transaction have dots too.
+                if applied.is_rescue or names != ["publish"] * len(applied.asked):
+                    # The other operations of the transaction, or a rescue's mark, have dots too.
                     dots = [dot for dot in dots if dot in published]
                 dots = [
                     dot

@@ -41,6 +41,11 @@ class Tasks(SampledChecker):
         # The slots that were checked last. They are immutable, so the same one needs no new check.
         self._checked: dict[tuple[str, int, tuple[str, ...], str], object] = {}
 
+    def removed(self, machine: Machine) -> None:
+        """Drop the tasks that were seen on the machine."""
+        for place in [place for place in self._seen if place[0] == machine.name]:
+            del self._seen[place], self._checked[place]
+
     def look(self, machine: Machine) -> None:
         """Check every task that a node holds."""
         state, replica = machine.engine.state, machine.engine.replica_id

@@ -14,12 +14,15 @@ from simulations.faults.machines import MACHINES, MEMORY
 from simulations.faults.mesh import MESH
 from simulations.faults.network import ACCESS_LINES, NETWORK, clean_links
 from simulations.faults.shelf import SHELF
+from simulations.faults.short_lived import SHORT_LIVED
 from simulations.faults.system import SYSTEM, replace_disk
 from simulations.world import World
 
 __all__ = ["FAULTS", "Fault", "Lasting", "Shape", "clean_links", "heal_all"]
 
-_ALL: Final = (*NETWORK, *MACHINES, *DISKS, *MEMORY, *SYSTEM, *MESH, *SHELF, *ACCESS_LINES)
+_ALL: Final = (
+    *NETWORK, *MACHINES, *DISKS, *MEMORY, *SYSTEM, *MESH, *SHELF, *ACCESS_LINES, *SHORT_LIVED,
+)  # fmt: skip
 
 FAULTS: Final[dict[str, Fault]] = {fault.name: fault for fault in _ALL}
 """Every fault by name."""

@@ -157,7 +157,7 @@ def restart_later(world: World, machine: Machine, after_us: int) -> None:
 
 
 def is_held_elsewhere(world: World, machine: Machine) -> bool:
-    """Return whether other members hold everything that a running machine has published.
+    """Return whether lasting members hold everything that a running machine has published.
 
     Only then may a fault destroy its data. Quarantined records exist on one machine only, so a
     machine that has any is spared.
@@ -165,7 +165,7 @@ def is_held_elsewhere(world: World, machine: Machine) -> bool:
     if machine.device.disk.quarantine:
         return False
     # Only members count: a node that waits for admission may still have to start anew.
-    members = [other for other in world.up() if other.replica.writable]
+    members = [other for other in world.up() if other.replica.writable and not other.is_short_lived]
     vectors = [other.engine.state.vector for other in members if other is not machine]
     return all(
         any(vector.get(replica, 0) >= last for vector in vectors)

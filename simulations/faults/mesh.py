@@ -160,7 +160,7 @@ class RotateKeys(Fault):
     def _try(
         self, world: World, name: str, step: Callable[..., list[Effect]], key: bytes, every_us: int
     ) -> None:
-        machine = world.machines[name]
+        machine = world.machine(name)
         executor, node = machine.executor, machine.mesh
         if executor is None or node is None or node.ring is None:
             return

@@ -16,7 +16,6 @@ from typing import Any, Final
 from crdtmem.simulated.network import Link
 from simulations.errors import BadPlan
 from simulations.faults.base import Arguments, Fault, Lasting, Shape, later
-from simulations.region_latency import one_way_us
 from simulations.world import SECOND, World
 
 _LEAST_FLAP_US: Final = 100_000
@@ -277,9 +276,7 @@ ACCESS_LINES: Final[tuple[Fault, ...]] = (
 
 def _clean(world: World, here: str, there: str) -> dict[str, Any]:
     """Return the attributes of a link without faults."""
-    machines = world.machines
-    latency_us = one_way_us(machines[here].region, machines[there].region)
-    fresh = Link(world.kernel, "clean", latency_us)
+    fresh = Link(world.kernel, "clean", world.latency_us(here, there))
     return {name: getattr(fresh, name) for name in Link.__slots__}
 
 

@@ -187,9 +187,10 @@ class Join(Fault):
 
     def apply(self, world: World, arguments: Arguments) -> None:
         """Add a machine and start it."""
-        known = list(world.machines)
+        known = world.lasting()
         if len(world.machines) < _MOST_MACHINES:
-            machine = world.add(f"joined-{len(world.machines)}", str(arguments["region"]))
+            name = f"joined-{len(world.machines) + len(world.former)}"
+            machine = world.add(name, str(arguments["region"]))
             machine.configure_peers(known)
             machine.start()
 

@@ -22,15 +22,20 @@ from simulations.scenarios import (
     networks,
     outages,
     scale,
+    short_lived,
     thin_links,
 )
 from simulations.stage import Scenario
 
 __all__ = ["SCENARIOS", "load_scenario"]
 
+_MODULES: Final = (
+    outages, networks, thin_links, members, short_lived, devices, agents, groups, mesh, scale,
+)  # fmt: skip
+
 SCENARIOS: Final = {
     item.name: item
-    for module in (outages, networks, thin_links, members, devices, agents, groups, mesh, scale)
+    for module in _MODULES
     for item in vars(module).values()
     if isinstance(item, Scenario)
 }

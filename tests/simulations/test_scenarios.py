@@ -15,10 +15,11 @@ from simulations.simulated_stage import SimulatedStage, run_scenario
 from simulations.stage import Scenario, Stage
 
 FOLDER = Path(simulations.scenarios.__file__ or "").parent
+_IN_ITS_OWN_SLICE = "thousand_members_come_and_go"
 
 
 @pytest.mark.scenario
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("name", [name for name in SCENARIOS if name != _IN_ITS_OWN_SLICE])
 def test_scenario_holds(name: str) -> None:
     outcome = run_scenario(name)
     assert outcome.passed, f"{outcome.verdict}, {outcome.checker}: {outcome.message}"

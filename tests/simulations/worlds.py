@@ -19,7 +19,7 @@ from simulations.client_steps import Step
 from simulations.faults import FAULTS, Shape
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
-from simulations.random_plans import draw_thin_plan
+from simulations.random_plans import draw_thin_plan, with_short_lived
 from simulations.region_latency import REGIONS
 from simulations.workloads import WORKLOADS
 
@@ -116,6 +116,15 @@ _PACKING: Final = {"unpacked_bytes": 10_000, "packing_percent": 20, "sync.chunk_
 
 # What is written matters little there; meshes take their time, so little is.
 _meshed: Final = partial(Recipe, ("registers",), mesh="swift")
+
+_FOR_PODS: Final = Recipe(
+    ("registers", "erasure", "budgets", "tasks", "streams"),
+    ("short_lived", "split", "crash"),
+    machines=3,
+    rate_per_s=5.0,
+    safety_s=24.0,
+    liveness_s=120.0,
+)
 
 WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
     # ---------------------------------------------------------------- by what is written
@@ -337,6 +346,7 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
         steady_per_s=10,
         config={"limits.early_batches_per_peer": 24},
     ),
+    "pods": lambda seed: with_short_lived(_FOR_PODS(seed)),
     "thin": draw_thin_plan,
     "crowd": Recipe(
         ("registers",),

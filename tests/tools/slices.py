@@ -127,6 +127,7 @@ DEEP: Final = (
     *_split(3, _deep("simulations", "simulations/", workers=2)),
     *_split(2, _deep("mutations", "simulations/test_mutations.py", workers=2)),
     *_split(2, _deep("scenarios", "simulations/test_scenarios.py", workers=2)),
+    _deep("thousand-members", "simulations/test_thousand_members.py", workers=0),
     Slice("deep-campaign-1", ("simulator 3..11",)),
     Slice("deep-campaign-2", ("simulator 12..20",)),
     Slice("deep-model", ("product 4",), "postgres"),

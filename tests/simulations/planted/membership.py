@@ -6,13 +6,19 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any
 
+from crdtmem.coordination.departure import Departed, Departure
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership import garbage_collection
 from crdtmem.membership.eviction import Evictions
 from crdtmem.membership.members import Epoch, _Progress
 from crdtmem.membership.membership import Membership
+from crdtmem.membership.silence import SilenceWatch
 from crdtmem.replica.causal_delivery import Inbox
+from crdtmem.replica.effects import Reply
+from crdtmem.runtime.rescuer import Rescuer
+from crdtmem.runtime.subjects import receipts
+from crdtmem.runtime.subjects.waits import ErasureBlocker
 from tests.simulations.planted.vocabulary import Patches
 
 
@@ -77,6 +83,45 @@ def final_before_all_survivors_know(patches: Patches) -> None:
         return decided[0].cut if decided else {}
 
     patches.replace(Evictions, "_newly_final", at_once)
+
+
+def silent_members_are_never_proposed(patches: Patches) -> None:
+    """No roll call leads to a proposal."""
+    patches.replace(SilenceWatch, "_advance", lambda self, *_: (False, []))
+
+
+def silence_evicts_a_lasting_member(patches: Patches) -> None:
+    """A lasting member is proposed together with the silent ones."""
+    advance = SilenceWatch._advance
+
+    def with_lasting(self: SilenceWatch, lasting: list[int], *more: Any) -> Any:
+        must_call, victims = advance(self, lasting, *more)
+        return must_call, victims and [*victims, *lasting[2:3]]
+
+    patches.replace(SilenceWatch, "_advance", with_lasting)
+
+
+def erasures_wait_for_former_members(patches: Patches) -> None:
+    """An erasure is complete only when every member that ever was has reported it."""
+
+    def of_all(engine: Any, _reason: str) -> dict[int, ErasureBlocker]:
+        return dict.fromkeys(engine.epoch.records, ErasureBlocker())
+
+    patches.replace(receipts, "_store_blockers", of_all)
+
+
+def retirement_waits_for_no_heir(patches: Patches) -> None:
+    """A retirement is reported as complete before any member has acknowledged the last writes."""
+
+    def at_once(self: Departure, attempt: Any, _now_us: int) -> list[Reply]:
+        return [Reply(attempt.ticket, Departed(0, "unconfirmed"))]
+
+    patches.replace(Departure, "begin", at_once)
+
+
+def returning_members_rescue_nothing(patches: Patches) -> None:
+    """A short-lived member leaves its quarantined writes to an operator."""
+    patches.replace(Rescuer, "start", lambda self: None)
 
 
 def every_replica_decides_about_tasks(patches: Patches) -> None:
