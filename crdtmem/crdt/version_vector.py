@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+from array import array
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import itemgetter
@@ -106,6 +107,9 @@ class VersionVector(dict[int, int]):
     def from_flat(cls, numbers: Sequence[int]) -> VersionVector:
         """Return the vector of a ``flat`` list; raises ``ValueError`` for any other list."""
         vector, items = cls(), iter(numbers)
+        if len(numbers) > 2 * _FEW_REPLICAS and _are_flat_entries(numbers):
+            # This uses up the items, in less time than the loop.
+            vector.update(zip(items, items, strict=False))
         for replica, sequence in zip(items, items):  # noqa: B905 - an odd number fails below
             if not (
                 type(replica) is type(sequence) is int
@@ -117,6 +121,14 @@ class VersionVector(dict[int, int]):
         if len(vector) * 2 != len(numbers):
             raise ValueError("a flat vector is pairs of replica and sequence, one per replica")
         return vector
+
+
+def _are_flat_entries(numbers: Sequence[int]) -> bool:
+    try:
+        array("Q", numbers)
+    except (TypeError, OverflowError):
+        return False
+    return bool not in {*map(type, numbers)} and all(numbers[1::2])
 
 
 def _encode(prefix: str, body: object) -> str:
@@ -265,6 +277,15 @@ class Context(_Token):
 
     def __hash__(self) -> int:
         return hash(str(self))
+
+
+def context_of_flat(numbers: Sequence[int]) -> Context:
+    """Return the context of a flat vector; raises ``ValueError`` for any other list."""
+    vector = VersionVector.from_flat(numbers)
+    canonical = [*numbers] if sorted(vector) == [*vector] else vector.flat()
+    context = str.__new__(Context, _encode(Context._PREFIX, canonical))
+    context.vector = vector
+    return context
 
 
 class ContextTemplate:

@@ -31,7 +31,7 @@ from crdtmem.history.gaps import (
     record_of,
     shortened,
 )
-from crdtmem.membership.members import REGISTER, canonical, replica_text
+from crdtmem.membership.members import REGISTER, canonical, replica_text, system_entries
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.settings import HistorySettings
 from crdtmem.replica.transaction import Operation
@@ -226,11 +226,11 @@ class OwnHistory:
 
     async def _announce(self) -> None:
         memory, engine = self._memory, self._memory.engine
-        former = [key for replica in engine.epoch.settled for key in _keys(replica)]
         operations = [
-            Operation(SYSTEM_SPACE, REGISTER, key, "delete", ())
-            for key in former
-            if _latest(engine, key) is not None
+            Operation(SYSTEM_SPACE, REGISTER, prefix + replica_text(replica), "delete", ())
+            for prefix in (GAPS_PREFIX, HISTORY_PREFIX)
+            for replica, _ in system_entries(engine.state, prefix)
+            if replica in engine.epoch.settled
         ]
         own, announced = self.announcement(), announcement_of(engine, memory.replica_id)
         age_us = elapsed_us() - self._announced_us

@@ -750,6 +750,8 @@ class Replica(ReadSide):
             notify(former)
 
     def _answers(self, flight: Flight) -> list[Reply]:
+        if not (flight.local or flight.repeated):
+            return []
         context = self.state.folds.context_of(flight.vector)
         replies = [
             Reply(staged.ticket, Committed(context, staged.results, staged.first, staged.count))

@@ -103,6 +103,7 @@ class HistoryCuts:
         yield from self._note(_SYNC_LOG, point)
         floors = yield InStore(store.floors)
         for origin, last in point.vector.items():
+            # The log of a former member is cut only once.
             if origin in floors and floors[origin] <= last:
                 yield InStore(partial(store.cut_sync_log, origin, last + 1, deletes=False))
 

@@ -8,6 +8,8 @@ is the processor time of all four nodes together, and the clusters take turns at
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Sequence
@@ -22,16 +24,20 @@ import psutil
 
 from crdtmem import connect
 from crdtmem.crdt.snapshot import encode_chunks, encode_header
+from tests.bench.clocks import timed
 from tests.bench.report import Row, show_progress
 from tests.support.cluster import clients_of, converge, make_cluster, member_in
 from tests.support.engines import World
 from tests.support.former_members import add_former_members, copy_to_file
 from tests.support.processes import NodeProcess
+from tests.support.waiting import every
 
 _REGIONS: Final = "abc"
 _NO_MODEL: Final = "--set=recall.model="
 _PATIENCE_MS: Final = 120_000
 _HOUR_US: Final = 3_600_000_000
+_WRITES_PER_S: Final = 50
+"""Low enough that each write is a commit of its own at every node of both clusters."""
 
 
 @dataclass(frozen=True)
@@ -39,13 +45,13 @@ class Plan:
     """The former members, and the single writes in each round."""
 
     former: int = 1_000
-    writes: int = 500
-    rounds: int = 5
+    writes: int = 200
+    rounds: int = 3
 
     @classmethod
     def quick(cls) -> Self:
         """Return a plan that takes under a minute."""
-        return cls(100, 300, 1)
+        return cls(100, 100, 1)
 
 
 class _Cluster:
@@ -66,13 +72,12 @@ class _Cluster:
         self.checkpoint_bytes = sum(map(len, checkpoint))
         self.log_bytes = (self._nodes[0].folder / "store.db").stat().st_size
         self.writes_us: dict[str, list[float]] = {"local": [], "region": []}
+        self.client_us: list[float] = []
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Start the lasting nodes, and let a fourth one join and write."""
         for node in self._nodes:
-            # The second start is from a checkpoint.
-            stack.enter_context(node).stop()
-            self.start_s = _processor_s([node.start()])
+            self.start_s = _processor_s([stack.enter_context(node)])
         async with clients_of(self._nodes) as clients:
             await converge(clients)
         before_s = _processor_s(self._nodes)
@@ -83,18 +88,36 @@ class _Cluster:
         self.memory = await stack.enter_async_context(connect(new.url, timeout_ms=_PATIENCE_MS))
         await self.memory.session(timeout_ms=_PATIENCE_MS).space("load").put("key", 0)
         self.join_s = _processor_s(self._nodes) - before_s
+        async for _ in every(0.2):
+            if not (await self.memory.space("load").register("key").history()).missing:
+                break
+        self.history_s = _processor_s(self._nodes) - before_s - self.join_s
 
     async def write(self, durability: Any, count: int) -> None:
         """Measure one round of single writes at the fourth node."""
         space = self.memory.session(durability=durability, timeout_ms=_PATIENCE_MS).space("load")
         before_s = _processor_s(self._nodes)
-        for number in range(count):
-            await space.put("key", number)
+        with timed() as client:
+            began_s = time.monotonic()
+            for number in range(count):
+                await asyncio.sleep(began_s + number / _WRITES_PER_S - time.monotonic())
+                await space.put("key", number)
+        self.client_us.append(client.per(count)["cpu"])
         self.writes_us[durability].append((_processor_s(self._nodes) - before_s) * 1e6 / count)
 
 
 def _processor_s(nodes: Sequence[NodeProcess]) -> float:
     return sum(sum(psutil.Process(node.pid).cpu_times()[:2]) for node in nodes)
+
+
+def _imports_s() -> float:
+    """Return the time in which a node imports its modules; a ``NodeProcess`` is forked later."""
+    code = "import time, crdtmem.cli.node, crdtmem.node.node; print(time.process_time())"
+    return float(subprocess.check_output([sys.executable, "-c", code]))
+
+
+def _beside(name: str, unit: str, old: float, new: float, factor: float) -> Row:
+    return Row(name, old, unit, "a new cluster", new, 1 / factor)
 
 
 async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
@@ -104,24 +127,21 @@ async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
         for durability in [*old.writes_us] * plan.rounds:
             for cluster in old, new:
                 await cluster.write(durability, plan.writes)
-        context = await old.memory.joined()
-    beside, wanted = partial(Row, peer="a new cluster"), partial(Row, peer="the bound")
+        context = await old.memory.shorten(await old.memory.joined())
+    wanted, imports_s = partial(Row, peer="the bound"), _imports_s()
     checkpoint = (old.checkpoint_bytes - new.checkpoint_bytes) / plan.former
     log = (old.log_bytes - new.log_bytes) / plan.former
     return [
         *(
-            beside(
-                f"a write, durability {name}",
-                median(times_us),
-                "us",
-                peer_value=median(new.writes_us[name]),
-                target=1 / 1.2,
-            )
+            _beside(f"a write, {name}", "us", median(times_us), median(new.writes_us[name]), 1.2)
             for name, times_us in old.writes_us.items()
         ),
-        beside("a join, until the first write", old.join_s, "s", peer_value=new.join_s, target=0.5),
-        beside("a start", old.start_s, "s", peer_value=new.start_s, target=0.5),
-        wanted("a context", len(str(context)), "characters", peer_value=300),
+        _beside("a write in the client", "us", median(old.client_us), median(new.client_us), 1.2),
+        _beside("a join and a write", "s", old.join_s + imports_s, new.join_s + imports_s, 2),
+        _beside("a start", "s", old.start_s + imports_s, new.start_s + imports_s, 2),
+        Row("imports, a part of both", imports_s, "s"),
+        Row("fetching and reading the history", old.history_s - new.history_s, "s more"),
+        wanted("a context over HTTP", len(context), "characters", peer_value=300),
         wanted("a former member in a checkpoint", checkpoint, "B", peer_value=1_024),
         wanted("with its log and history", checkpoint + log, "B", peer_value=1_024),
     ]

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem.crdt.entries import pack_dot
-from crdtmem.crdt.version_vector import Context, Observed, VersionVector
+from crdtmem.crdt.version_vector import Context, Observed, VersionVector, context_of_flat
 from crdtmem.errors import InvalidToken
 
 REPLICAS = [1, 2, 2**64 - 1]
@@ -129,3 +129,18 @@ def test_tokens_match_golden_text() -> None:
     """Golden text: users store these."""
     assert str(Context({2: 3, 1: 1})) == "c1.lAEBAgM"
     assert str(Observed({pack_dot(1, 9)})) == "o1.kgEJ"
+
+
+@pytest.mark.parametrize(
+    "end", [[0, 0], [0, True], [-1, 1], [0, 1 << 64], [0, 1.0], [0, "1"], [1, 1], [0]]
+)
+def test_long_flat_vector_with_a_bad_end_is_refused(end):
+    with pytest.raises(ValueError, match="flat vector"):
+        VersionVector.from_flat([*range(1, 401), *end])
+
+
+@pytest.mark.parametrize("numbers", [range(1, 401), range(400, 0, -1), ()])
+def test_context_of_a_flat_vector_has_the_canonical_text(numbers):
+    expected = Context(dict(zip(numbers[::2], numbers[1::2], strict=True)))
+    context = context_of_flat(tuple(numbers))
+    assert (context.encode(), context.vector) == (expected.encode(), expected.vector)

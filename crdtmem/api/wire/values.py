@@ -24,7 +24,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
 from crdtmem.crdt.policy import SYSTEM_SPACE, as_received, as_sent
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
+from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, context_of_flat
 from crdtmem.errors import CrdtmemError, MalformedFrame, error_from_code
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import (
@@ -133,7 +133,7 @@ def encode_context(context: AnyContext | None) -> Any:
 @checked
 def decode_context(numbers: Any) -> Context | None:
     """Rebuild a context."""
-    return None if numbers is None else Context(VersionVector.from_flat(numbers))
+    return None if numbers is None else context_of_flat(numbers)
 
 
 def _flat_dots(dots: Iterable[int]) -> list[int]:
@@ -363,9 +363,8 @@ def decode_committed(body: Any) -> Committed:
         and type(repeated) is bool,
         "the outcome of a commit",
     )
-    vector = VersionVector.from_flat(context)
     own = [*results] if SCALARS.issuperset(map(type, results)) else thaw(results)
-    return Committed(Context(vector), own, first, count, repeated)
+    return Committed(context_of_flat(context), own, first, count, repeated)
 
 
 # ------------------------------------------------------------------ readings

@@ -422,7 +422,9 @@ def _mark_replaced(rows: list[dict[str, Any]], epoch: Epoch) -> None:
     for row in rows:
         if row["member"] and not is_alive(row) and row["node"] in living:
             row["replaced_by"] = living[row["node"]]["replica"]
-    for replica in epoch.records:
+    nodes = {epoch.records[one].node for one in epoch.members}
+    nodes |= {name.partition("/")[2] for name in living}
+    for replica in [one for one, member in epoch.records.items() if member.node in nodes]:
         successor = living.get(epoch.name_of(replica))
         if successor is not None and successor["replica"] != f"{replica:016x}":
             successor["replaces"].append(f"{replica:016x}")

@@ -22,7 +22,13 @@ from crdtmem.crdt.features import MARKED_COPIES
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
-from crdtmem.membership.members import FEATURES_PREFIX, MEMBER_PREFIX, read_features, system_entries
+from crdtmem.membership.members import (
+    FEATURES_PREFIX,
+    MEMBER_PREFIX,
+    read_features,
+    records_of,
+    system_entries,
+)
 
 CHECKED: Final = "checked "
 """The prefix of the key ``checked ERASURE REPLICA``, which holds the ids of the follow-ups."""
@@ -39,12 +45,13 @@ def written_by_earlier_versions(engine: Engine) -> VersionVector:
     """Return a version vector that covers every write by a version before 0.4.0."""
     state, vector = engine.state, VersionVector()
     announced = dict(system_entries(state, FEATURES_PREFIX))
-    for replica, admissions in system_entries(state, MEMBER_PREFIX):
-        member = engine.epoch.records.get(replica)
-        if member is None or MARKED_COPIES not in member.features:
+    for replica, member in engine.epoch.records.items():
+        if MARKED_COPIES not in member.features:
             vector.join({replica: state.vector.get(replica, 0)})
-        elif MARKED_COPIES not in read_features(admissions[0][1].get("features")):
-            vector.join({replica: announced[replica][-1][0] & SEQUENCE_MASK})
+        elif replica in announced:
+            admission = records_of(state, MEMBER_PREFIX, replica)[0][1]
+            if MARKED_COPIES not in read_features(admission.get("features")):
+                vector.join({replica: announced[replica][-1][0] & SEQUENCE_MASK})
     return vector
 
 
