@@ -37,7 +37,7 @@ from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
-from crdtmem.crdt.entries import WRITTEN, Entry, Field, Siblings, Slot, as_siblings
+from crdtmem.crdt.entries import RESCUED, WRITTEN, Entry, Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
@@ -282,7 +282,7 @@ def _policy_records(replica: Replica, space: SpaceName, now_us: int) -> Iterator
     system, key = replica.state.find(SYSTEM_SPACE, REGISTER), policy_key(space)
     live = SpaceReader(now_us).live(None if system is None else system.slots.get(key))
     if live:
-        latest = max(live, key=canonical_order)
+        latest = max(live, key=_write_order)
         made = "set", (latest[1],), latest, False
         yield _with_digests(_record(SYSTEM_SPACE, "register", key, made))
 
@@ -450,6 +450,8 @@ def _record(space: SpaceName, datatype: str, key: str, made: _ExportedOperation)
     if view.expires_at_us is not None:
         record["expires_at_us"] = view.expires_at_us
     metadata = dict(view.metadata)
+    # Imported siblings all get new times, and compete by the order of their records.
+    metadata.pop(RESCUED, None)
     if metadata:
         record["metadata"] = metadata
     return record
@@ -468,7 +470,7 @@ def _operations(kind: DataType, place: Any, reader: SpaceReader) -> Iterator[_Ex
 def _slot_operations(
     kind: DataType, slot: Slot, reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
-    live = sorted(reader.live(slot), key=canonical_order)
+    live = sorted(reader.live(slot), key=_write_order)
     if kind.name in ("register", "multi_value"):
         for entry in live:
             yield "set", (entry[1],), entry, len(live) > 1
@@ -481,6 +483,12 @@ def _slot_operations(
 def _rank(entry: Entry, reader: SpaceReader) -> int:
     """Return the trust of an entry if its space orders trust, else 0."""
     return entry[2].trust if reader.trust_ordered else 0
+
+
+def _write_order(entry: Entry) -> tuple[int, ...]:
+    """Return the canonical order, except that a rescued entry sorts by its first time."""
+    stamp = entry[2]
+    return stamp.recorded_us if RESCUED in stamp.metadata else stamp.order, *canonical_order(entry)
 
 
 def _representative(entries: Iterable[Entry], reader: SpaceReader) -> Entry:
@@ -535,7 +543,7 @@ def _fact_operations(
     """Yield the claims first, because labels can only be written to an existing fact."""
     place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
-        live = sorted(reader.live(place[field]), key=canonical_order)
+        live = sorted(reader.live(place[field]), key=_write_order)
         if field != CLAIM:
             # The label or verdict that rules is the last.
             live.sort(key=lambda entry: entry[2].trust)

@@ -31,6 +31,9 @@ VECTOR: Final = "$v"
 WRITTEN: Final = "written_us"
 """The metadata of an entry that was written elsewhere before: the writer's time there."""
 
+RESCUED: Final = "$rescued_us"
+"""The metadata of an entry that was rescued automatically: the time of the lost write."""
+
 MOVED: Final = "$moved"
 """The metadata of each delta that moves a fact to its user's space: see ``crdt.moves``.
 
@@ -151,6 +154,14 @@ class Stamp:
         self.trust = trust
         self.expires_at_us = expires_at_us
         self.metadata = metadata
+
+    @property
+    def recorded_us(self) -> int:
+        """The time by which values and claims compete; a rescue does not make them newer."""
+        lost_us = self.metadata.get(RESCUED)
+        if type(lost_us) is int and 0 <= lost_us < self.physical_us:
+            return lost_us
+        return self.physical_us
 
     def identity(self) -> tuple[Any, ...]:
         """Return all fields as one tuple, for comparison and for snapshots."""

@@ -62,7 +62,7 @@ def merge_dicts(entries: Iterable[Entry]) -> dict[str, Any] | None:
 def first_written_us(entry: Entry) -> int:
     """Return when the key of an entry was first written; without ``CHANGES``, the entry's time."""
     recorded = _recorded_changes(entry)
-    return entry[2].physical_us if recorded is None else int(recorded[0])
+    return entry[2].recorded_us if recorded is None else int(recorded[0])
 
 
 def changes_of_write(
@@ -151,7 +151,7 @@ def _version(entry: Entry) -> _Version:
     """Return an entry as a version; one with another value than a dict has no names."""
     dot, value, stamp = entry
     values: dict[str, Any] = value if type(value) is dict else {}
-    own, recorded = (stamp.physical_us, dot), _recorded_changes(entry)
+    own, recorded = (stamp.recorded_us, dot), _recorded_changes(entry)
     if recorded is None:
         return _Version(values, dict.fromkeys(values, own), {})
     _, flat, indexes, vector = recorded

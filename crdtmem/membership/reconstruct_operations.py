@@ -126,6 +126,8 @@ class OriginPast:
     def __init__(self, origin: int, cut: int, batches: Iterable[Batch]) -> None:
         self.origin = origin
         self.superseded: dict[int, tuple[int, ...]] = {}
+        self.origins: dict[int, str] = {}
+        """The metadata ``o`` of lost entries that were copies already, which a rescue keeps."""
         self._totals: dict[int, Any] = {}
         self._resets: dict[int, list[Amounts]] = {}
         for batch in batches:
@@ -136,6 +138,8 @@ class OriginPast:
                     self._note_counting(delta, is_lost=is_lost)
                     if is_lost:
                         self.superseded[dot] = superseded
+                        if type(repeats := segment.stamp.metadata.get("o")) is str:
+                            self.origins[dot] = repeats
 
     def _note_counting(self, delta: PastDelta, *, is_lost: bool) -> None:
         kind = DATATYPES_BY_CODE.get(place_of(delta)[0].datatype)
@@ -237,7 +241,7 @@ def _fact(
         if delta.field != CLAIM:
             labels.append(delta)
             continue
-        observed = observed_by(delta, claims, past, state)
+        observed = _observed_by(delta, claims, past, state)
         gone = frozenset(claimed & observed)
         claimed -= gone
         if delta.value is not REMOVED:
@@ -251,7 +255,7 @@ def _fact(
     # A label needs a claim.
     for delta in labels if claimed else ():
         entries = as_siblings(fields.get(delta.field))
-        replaced |= observed_by(delta, entries, past, state)
+        replaced |= _observed_by(delta, entries, past, state)
         is_newer = {entry[0] for entry in entries} - replaced
         removes = delta.value is REMOVED
         # A label has one value, and a newer one stays.
@@ -271,7 +275,7 @@ def _options(delta: PastDelta, observed: frozenset[int] | None) -> Options:
     )
 
 
-def observed_by(
+def _observed_by(
     delta: PastDelta, entries: Iterable[Entry], past: OriginPast, state: State
 ) -> set[int]:
     """Return what the lost delta had observed, by the dots under which it is held today."""
@@ -284,7 +288,7 @@ def observed_by(
         if dot in seen:
             continue
         seen.add(dot)
-        text = str(unpack_dot(dot))
+        text = past.origins.get(dot) or str(unpack_dot(dot))
         if state.vector.covers(dot):
             observed.add(dot)
         elif text in renamed:
@@ -302,7 +306,7 @@ def _value(
         return
     puts, removes = OPERATIONS[place.datatype]
     entries = _candidates(delta, place, name, state)
-    observed = observed_by(delta, entries, past, state)
+    observed = _observed_by(delta, entries, past, state)
     if place.datatype in (DisableWinsFlag.code, RemoveWinsSet.code):
         if delta.value is REMOVED:
             return
@@ -412,7 +416,7 @@ def _reset(
         if is_total and any(delta.value):
             continue
         # Zero totals are removed without a baseline.
-        observed = observed_by(delta, held, past, state)
+        observed = _observed_by(delta, held, past, state)
         taken |= {
             dot
             for dot, value, _ in held

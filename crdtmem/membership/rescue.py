@@ -21,16 +21,18 @@ A transaction of over ``PART_DELTAS`` deltas or ``PART_BYTES`` bytes is rescued 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final
 
-from crdtmem.crdt.batch import REMOVED, Batch, Segment, SpaceName
+from crdtmem.crdt.batch import REMOVED, Batch, Segment
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import element_field
+from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet
 from crdtmem.crdt.entries import (
+    RESCUED,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Field,
@@ -40,16 +42,13 @@ from crdtmem.crdt.entries import (
     unpack_dot,
 )
 from crdtmem.crdt.limits import DEFAULT_LIMITS
-from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES, SYSTEM_SPACE, Policy
-from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES, SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import REGISTER, replica_text
 from crdtmem.membership.reconstruct_operations import (
     OriginPast,
     PastDelta,
-    held_at,
-    observed_by,
     place_of,
     repeat,
 )
@@ -151,6 +150,7 @@ class Rescue:
             if segment.space == ERASURES_SPACE
         ]
         self._erased: tuple[int, ErasedSubjects] | None = None
+        self._outdated: set[int] | None = None
 
     def listing(self, state: State) -> list[LostWrite]:
         """Return every delta beyond the cut with its state, in the order of writing."""
@@ -201,7 +201,8 @@ class Rescue:
         lost: LostTransaction,
         state: State,
         users: UserSpaces | None = None,
-        policy_of: Callable[[SpaceName], Policy] | None = None,
+        *,
+        is_automatic: bool = False,
     ) -> list[Transaction]:
         """Return the transactions, not finalized, that repeat a lost one; none if it was rescued.
 
@@ -210,8 +211,8 @@ class Rescue:
         repetition, its client has retried elsewhere with success: skip the rest of this list.
         Pass the ``users`` of a replica's own state.
 
-        A rescued value has a new time, so the resolver ``latest`` prefers it to all that was
-        written meanwhile. With ``policy_of``, a register's value is left out where that happens.
+        A value that an operator rescues is the latest. With ``is_automatic`` it competes by its
+        first time instead (``Stamp.recorded_us``), which needs ``SHORT_LIVED_MEMBERS``.
 
         Raises ``HistoryGap`` if the total before a lost increment is no longer held.
         """
@@ -228,19 +229,14 @@ class Rescue:
                 operation_id=identity if type(identity) is bytes else _identity(origin_dot),
                 metadata={RESCUE: str(unpack_dot(origin_dot))},
             )
-            deltas = [
-                delta._replace(value=REMOVED)
-                if policy_of is not None and self._is_overtaken(delta, state, policy_of)
-                else delta
-                for delta in self._wanted(part, state)
-                if not self._is_transient(delta)
-            ]
+            deltas = [one for one in self._wanted(part, state) if not self._is_transient(one)]
+            if is_automatic:
+                lost_us = part[0].segment.stamp.recorded_us
+                transaction.metadata = {RESCUED: lost_us, **transaction.metadata}
+                unseen |= self._outdated_in(state).intersection(one.dot for one in part)
             for operation in repeat(deltas, unseen, self._past, state, users):
                 transaction.add(operation)
-            mark = (origin_dot & SEQUENCE_MASK,)
-            transaction.add(
-                Operation(SYSTEM_SPACE, AddWinsSet.code, _mark_key(origin_dot), "add", mark)
-            )
+            transaction.add(_mark(origin_dot))
             made.append(transaction)
         return made
 
@@ -250,23 +246,34 @@ class Rescue:
             return delta.dot in self._replaced
         return _is_in_tasks(delta, REQUEST_PREFIX) and latest_request([delta.value]) is not None
 
-    def _is_overtaken(
-        self, delta: PastDelta, state: State, policy_of: Callable[[SpaceName], Policy]
-    ) -> bool:
-        """Return whether readers would be shown a later value, had a lost one arrived in time."""
-        place, own = place_of(delta)[0], delta.segment.stamp
-        if place.datatype != REGISTER or PROLONGS in own.metadata:
-            return False
-        if place.space in HIDDEN_SPACES or _is_task(delta):
-            return False
-        entries = held_at(place, state)
-        observed = observed_by(delta, entries, self._past, state)
-        return policy_of(place.space).resolver == "latest" and any(
-            stamp.physical_us > own.physical_us and stamp.trust >= own.trust
-            for dot, _, stamp in entries
-            # The time of another rescued value says nothing about its age.
-            if dot not in observed and "o" not in stamp.metadata
-        )
+    def _outdated_in(self, state: State) -> set[int]:
+        """Return the lost dots that a rescued delta had superseded, directly or through others.
+
+        A write that was refused, by a quota for example, must not follow its own delete.
+        """
+        if self._outdated is None:
+            self._outdated = outdated = set[int]()
+            for lost in reversed(self.transactions):
+                for part in reversed(lost.parts):
+                    is_written = self._state_of(lost, part, state) == "rescued"
+                    for delta in reversed(part):
+                        # A document's updates are superseded by compactions too.
+                        is_value = place_of(delta)[0].datatype != DocumentType.code
+                        if is_value and (is_written or delta.dot in outdated):
+                            outdated.update(delta.superseded)
+        return self._outdated
+
+
+def marks_of(lost: LostTransaction) -> Transaction:
+    """Return a transaction that marks a lost one as rescued, without repeating it."""
+    transaction = Transaction(author="crdtmem")
+    for part in lost.parts:
+        transaction.add(_mark(_origin_dot(lost, part)))
+    return transaction
+
+
+def _mark(dot: int) -> Operation:
+    return Operation(SYSTEM_SPACE, AddWinsSet.code, _mark_key(dot), "add", (dot & SEQUENCE_MASK,))
 
 
 def _is_in_tasks(delta: PastDelta, prefix: str) -> bool:

@@ -39,7 +39,7 @@ def documents(fact_id: str, place: Any) -> list[SearchDocument]:
             chosen[content] = entry
     pinned = bool(chosen) and is_pinned(place)
     return [
-        document(fact_id, dot, claim, stamp.author, stamp.physical_us, stamp.trust,
+        document(fact_id, dot, claim, stamp.author, stamp.recorded_us, stamp.trust,
                  stamp.metadata.get("c"), stamp.metadata.get(VECTOR), pinned=pinned)
         for dot, claim, stamp in chosen.values()
     ]  # fmt: skip

@@ -22,6 +22,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
@@ -34,7 +35,7 @@ from crdtmem.errors import (
 )
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import Epoch, replica_text
-from crdtmem.membership.rescue import LostTransaction, LostWrite, Rescue
+from crdtmem.membership.rescue import LostTransaction, LostWrite, Rescue, marks_of
 from crdtmem.replica.transaction import Committed
 from crdtmem.runtime.executor import Commit, Executor, InStore, Procedure
 from crdtmem.store import Store
@@ -307,7 +308,7 @@ def write_again(
     """Commit lost transactions in order.
 
     If no operator has chosen them (``is_automatic``), a refused transaction holds back no other
-    one, and a register's value does not displace a later one: see ``Rescue.rescue``.
+    one, and a value does not displace a later one: see ``Rescue.rescue``.
     """
     outcome, tolerated = Outcome(), _REFUSALS if is_automatic else _UNWRITABLE
     for chain, lost in wanted:
@@ -356,13 +357,19 @@ def _rescue_one(
 ) -> Procedure[bool]:
     """Write one lost transaction; return ``False`` if it had been written before."""
     replica = executor.engine.replica
-    policy_of = replica.policy if is_automatic else None
-    transactions = rescue.rescue(lost, replica.state, replica.facts.users, policy_of)
+    state = replica.state
+    transactions = rescue.rescue(lost, state, replica.facts.users, is_automatic=is_automatic)
+    made_from = Context(state.folds.fold(state.vector.copy()))
     for transaction in transactions:
         executor.check_open()
+        # An erasure that arrives before the commit has to refuse the part: it would count as later.
+        transaction.note_read(made_from)
         transaction.finalize(replica.limits)
         committed: Committed = yield Commit(transaction, _COMMIT_US)
         if committed.repeated:
             # The client has retried the operation on another node, which wrote all of it.
+            if is_automatic:
+                # Its id is forgotten in time, and the next start would then write it again.
+                yield Commit(marks_of(lost).finalize(replica.limits), _COMMIT_US)
             return False
     return bool(transactions)

@@ -5,7 +5,9 @@ the store's former ids are evicted and every member knows the new one. Then the 
 exactly one replica is the successor. Each start looks again, so a crash only interrupts it.
 
 Left to an operator are forks, writes that the store made as a lasting member, and the writes of
-other members: several stores may hold those, and would publish their events twice.
+other members: several stores may hold those, and would publish their events twice. So are all
+writes until an eviction is closed (see ``eviction_votes``): before that, a member may run an older
+version, which would take a rescued value for the latest.
 """
 
 from __future__ import annotations
@@ -50,7 +52,8 @@ class Rescuer:
             if not _is_ready(engine):
                 continue
             try:
-                yield from self._rescue(engine)
+                if engine.membership.evictions.closed:
+                    yield from self._rescue(engine)
                 break
             except CrdtmemError as error:
                 if not executor.closed and engine.replica.halted is None:

@@ -9,7 +9,10 @@ from typing import Any
 import pytest
 
 from crdtmem import InsufficientRights, Policy
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import RESCUED
 from crdtmem.membership.node_info import NodeInfo
+from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.testing import Regions
 
 pytestmark = pytest.mark.slow
@@ -179,3 +182,117 @@ def test_buckets_of_a_consumer_at_a_killed_member_move_on(regions: Regions) -> N
     _await_eviction(regions)
     taken = here.subscribe("billing", shared=True).take(4, timeout_ms=30_000)
     assert [event.value for event in taken] == [2, 3]
+
+
+def _await_new_id(regions: Regions) -> None:
+    former = regions["pod"].replica_id
+    _await_eviction(regions)
+    regions.heal()
+    _advance_until(regions, lambda: regions["pod"].replica_id != former, 50)
+
+
+def _rescue_again(regions: Regions) -> None:
+    regions.restart("pod")
+    _advance_until(regions, lambda: not regions["pod"].services.rescuer.is_running)
+    regions.converge()
+
+
+@pytest.mark.parametrize("resolver", ["latest", "most_trusted", "majority", "merge"])
+@pytest.mark.parametrize("writers", [("pod", "eu"), ("eu", "pod")])
+def test_rescued_write_is_a_conflict_that_resolves_by_its_first_time(
+    regions: Regions, resolver: str, writers: tuple[str, str]
+) -> None:
+    team = regions.sync("us").space("team")
+    team.set_policy(Policy(resolver=resolver))
+    team.put("plan", {"by": "us"})
+    fact = team.facts.add("Ada lives in us").id
+    regions.converge()
+    regions.cut("pod")
+    for days, name in enumerate(writers, 1):
+        session = regions.sync(name).session(author=name)
+        session.space("team").put("plan", {"by": name})
+        session.space("team").facts.update(fact, text=f"Ada lives in {name}")
+        session.space("logs").set_policy(Policy(events_days=days))
+    written_us = regions["us"].runtime.now_us()
+    _await_eviction(regions)
+    _await_rescue(regions)
+    assert team.get("plan") == {"by": writers[-1]}
+    assert len(team.register("plan").read().siblings) == 2
+    assert team.facts.get(fact).text == f"Ada lives in {writers[-1]}"
+    assert regions["us"].engine.replica.policy(("logs",)).events_days == 2
+    assert team.facts.get(fact).recorded_at_us < written_us
+    exported = [one for one in regions.sync("us").export("team") if one["key"] == "plan"]
+    assert tuple(one["author"] for one in exported) == writers
+    assert not any(RESCUED in one["metadata"] for one in exported)
+
+
+@pytest.mark.parametrize("metadata", [{}, {"o": "00000000000000ff:1"}], ids=["own", "imported"])
+@pytest.mark.parametrize("eraser", ["eu", "pod"])
+def test_erasure_in_the_middle_of_a_rescue_covers_the_rest(
+    regions: Regions, monkeypatch: pytest.MonkeyPatch, metadata: dict[str, str], eraser: str
+) -> None:
+    monkeypatch.setattr("crdtmem.membership.rescue.PART_DELTAS", 1)
+    regions.cut("pod")
+    writes, runtime = Transaction(), regions["pod"].runtime
+    options = Options(metadata={**metadata, "s": ("alice",)})
+    for number in range(200):
+        writes.add(Operation(("team",), REGISTER, f"call{number}", "set", ("Hi",), options))
+
+    async def write() -> None:
+        finalized = writes.finalize(runtime.engine.replica.limits)
+        runtime.queued(runtime.engine.submit(None, finalized, runtime.now_us()))
+
+    regions.run(write())
+    _await_new_id(regions)
+    team = regions.sync("pod").space("team")
+    _advance_until(regions, lambda: team.get("call0"), 5)
+    regions.sync(eraser).erase("alice", reason="asked")
+    assert team.get("call199") is None
+    _advance_until(regions, lambda: not regions["pod"].services.rescuer.is_running)
+    regions.advance(5_000)
+    assert not any(team.get(f"call{number}") for number in range(200))
+
+
+def test_delete_of_a_rescued_value_survives_a_second_eviction(regions: Regions) -> None:
+    regions.cut("pod")
+    team = regions.sync("pod").space("team")
+    for number in range(30):
+        team.put(f"note{number}", "secret")
+    _await_new_id(regions)
+    _advance_until(regions, lambda: team.get("note0"), 5)
+    regions.cut("pod")
+    _advance_until(regions, lambda: team.get("note29"))
+    team.delete("note29")
+    _await_new_id(regions)
+    _rescue_again(regions)
+    here = regions.sync("eu").space("team")
+    assert [here.get("note28"), here.get("note29")] == ["secret", None]
+
+
+def test_refused_write_is_not_rescued_after_its_delete(regions: Regions) -> None:
+    here, there = (regions.sync(name).space("team") for name in ("eu", "pod"))
+    regions.cut("pod")
+    for key in "deleted", "deleted", "kept":
+        there.put(key, "secret")
+    there.delete("deleted")
+    here.put("full", True)
+    here.set_policy(Policy(quota_keys=1))
+    _await_new_id(regions)
+    _rescue_again(regions)
+    assert here.get("kept") is None
+    here.set_policy(Policy(quota_keys=10))
+    regions.converge()
+    _rescue_again(regions)
+    assert [here.get("kept"), here.get("deleted")] == ["secret", None]
+
+
+def test_write_that_its_client_retried_elsewhere_does_not_stay_lost(regions: Regions) -> None:
+    # A later start would repeat it once its id is forgotten, and ``retire`` would refuse.
+    regions.cut("pod")
+    for name in "pod", "eu":
+        with regions.sync(name).transaction(operation_id="order-17") as order:
+            order.space("team").counter("orders").increment()
+    _await_new_id(regions)
+    _rescue_again(regions)
+    assert regions.sync("eu").space("team").counter("orders").get() == 1
+    assert "lost" not in {write.state for write in regions.run(regions["pod"].set_aside())}

@@ -398,7 +398,7 @@ def _stored_verdicts(place: FieldSlots, reader: Reader) -> list[dict[str, Any]]:
             # The two siblings of a conflict have one order.
             found[other, order, dot >> SEQUENCE_BITS] = {
                 **entry[1], "fact_id": other, "author": stamp.author, "region": stamp.region,
-                "trust": stamp.trust, "recorded_at_us": stamp.physical_us, "order": order,
+                "trust": stamp.trust, "recorded_at_us": stamp.recorded_us, "order": order,
                 "dot": str(unpack_dot(dot)),
             }  # fmt: skip
     return list(found.values())
@@ -529,7 +529,7 @@ def _with_provenance(claim: Mapping[str, Any], entry: Entry) -> dict[str, Any]:
         **claim,
         "author": stamp.author,
         "region": stamp.region,
-        "recorded_at_us": stamp.physical_us,
+        "recorded_at_us": stamp.recorded_us,
         "trust": stamp.trust,
         "dot": str(unpack_dot(first_dot(entry))),
     }

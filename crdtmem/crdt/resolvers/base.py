@@ -41,4 +41,4 @@ class Resolver:
 
 def recency(entry: Entry) -> tuple[int, int, int]:
     """Return the sort key of ``latest`` and of every tie: physical time, order, dot."""
-    return entry[2].physical_us, *first_position(entry)
+    return entry[2].recorded_us, *first_position(entry)

@@ -837,7 +837,7 @@ def _count_scopes(found: dict[Row, HeldScope], claims: tuple[Entry, ...]) -> Non
         for name in SCOPES:
             if type(value := claim.get(name)) is not str:
                 continue
-            row, written_us = (name, composed(value)), stamp.physical_us
+            row, written_us = (name, composed(value)), stamp.recorded_us
             held = found.get(row)
             if held is None:
                 held = found[row] = HeldScope(*row, 0, written_us, written_us)

@@ -38,7 +38,7 @@ STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
     "author": lambda entry: entry[2].author,
     "region": lambda entry: entry[2].region,
     "trust": lambda entry: entry[2].trust,
-    "recorded_at_us": lambda entry: entry[2].physical_us,
+    "recorded_at_us": lambda entry: entry[2].recorded_us,
     "expires_at_us": lambda entry: entry[2].expires_at_us,
     "confidence": lambda entry: entry[2].metadata.get("c"),
     "about": lambda entry: entry[2].metadata.get("s"),
