@@ -162,9 +162,9 @@ def _identified(
         replica = former
     else:
         replica = id_in_shard(draw_id(), shard)
-        if shard:
+        if shard and not former:
             store.put_metadata({SHARD: pack(shard)})
-        elif node.short_lived:
+        if node.short_lived and not shard:
             replica |= _HIGHEST_IDS
         retirement = None if retired is None else Retirement.decode(retired)
         written = store.heads().get(former, 0)
