@@ -187,13 +187,13 @@ class Directory:
         epoch, joined = engine.epoch, engine.state.vector
         stable = epoch.stable_vector(joined)
         followed = {one.follows[0] for one in self._registrations if one.follows}
-        free = [
-            last
-            for last in [line[-1].writer for line in self.lines]
-            if last in epoch.settled.keys() - followed
-            and joined.get(last, 0) >= epoch.settled[last]
-        ]
-        for writer in sorted(self._unregistered):
+        ended = {
+            one for one, last in epoch.settled.items() if joined.get(one, 0) >= last
+        } - followed
+        free = [line[-1].writer for line in self.lines if line[-1].writer in ended]
+        # Former members follow each other, the oldest first, or each would add partitions.
+        ages = {one: epoch.records[one].order for one in ended & epoch.records.keys()}
+        for writer in sorted(self._unregistered, key=lambda one: (ages.get(one, 0), one)):
             if self.registered and not stable.get(writer):
                 continue
             if free and not epoch.lacking([KAFKA_TOPICS]):
@@ -202,6 +202,8 @@ class Directory:
                 yield writer, {FOLLOWS: (former, epoch.settled[former])}
             else:
                 yield writer, {}
+            if writer in ended:
+                free.append(writer)
 
     async def announce(
         self, listeners: Mapping[str, tuple[str, int]], claims: frozenset[bytes]

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+import pytest
+
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.node.handlers.departure import retire
 from crdtmem.node.kafka.wire.codes import Code
 from tests.node.kafka.broker import Brokers, apply_retention, play, record, service_of
+from tests.support.shard_fleet import PATIENCE_MS
 from tests.support.waiting import eventually
 
 
@@ -81,5 +87,60 @@ def test_cut_of_the_later_writer_hides_no_record_of_the_former() -> None:
         cut = await client.put(b"cut", b"later") % (1 << 32)
         await brokers.stream().cut(Context(VersionVector({own: cut})))
         assert await client.values() == [b"former", b"later"]
+
+    play(scene)
+
+
+@pytest.mark.deep
+def test_short_lived_writers_share_one_line_and_their_groups_move_on() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, epoch = await brokers.client(), brokers.node().memory.engine.epoch
+        directory = service_of(brokers.node()).directory
+        await client.topic()
+        for turn in range(6):
+            name = f"pod{turn}"
+            pod = await brokers.fleet.start(0, name, region="eu", short_lived=True)
+            await brokers.fleet.until_ready()
+            await brokers.stream(name).publish(name)
+            async with await brokers.stream(name).subscribe("native", shared=True) as consumer:
+                assert [one.value for one in await consumer.take(9, timeout_ms=PATIENCE_MS)] == [
+                    name
+                ]
+                await consumer.commit()
+            await brokers.converge()
+            if turn % 3:
+                await retire(pod, False, PATIENCE_MS)
+            await brokers.fleet.stop(0, name)
+            await eventually(lambda: len(epoch.members) == 1, "eviction")
+            await client.topic()
+            await eventually(partial(directory.has_numbers, [pod.memory.replica_id]), "number")
+            offsets = {at: max(0, one) for at, one in (await client.committed(8)).items()}
+            assert await client.values(offsets=offsets) == [name.encode()]
+            assert await client.commit(offsets) == {Code.NONE}
+        assert len((await client.topic())["partitions"]) == 8
+
+    play(scene, evict_after_ms=1_000)
+
+
+@pytest.mark.deep
+def test_writers_that_left_before_the_first_listener_share_one_line() -> None:
+    async def scene(brokers: Brokers) -> None:
+        await brokers.fleet.stop(0)
+        await brokers.fleet.start(0)
+        names, epoch = ["pod0", "pod1", "pod2"], brokers.node().memory.engine.epoch
+        for name in names:
+            pod = await brokers.fleet.start(0, name, region="eu", short_lived=True)
+            await brokers.fleet.until_ready()
+            await brokers.stream(name).publish(name, key="same")
+            await retire(pod, False, PATIENCE_MS)
+            await brokers.fleet.stop(0, name)
+        await eventually(lambda: len(epoch.members) == 1, "evictions")
+        await brokers.fleet.stop(0)
+        await brokers.start("eu")
+        client, directory = await brokers.client(), service_of(brokers.node()).directory
+        await client.topic()
+        await eventually(partial(directory.has_numbers, epoch.settled), "numbers")
+        assert len((await client.topic())["partitions"]) == 8
+        assert await client.values() == [name.encode() for name in names]
 
     play(scene)
