@@ -472,9 +472,16 @@ class Epoch:
         """Return the lowest id among the members that this replica does not evict.
 
         That member does work that one member should do, such as garbage collection. Views may
-        differ for a while, so two members may do it at once.
+        differ for a while, so two members may do it at once. A short-lived member may lack the
+        archive and the settings for that work, so it is chosen only if no lasting member stays, or
+        if an older version would choose it.
         """
-        return min(self.members - self.leaving, default=None)
+        staying = self.members - self.leaving
+        lowest = min(staying, default=None)
+        if lowest is None or not self.records[lowest].is_short_lived:
+            return lowest
+        is_agreed = not self.lacking([SHORT_LIVED_MEMBERS])
+        return min(staying - self.short_lived, default=lowest) if is_agreed else lowest
 
     def lacking(self, features: Iterable[str]) -> list[Member]:
         """Return the members that cannot read all of ``features``, in the order of their ids."""

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
+from crdtmem import Policy
 from crdtmem.coordination.reachability import Reachability
 from crdtmem.membership.members import Epoch
+from crdtmem.runtime.streams.retention import Retention
 from crdtmem.testing import Regions
 
 
@@ -85,3 +88,31 @@ def test_wrongly_doubted_member_still_gives_rights_and_tasks() -> None:
 
     with Regions("eu", "us") as regions:
         regions.run(body())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("down", "kept"), [(0, 5), (1, 2), (2, 5)])
+def test_majority_cuts_streams_while_the_lowest_member_is_down(down: int, kept: int) -> None:
+    with Regions("eu", "us", "ap") as regions:
+        lowest, second, third = sorted(regions, key=lambda name: regions[name].replica_id)
+        memory, space = regions[second], regions.sync(second).space("shop")
+        for number in range(5):
+            space.stream("orders").publish(number)
+        regions.advance(5_000)
+        doubted = [regions[name].replica_id for name in (lowest, third)][:down]
+        regions.crash(lowest)
+        memory.engine.reachability.doubted = doubted
+        space.set_policy(Policy(events_count=2))
+        regions.run(memory.runtime.perform(Retention(memory.runtime).run()))
+        regions.advance(1_000)
+        assert len(space.stream("orders").read().events) == kept
+
+
+def test_duties_fall_to_no_short_lived_member_unless_an_older_version_chooses_it() -> None:
+    with Regions("eu", "us") as regions:
+        epoch = regions["eu"].engine.epoch
+        pod, lasting = sorted(epoch.members)
+        epoch.records[pod] = replace(epoch.records[pod], is_short_lived=True)
+        assert epoch.lowest_live_member() == lasting
+        epoch.records[lasting] = replace(epoch.records[lasting], features=frozenset())
+        assert epoch.lowest_live_member() == pod

@@ -9,7 +9,7 @@ limits them. It reads in canonical order, and stops at the first event within th
 member may lack, or that a group has not read. Members may do so at the same time: the last events
 of all are among the last in each store that has them, so that no cut covers one. A cut never parts
 an event from its answers. A ``call`` without an answer waits for one, but no longer than
-``ANSWER_DAYS`` beyond the policy.
+``ANSWER_DAYS`` beyond the policy. While the lowest member is down, a stand-in writes the cuts.
 
 With an archive, the events are written there first, and the cut says that they have moved. The same
 member erases persons from the archive: see ``subjects.archive``. With
@@ -225,10 +225,10 @@ class Retention:
                 self._compacted[place] = within
 
     def _cut(self, place: SpaceKey) -> Procedure[None]:
-        """Cut a stream as far as its policy says, if this is the lowest live member."""
+        """Cut a stream as far as its policy says, if this is the lowest member or its stand-in."""
         executor, engine, archive = self._executor, self._executor.engine, self._executor.archive
         state, epoch, policy = engine.state, engine.epoch, engine.replica.policy(place[0])
-        if epoch.own is None or epoch.lowest_live_member() != epoch.own:
+        if engine.reachability.lowest_or_stand_in() != epoch.own:
             return
         extent, stable = extent_of(state, *place), epoch.stable_vector(state.vector)
         over_us = ended_at_us(state, *place, executor.now_us())
