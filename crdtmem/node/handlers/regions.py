@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.coordination.decisions import live_entries
@@ -14,6 +14,7 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.members import replica_text
 from crdtmem.node.handlers.cluster import held_history, members_of
+from crdtmem.node.peers.liveness import silent_regions
 from crdtmem.replica.tasks import SPACE_LABEL, latest_task
 
 if TYPE_CHECKING:
@@ -21,21 +22,6 @@ if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts
 
 _PAGE: Final = 200
-
-Row = Mapping[str, Any]
-
-
-def silent_regions(rows: Iterable[Row]) -> dict[str, list[Row]]:
-    """Return the members of each region in which none is alive, from rows of ``members_of``."""
-    regions: dict[str, list[Row]] = {}
-    for row in rows:
-        if row["member"] or row["here"]:
-            regions.setdefault(row["region"], []).append(row)
-    return {
-        region: members
-        for region, members in regions.items()
-        if all(row["state"] != "alive" for row in members)
-    }
 
 
 async def region_reports(node: NodeParts, name: str) -> list[dict[str, Any]]:

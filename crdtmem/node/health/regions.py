@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.crdt.counted import span_text
-from crdtmem.node.handlers.regions import silent_regions
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
+from crdtmem.node.peers.liveness import silent_regions
 
 _LOST_US: Final = 20_000_000
 _FIRST_CONTACT_US: Final = 30_000_000

@@ -17,8 +17,8 @@ acknowledges what is written; its own neighbours report its death first.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Final, NamedTuple
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.sync.session import SyncConfig
@@ -164,3 +164,16 @@ class LivenessJudge:
 def _heard(held: _History, way: str, at_us: int) -> str:
     held.heard_by, held.heard_us = way, at_us
     return way
+
+
+def silent_regions(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Mapping[str, Any]]]:
+    """Return the members of each region in which none is alive, from rows of ``members_of``."""
+    regions: dict[str, list[Mapping[str, Any]]] = {}
+    for row in rows:
+        if row["member"] or row["here"]:
+            regions.setdefault(row["region"], []).append(row)
+    return {
+        region: members
+        for region, members in regions.items()
+        if all(row["state"] != "alive" for row in members)
+    }
