@@ -68,13 +68,17 @@ def vector_hash(vector: VersionVector) -> bytes:
 
 def tips_hash(tips: Mapping[int, tuple[int, bytes]]) -> bytes:
     """Return the 8-byte hash of all tips; it differs where equal vectors have two histories."""
-    return blake2b(pack([[*tip] for tip in sorted(tips.items())]), digest_size=8).digest()
+    return blake2b(pack([(one, tips[one]) for one in sorted(tips)]), digest_size=8).digest()
+
+
+def state_hashes(state: State) -> tuple[bytes, bytes]:
+    """Return the hash of a state's vector, and the digest of its live dots."""
+    return vector_hash(state.vector), b"".join(lane.to_bytes(8, "big") for lane in state.digest())
 
 
 def fingerprint_of(host: SyncHost) -> tuple[bytes, bytes, bytes]:
     """Return the hash of the published vector, the digest of live dots, the hash of tips."""
-    digest = b"".join(lane.to_bytes(8, "big") for lane in host.state.digest())
-    return vector_hash(host.state.vector), digest, tips_hash(host.tips)
+    return *state_hashes(host.state), tips_hash(host.tips)
 
 
 @dataclass(slots=True, eq=False)

@@ -28,7 +28,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError, MalformedFrame, RemoteError
 from crdtmem.replica.effects import Disconnect, Effect, FillHistory, ReadHistory
 from crdtmem.sync.acknowledgements import NEVER_US, Acknowledger, ConnectionProbes
-from crdtmem.sync.anti_entropy import Repair, fingerprint_of
+from crdtmem.sync.anti_entropy import Repair, fingerprint_of, state_hashes
 from crdtmem.sync.broadcast_tree import BroadcastTree
 from crdtmem.sync.framing import FrameReader
 from crdtmem.sync.handshake import (
@@ -287,7 +287,7 @@ class Sync:
 
     def equal_states(self) -> dict[int, bool]:
         """Return, for each peer at our vector, whether its digest equals ours."""
-        vector, digest, _ = self.fingerprint()
+        vector, digest, *_ = self._fingerprint or state_hashes(self.host.state)
         return {
             session.replica: session.digest[1] == digest
             for session in self.sessions.values()
@@ -583,7 +583,7 @@ class Sync:
         same damage can recur after a repair, and has to be sent again.
         """
         before, self._fingerprint = self._fingerprint, None
-        if at_one_vector and before not in (None, self.fingerprint()):
+        if at_one_vector and before is not None and before != self.fingerprint():
             for session in self.by_replica.values():
                 session.compared = None
 

@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import fmean
 from typing import Any, Final, Self
 
 import psutil
@@ -45,13 +45,13 @@ class Plan:
     """The former members, and the single writes in each round."""
 
     former: int = 1_000
-    writes: int = 200
-    rounds: int = 3
+    writes: int = 40
+    rounds: int = 20
 
     @classmethod
     def quick(cls) -> Self:
         """Return a plan that takes under a minute."""
-        return cls(100, 100, 1)
+        return cls(100, 40, 3)
 
 
 class _Cluster:
@@ -133,10 +133,10 @@ async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
     log = (old.log_bytes - new.log_bytes) / plan.former
     return [
         *(
-            _beside(f"a write, {name}", "us", median(times_us), median(new.writes_us[name]), 1.2)
+            _beside(f"a write, {name}", "us", fmean(times_us), fmean(new.writes_us[name]), 1.2)
             for name, times_us in old.writes_us.items()
         ),
-        _beside("a write in the client", "us", median(old.client_us), median(new.client_us), 1.2),
+        _beside("a write in the client", "us", fmean(old.client_us), fmean(new.client_us), 1.2),
         _beside("a join and a write", "s", old.join_s + imports_s, new.join_s + imports_s, 2),
         _beside("a start", "s", old.start_s + imports_s, new.start_s + imports_s, 2),
         Row("imports, a part of both", imports_s, "s"),

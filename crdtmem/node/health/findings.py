@@ -309,7 +309,8 @@ def _version_findings(node: NodeParts) -> Iterator[Finding]:
 
 def _clock_findings(node: NodeParts) -> Iterator[Finding]:
     skew = node.memory.engine.skew
-    names = {int(row["replica"], 16): row["node"] or row["replica"] for row in members_of(node)}
+    rows = members_of(node) if skew.beyond else []
+    names = {int(row["replica"], 16): row["node"] or row["replica"] for row in rows}
     # All nodes give a clock the same name, so that their alarms about it are one alert.
     far = {names.get(replica, f"{replica:016x}"): us for replica, us in skew.beyond.items()}
     if far and skew.is_disputed:
