@@ -36,8 +36,8 @@ _REGIONS: Final = "abc"
 _NO_MODEL: Final = "--set=recall.model="
 _PATIENCE_MS: Final = 120_000
 _HOUR_US: Final = 3_600_000_000
-_WRITES_PER_S: Final = 50
-"""Low enough that each write is a commit of its own at every node of both clusters."""
+_PAUSE_S: Final = 0.015
+"""Long enough that each write is a commit of its own at every node of both clusters."""
 
 
 @dataclass(frozen=True)
@@ -98,9 +98,9 @@ class _Cluster:
         space = self.memory.session(durability=durability, timeout_ms=_PATIENCE_MS).space("load")
         before_s = _processor_s(self._nodes)
         with timed() as client:
-            began_s = time.monotonic()
+            pauses = every(_PAUSE_S)
             for number in range(count):
-                await asyncio.sleep(began_s + number / _WRITES_PER_S - time.monotonic())
+                await anext(pauses)
                 await space.put("key", number)
         self.client_us.append(client.per(count)["cpu"])
         self.writes_us[durability].append((_processor_s(self._nodes) - before_s) * 1e6 / count)
