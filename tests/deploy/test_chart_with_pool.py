@@ -16,7 +16,9 @@ from tests.support.capabilities import needs
 
 _POOL = {"containers": [{"name": "agent", "image": "agent:1"}], "settings": {"log_level": "debug"}}
 _PEERS = [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
-_CHANGES = json.dumps({"pool": _POOL, "networkPolicy": {"meshFrom": _PEERS}})
+_CHANGES = json.dumps(
+    {"pool": _POOL, "networkPolicy": {"meshFrom": _PEERS}, "serviceMonitor": {"enabled": True}}
+)
 
 
 def template() -> Any:
@@ -40,6 +42,28 @@ def test_pool_may_reach_the_lasting_nodes_and_is_not_selected_as_one() -> None:
     peers = objects["NetworkPolicy memory"]["spec"]["ingress"][0]["from"]
     assert peers == [*_PEERS, {"podSelector": {"matchLabels": labels}}]
     assert not objects["Service memory-mesh"]["spec"]["selector"].items() <= labels.items()
+
+
+def test_policy_of_the_pool_admits_nodes_of_both_kinds_and_scrapes() -> None:
+    objects, pool = rendered(_CHANGES), {"matchLabels": template()["metadata"]["labels"]}
+    policy, lasting = (objects[f"NetworkPolicy memory{end}"]["spec"] for end in ("-pool", ""))
+    mesh, metrics = policy["ingress"]
+    assert policy["podSelector"] == pool
+    assert mesh["ports"] == lasting["ingress"][0]["ports"]
+    assert mesh["from"] == [*_PEERS, {"podSelector": lasting["podSelector"]}, {"podSelector": pool}]
+    assert metrics == {
+        "ports": [{"port": 7430, "protocol": "TCP"}],
+        "from": [{"namespaceSelector": {}}],
+    }
+
+
+def test_service_monitor_scrapes_the_pool() -> None:
+    objects = rendered(_CHANGES)
+    monitor, service = objects["ServiceMonitor memory"]["spec"], objects["Service memory-pool"]
+    (port,) = service["spec"]["ports"]
+    assert monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
+    assert service["spec"]["selector"] == template()["metadata"]["labels"]
+    assert (port["name"], port["targetPort"]) == (monitor["endpoints"][0]["port"], 7430)
 
 
 def test_node_of_the_pool_gets_the_ring_and_a_short_name(tmp_path: Path) -> None:
@@ -70,5 +94,10 @@ def test_objects_of_the_pool_are_valid() -> None:
     needs("kubernetes_validate")
     import kubernetes_validate
 
-    for name in ("Deployment memory-pool", "NetworkPolicy memory"):
+    for name in (
+        "Deployment memory-pool",
+        "NetworkPolicy memory",
+        "NetworkPolicy memory-pool",
+        "Service memory-pool",
+    ):
         kubernetes_validate.validate(rendered(_CHANGES)[name], "1.33", strict=True)

@@ -38,6 +38,13 @@ app.kubernetes.io/name: crdtmem-pool
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
+{{/* The rule of a NetworkPolicy that opens a node's metrics. */}}
+{{- define "crdtmem.metricsIngress" -}}
+- ports:
+    - {port: 7430, protocol: TCP}
+  from: {{- .Values.networkPolicy.metricsFrom | default (list (dict "namespaceSelector" dict)) | toYaml | nindent 4 }}
+{{- end -}}
+
 {{/* The script that gives a new volume the key ring of the Secret. */}}
 {{- define "crdtmem.copyRing" -}}
 umask 077

@@ -59,13 +59,6 @@ spec:
         - namespaceSelector: {}
       {{- end }}
     {{- end }}
-    - ports:
-        - {port: 7430, protocol: TCP}
-      from:
-        {{- if .Values.networkPolicy.metricsFrom }}
-        {{- toYaml .Values.networkPolicy.metricsFrom | nindent 8 }}
-        {{- else }}
-        - namespaceSelector: {}
-        {{- end }}
+    {{- include "crdtmem.metricsIngress" . | nindent 4 }}
 {{- end }}
 {{- end }}

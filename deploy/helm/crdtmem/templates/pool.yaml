@@ -99,5 +99,45 @@ spec:
       {{- with $.Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- if $.Values.serviceMonitor.enabled }}
+---
+# The release's ServiceMonitor finds this Service by its labels.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-pool
+  labels: {{- include "crdtmem.labels" $ | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "crdtmem.poolSelector" $ | nindent 4 }}
+  ports:
+    # A number, since older versions of Kubernetes do not resolve the name of a sidecar's port.
+    - {name: probes, port: 7430, targetPort: 7430, protocol: TCP}
+{{- end }}
+{{- if $.Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-pool
+  labels: {{- include "crdtmem.labels" $ | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "crdtmem.poolSelector" $ | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {port: 7420, protocol: TCP}
+        - {port: 7420, protocol: UDP}
+      {{- with $.Values.networkPolicy.meshFrom }}
+      from: {{- toYaml . | nindent 8 }}
+        - podSelector:
+            matchLabels: {{- include "crdtmem.selector" $ | nindent 14 }}
+        - podSelector:
+            matchLabels: {{- include "crdtmem.poolSelector" $ | nindent 14 }}
+      {{- end }}
+    {{- include "crdtmem.metricsIngress" $ | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}
