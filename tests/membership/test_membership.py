@@ -321,3 +321,21 @@ def test_newcomer_announces_its_key_at_the_time_of_its_admission():
     node.membership.is_covered, node.membership._write = lambda: True, Mock(return_value=[])
     node.membership.published(True, 5)
     node.membership._write.assert_called_once_with([identity_operation(2, KEY)], 5)
+
+
+def test_queued_promise_is_replaced_when_another_proposal_outdates_it():
+    proposer = founder_with(2, 3, 4, 5)
+    voter = Node(2, proposer, peers=1)
+    voter.carry_out(voter.membership.acknowledge(1, proposer.replica.state.vector, 0))
+    known = len(proposer.log)
+    for victim in (4, 5):
+        proposer.carry_out(proposer.membership.propose(victim, forced=False, now_us=0))
+    for written in proposer.log[known:]:
+        voter.replica.offer(written)
+        # A flight that changes the system space takes no local transaction, so the promise waits.
+        voter.stage()
+        voter.land()
+        voter.apply(voter.membership.published(True, 0))
+    voter.run()
+    voter.membership.evictions.refresh(voter.replica.state)
+    assert set(voter.membership.evictions.promises[2].taken) == {4, 5}
