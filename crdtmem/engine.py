@@ -53,7 +53,7 @@ from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.replica import Identity, Replica
 from crdtmem.replica.staging.member_runs import FEW_EVENTS, is_worth_gathering, merged_results
 from crdtmem.replica.subjects.eraser import SubjectEraser
-from crdtmem.replica.transaction import Transaction
+from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.replica.wait_queue import excluded, no_longer_writes, not_caught_up
 from crdtmem.sync.handshake import eviction_notice
 from crdtmem.sync.intake import Room
@@ -329,6 +329,7 @@ class Engine:
         deadline_us: int,
         reachable: Callable[[], Collection[int]] | None = None,
         obstacle: Obstacle | None = None,
+        last_writes: tuple[Operation, ...] = (),
     ) -> list[Effect]:
         """Hand everything over and have this member evicted: see ``coordination.departure``.
 
@@ -336,7 +337,8 @@ class Engine:
         """
         if self.sync.is_excluded:
             return [Reply(ticket, error=excluded())]
-        attempt = Attempt(ticket, deadline_us, reachable or self.sync.by_replica.keys, obstacle)
+        reachable = reachable or self.sync.by_replica.keys
+        attempt = Attempt(ticket, deadline_us, reachable, obstacle, last_writes)
         return self.departure.begin(attempt, now_us)
 
     def exclude(self, replica: int, now_us: int) -> list[Effect]:

@@ -66,6 +66,8 @@ class Attempt:
     deadline_us: int
     reachable: Callable[[], Collection[int]]
     obstacle: Obstacle | None
+    # Committed with the proposal, after which nothing can be written.
+    last_writes: tuple[Operation, ...] = ()
     heir: int = 0
     # The dot of the notice that the latest one replaces; ``None`` before the first is written.
     replaced: int | None = None
@@ -223,7 +225,7 @@ class Departure:
             attempt.waits_for = f"the other members: {refusal.message}"
             return []
         self.has_proposed = self.ends_process = True
-        return self._write([_deletion(epoch.own), *proposal], now_us)
+        return self._write([*attempt.last_writes, _deletion(epoch.own), *proposal], now_us)
 
     def _outstanding(
         self, attempt: Attempt, reachable: Collection[int], holders: frozenset[int]

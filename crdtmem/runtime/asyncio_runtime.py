@@ -317,7 +317,8 @@ class Runtime(Executor):
     def log(self, alarm: Alarm, fault: BaseException | None = None) -> None:
         """Write an alarm to the log."""
         if fault is None:
-            level = logging.INFO if alarm.name in _GOOD_NEWS else logging.WARNING
+            has_retired = alarm.name == "halted" and self.engine.departure.ends_process
+            level = logging.INFO if has_retired or alarm.name in _GOOD_NEWS else logging.WARNING
             _log.log(level, "%s: %s", alarm.name, alarm.message, extra={"event": alarm.name})
         else:
             _log.critical("%s: %s", alarm.name, alarm.message, exc_info=fault)

@@ -227,6 +227,10 @@ def _result_of(error: BaseException) -> str:
     return "cancelled" if isinstance(error, asyncio.CancelledError) else CrdtmemError.code
 
 
+def _operation(key: str, record: dict[str, Any]) -> Operation:
+    return Operation(AUDIT_SPACE, REGISTER, key, "set", (record,))
+
+
 class Audit:
     """Writes the records of one node, and reads those of all nodes."""
 
@@ -237,6 +241,8 @@ class Audit:
         self.retention = AuditRetention(memory)
         # By the prefix of a ring's keys, the position that was written last.
         self._positions: dict[str, int] = {}
+        self.retirement_result: tuple[Operation, ...] = ()
+        """Marks the latest ``retire`` as done; the node commits it with its last transaction."""
 
     def watch(self, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
         """Return the handlers; those of the verbs in ``AUDITED`` write a record first."""
@@ -285,11 +291,14 @@ class Audit:
         }
         key = self._next_key(action)
         self._memory.runtime.spawn(self._write(key, record))
+        if action == "retire":
+            self.retirement_result = (_operation(key, {**record, "result": _DONE}),)
 
         def end(result: str) -> None:
             if result != _DONE:
                 _log.info("%s by %s failed: %s", done, by, result, extra={"action": action})
-            self._memory.runtime.spawn(self._write(key, {**record, "result": result}))
+            if action != "retire" or not self._memory.engine.departure.has_proposed:
+                self._memory.runtime.spawn(self._write(key, {**record, "result": result}))
 
         return end
 
@@ -314,9 +323,8 @@ class Audit:
         return f"{ring}{position:04d}"
 
     async def _write(self, key: str, record: dict[str, Any]) -> None:
-        operation = Operation(AUDIT_SPACE, REGISTER, key, "set", (record,))
         try:
-            await commit_as_node(self._memory, [operation])
+            await commit_as_node(self._memory, [_operation(key, record)])
         except CrdtmemError as error:
             _log.warning("the audit log was not written: %s", error)
 

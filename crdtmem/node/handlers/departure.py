@@ -32,6 +32,7 @@ async def retire(node: NodeParts, forced: bool, timeout_ms: int) -> dict[str, An
     Raises ``ConditionFailed``, or ``NotCovered`` after ``timeout_ms``; the node then works on.
     """
     ends_us, runtime = elapsed_us() + timeout_ms * 1_000, node.runtime
+    audited = node.audit.retirement_result
     # A rescue may wait for an absent member, so half of the time is kept for the hand-over.
     await wait_until(lambda: not node.memory.services.rescuer.is_running, timeout_ms // 2)
     await wait_until(lambda: not node.memory.engine.departure.is_running, _left_ms(ends_us))
@@ -48,7 +49,7 @@ async def retire(node: NodeParts, forced: bool, timeout_ms: int) -> dict[str, An
     # The node stops also if the caller has gone meanwhile.
     ticket.add_done_callback(partial(_stop_if_departed, node))
     deadline_us, reachable = now_us + ends_us - elapsed_us(), partial(reachable_members, node)
-    runtime.apply(engine.retire(ticket, now_us, deadline_us, reachable, history.obstacle))
+    runtime.apply(engine.retire(ticket, now_us, deadline_us, reachable, history.obstacle, audited))
     departed: Departed = await asyncio.shield(ticket)
     return {
         "replica": replica_text(engine.replica_id),
@@ -67,6 +68,9 @@ def _left_ms(ends_us: int) -> int:
 
 def _stop_if_departed(node: NodeParts, ticket: asyncio.Future[Departed]) -> None:
     if ticket.exception() is None:
+        departed = ticket.result()
+        heir = node.memory.engine.epoch.name_of(departed.heir) or "another member"
+        _log.info("retired: %s holds all writes, and the eviction is %s", heir, departed.eviction)
         node.stopping.set()
 
 
@@ -77,7 +81,7 @@ async def retire_and_stop(node: NodeParts) -> None:
     note_result = node.audit.note("retire", "on SIGTERM", None)
     try:
         try:
-            outcome = await retire(node, False, timeout_ms)
+            await retire(node, False, timeout_ms)
         except ConditionFailed as refusal:
             _log.warning("only writes and rights are handed over, as by leave: %s", refusal.message)
             await hand_over(node, _left_ms(ends_us))
@@ -85,8 +89,6 @@ async def retire_and_stop(node: NodeParts) -> None:
     except CrdtmemError as error:
         note_result(error.code)
         _log.error("this node stops without having retired: %s", error)
-    else:
-        _log.info("retired: %(heir)s holds all writes, and the eviction is %(eviction)s", outcome)
     finally:
         node.stopping.set()
 

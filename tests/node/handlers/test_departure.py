@@ -71,6 +71,28 @@ def test_client_and_tasks_move_on_and_the_store_later_joins_as_a_new_member(tmp_
     run(play)
 
 
+@pytest.mark.parametrize("by_signal", [False, True])
+def test_retirement_is_audited_as_done_and_logs_no_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, by_signal: bool
+) -> None:
+    async def play() -> None:
+        async with started(settings_of(tmp_path, "n0")) as first:
+            async with started(joining(tmp_path, first, retire_on_stop=True)) as second:
+                await second.memory.space("s").put("k", 1)
+                if by_signal:
+                    second.stop_for("SIGTERM")
+                else:
+                    await command(second)
+                await second.stopping.wait()
+            await until_alone(first)
+            assert [record["result"] for record in first.audit.latest(9, "retire")] == ["done"]
+
+    caplog.set_level("WARNING")
+    run(play)
+    assert "halted" not in caplog.text
+    assert "audit log was not written" not in caplog.text
+
+
 def test_node_of_a_shard_retires_from_that_shard_alone() -> None:
     async def play() -> None:
         async with fleet_of({"": [0]}, ("us",)) as fleet:
