@@ -136,11 +136,15 @@ class RightsRequests(Decider):
         most all of them. If that is not enough, the request stays open for another holder.
         ``granted`` sums up the transfers that were decided from this same state.
         """
-        held = max(_holdings(state, counter).get(self._epoch.own, Holding()).rights, 0)
+        holdings, requester = _holdings(state, counter), int(request["to"], 16)
+        held = max(holdings.get(self._epoch.own, Holding()).rights, 0)
         held -= granted[counter]
         share = held // 2
-        if self._epoch.records[int(request["to"], 16)].is_short_lived:
+        if self._epoch.records[requester].is_short_lived:
             share = min(share, held // _SHORT_LIVED_DIVISOR + 1)
+            if request["amount"]:
+                # The client was refused first, so its replica may have got a share just now.
+                share -= holdings.get(requester, Holding()).rights + granted[counter]
         given = min(held, max(request["amount"], share))
         granted[counter] += given
         transaction = self._begin(state, [place])
