@@ -315,7 +315,7 @@ def _reasons(health: dict[str, Any]) -> Iterator[dict[str, Any]]:
         }
 
 
-def _deaths(health: dict[str, Any], members: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+def _deaths(health: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     """Yield the dead lasting members that have no alarm yet, in the form of alarms."""
     alarms = health["alarms"]
     if any(alarm["name"] == "not_admitted" for alarm in alarms):
@@ -328,10 +328,14 @@ def _deaths(health: dict[str, Any], members: Iterable[dict[str, Any]]) -> Iterat
         name = row["node"] or row["replica"]
         if row["state"] != "dead" or not row["member"] or alarmed & {name, row["replica"]}:
             continue
+        region = row.get("region")
+        states = [one["state"] for one in members if one["member"] and one.get("region") == region]
+        is_region_dead = region and len(states) > 1 and "alive" not in states
+        evicted = f"--region {region}" if is_region_dead else name
         yield {
             "name": "member_dead",
             "message": f"{name} has not answered for {(row.get('since_us') or 0) // 1_000_000} s",
-            "remedy": f"start it again; if it is lost for good: crdtmem evict {name}",
+            "remedy": f"start it again; if it is lost for good: crdtmem evict {evicted}",
         }
 
 

@@ -492,7 +492,8 @@ class Evictions:
             # A start or a join does not report each member that has ever left.
             if replica in epoch.leaving or replica not in self.closed:
                 victim = replica_text(replica)
-                words = f"the eviction of {victim} is final, at sequence {last}"
+                name = epoch.name_of(replica) or "a member"
+                words = f"the eviction of {name} ({victim}) is final, at sequence {last}"
                 alarms.append(Alarm("eviction_final", words, {"victim": victim, "last": last}))
         return alarms
 

@@ -39,6 +39,12 @@ from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.members import REGISTER, Epoch, replica_text
 from crdtmem.replica.transaction import Operation, Transaction
 
+EVICTED_UNLESS_BACK: Final = (
+    "it is short-lived, so the cluster evicts it after evict_after_ms, "
+    "provided that all lasting members answer"
+)
+"""Tells an operator that a silent member needs no remedy."""
+
 ROLL_CALL: Final = "silent"
 """The key of the roll call in the system space."""
 

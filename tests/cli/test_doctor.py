@@ -15,7 +15,7 @@ import pytest
 
 import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem import SyncMemory
-from crdtmem.cli.doctor import CHECKS, checks_of
+from crdtmem.cli.doctor import CHECKS, _deaths, checks_of
 from crdtmem.node.health.findings import FINDINGS
 from crdtmem.node.peers.keyring import create_ring
 from tests.cli.conftest import Run
@@ -290,3 +290,12 @@ def test_socket_of_another_user_is_named(run: Run, tmp_path: Path) -> None:
             found = problems(run, f"--node={path}")
     assert set(found) == {"node"}
     assert "another user's" in found["node"][0]
+
+
+@pytest.mark.parametrize(("other", "evicted"), [("alive", "us/a"), ("dead", "--region us")])
+def test_remedy_names_the_region_once_all_its_members_are_dead(other: str, evicted: str) -> None:
+    rows = [
+        {"node": name, "replica": name, "region": "us", "member": True, "state": state}
+        for name, state in (("us/a", "dead"), ("us/b", other))
+    ]
+    assert next(_deaths({"alarms": []}, rows))["remedy"].endswith(f"crdtmem evict {evicted}")

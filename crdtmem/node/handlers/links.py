@@ -86,6 +86,7 @@ async def _facts_of(node: NodeParts, row: Mapping[str, Any], names: Mapping[str,
         relay=names.get(relay, relay) if session is None else "",
         needs_datagrams=view is not None and not node.settings.peers,
         is_full=node.health.links.is_full(replica),
+        is_short_lived=row["short_lived"],
     )
 
 

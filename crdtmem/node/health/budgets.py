@@ -31,6 +31,7 @@ def budget_findings(engine: Engine) -> Iterator[Finding]:
             f"{name} ({replica}) left {counted(amount, 'right')} of "
             f"{counted(budgets[holder], 'budget')} stranded: no node can spend them",
             "`crdtmem budgets` lists them. Take them back with `crdtmem budgets reclaim SPACE KEY "
-            "--spent N`, or count them as spent with `crdtmem budgets write-off --all`",
+            "--spent N`, or count them as spent with `crdtmem budgets write-off --all`. "
+            "If that node will start again on its own disk, do neither: it returns them",
             replica,
         )  # fmt: skip

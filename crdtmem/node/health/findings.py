@@ -147,7 +147,9 @@ def _store_findings(node: NodeParts) -> Iterator[Finding]:
     if runtime.defect is not None:
         yield Finding("defect", CRITICAL, str(runtime.defect), "start the node again")
     yield from writing_findings(runtime)
-    if replica.halted and not node.memory.engine.departure.ends_process:
+    # A short-lived node that returns after its eviction takes a new id within moments.
+    rejoins = node.settings.short_lived and node.memory.engine.membership.is_evicted
+    if replica.halted and not (rejoins or node.memory.engine.departure.ends_process):
         yield Finding(
             "halted", CRITICAL, f"the node may not write: {replica.halted}",
             "start the node again: it continues under a new replica id",

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.runtime.subjects.waits import (
-    SILENT_MEMBER_REASON,
     STORE,
     archive_blocker_reason,
     recorded_erasure_blocker,
+    silent_member_reason,
 )
 
 if TYPE_CHECKING:
@@ -26,15 +26,17 @@ def erasure_findings(executor: Executor) -> Iterator[Finding]:
     if not engine.replica.erased.erasures:
         return
     latest = next(reversed(engine.replica.erased.erasures.values()))
-    is_old = executor.now_us() - latest.at_us > _ANSWER_US
     for replica in sorted(engine.epoch.members):
         name = engine.epoch.name_of(replica) or f"{replica:016x}"
         own = executor.erasure_wait_reason if replica == engine.replica_id else ""
+        # A newcomer's time to answer begins with its admission.
+        asked_us = max(latest.at_us, engine.epoch.records[replica].order)
+        is_old = executor.now_us() - asked_us > _ANSWER_US
         is_silent = is_old and replica not in engine.replica.erased.seen_by(latest.id)
         if (
             reason := own
             or recorded_erasure_blocker(engine, STORE, replica).reason
-            or (SILENT_MEMBER_REASON if is_silent else "")
+            or (silent_member_reason(engine, replica) if is_silent else "")
         ):
             yield Finding(
                 "erasure_pending", WARNING, f"an erasure waits at {name}: {reason}",

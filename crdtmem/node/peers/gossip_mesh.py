@@ -362,6 +362,10 @@ class MeshMember:
                 self._save_members(peers)
             case KeyringChanged(dump):
                 self._ring_changed(dump)
+            case Warn("name_conflict", _, details) if any(
+                details[one] in self._runtime.engine.epoch.settled for one in ("member", "other")
+            ):
+                return  # An evicted node has returned, and continues under a new id.
             case Warn(name, message, details):
                 self._runtime.alarm(Alarm(f"mesh: {name}", message, dict(details)))
                 if name == "doubled" and details["member"] == self._runtime.engine.replica_id:
@@ -398,7 +402,8 @@ class MeshMember:
         name, word = record.profile.name, "forgotten" if state is None else state.name.lower()
         level = logging.WARNING if state is State.DEAD else logging.INFO
         fields = {"member": name, "state": word}
-        _log.log(level, "%s (%016x) is %s", name, record.member, word, extra=fields)
+        verb = "has" if state is State.LEFT else "is"
+        _log.log(level, "%s (%016x) %s %s", name, record.member, verb, word, extra=fields)
         self._tell_watchers(
             {
                 "node": name,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from crdtmem.membership.silence import EVICTED_UNLESS_BACK
 from crdtmem.node.peers.link_trial import Trial
 
 _OPEN_BOTH: Final = "open the port for TCP and UDP in both directions"
@@ -29,6 +30,7 @@ class LinkFacts(NamedTuple):
     """Whether the mesh probes the member; it does not if the setting ``peers`` connects them."""
     is_full: bool = False
     """Whether a backlog is crossing, behind which a trial may time out."""
+    is_short_lived: bool = False
 
 
 class Cause(NamedTuple):
@@ -107,4 +109,6 @@ def _unreached(link: LinkFacts) -> Cause:
         "refused": ": no node listens there",
         "foreign": ": another program or node answers there",
     }.get(stream or "", "")
+    if link.is_short_lived and not link.connection:
+        return Cause("no_answer", False, at + reason, EVICTED_UNLESS_BACK)
     return Cause("no_answer", False, at + reason, f"see whether it runs, and {_OPEN_BOTH}")

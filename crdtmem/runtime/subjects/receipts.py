@@ -39,11 +39,11 @@ from crdtmem.runtime.subjects.earlier_versions import (
     written_by_earlier_versions,
 )
 from crdtmem.runtime.subjects.waits import (
-    SILENT_MEMBER_REASON,
     STORE,
     ErasureBlocker,
     archive_blocker_reason,
     recorded_erasure_blocker,
+    silent_member_reason,
 )
 
 VERSION: Final = 1
@@ -262,7 +262,7 @@ def _why_member_is_pending(
         return wait.reason
     if replica in engine.replica.erased.seen_by(identity):
         return "it has not reported the end of its pass over the store"
-    return SILENT_MEMBER_REASON
+    return silent_member_reason(engine, replica)
 
 
 def _why_archive_is_pending(engine: Engine) -> str:

@@ -15,13 +15,13 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.engine import Engine
+from crdtmem.membership.silence import EVICTED_UNLESS_BACK
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.runtime.executor import Executor
 
-SILENT_MEMBER_REASON: Final = (
-    "it has not answered since the erasure; start it, or evict it if it is gone for good"
-)
-"""The reason shown for a member that has not confirmed that it joined the erasure."""
+_SILENT: Final = "it has not answered since the erasure"
+SILENT_MEMBER_REASON: Final = f"{_SILENT}; start it, or evict it if it is gone for good"
+"""The ``silent_member_reason`` of a lasting member."""
 
 STORE: Final = "waits for store "
 ARCHIVE: Final = "waits for archive "
@@ -73,6 +73,14 @@ def note_wait(executor: Executor, kind: str, reason: str, again: Iterable[str] =
         record.add(Operation(ERASURES_SPACE, REGISTER, key, "set", (wait._asdict(),)))
         submit = partial(engine.submit, None, record.finalize(engine.limits), executor.now_us())
         executor.attempt(submit)
+
+
+def silent_member_reason(engine: Engine, replica: int) -> str:
+    """Return the reason shown for a member that has not confirmed that it joined an erasure."""
+    member = engine.epoch.records.get(replica)
+    if member is not None and member.is_short_lived:
+        return f"{_SILENT}; {EVICTED_UNLESS_BACK}"
+    return SILENT_MEMBER_REASON
 
 
 def own_wait_reason(executor: Executor) -> str:

@@ -116,7 +116,7 @@ def test_earlier_erasure_waits_until_all_have_reported_its_follow_up(monkeypatch
     engine = engine_of(node := KernelNode(), 1, 2)
     note(node.replica.erased, 1, 3, ERASURE + "earlier", record())
     monkeypatch.setattr(receipts, "earlier_erasures", lambda _: ["earlier"])
-    engine.epoch.records = dict.fromkeys((1, 2), SimpleNamespace(features=()))
+    engine.epoch.records = dict.fromkeys((1, 2), SimpleNamespace(features=(), is_short_lived=False))
     node.put(f"{CHECKED}earlier {1:016x}", ["e"], space=ERASURES_SPACE)
     for replica, reason in (1, "the erasure e removes them"), (2, None):
         report(engine, replica)

@@ -130,9 +130,14 @@ def _verdict(
     """Return the state of the cluster as a sentence, and its CSS class."""
     others = [row for row in members if row["member"] and not row["here"]]
     lost = [region.name for region in regions if region.kind == "lost"]
-    silent = [row["node"] or row["replica"] for row in others if not answers(row)]
+    absent = [row for row in others if not answers(row)]
+    silent = [row["node"] or row["replica"] for row in absent]
     if health["reasons"]:
         return f"This node is not ready: {'; '.join(health['reasons'])}.", "bad"
+    is_critical = any(alarm["severity"] == "critical" for alarm in health["alarms"])
+    if absent and all(row.get("short_lived") for row in absent) and not is_critical:
+        outlook = "The cluster evicts short-lived members that stay away."
+        return f"No answer from {_listed(silent)}. {outlook}", "warm"
     if lost:
         return f"No answer from {_listed(lost)}. Both sides accept writes, and merge later.", "bad"
     if silent:
@@ -146,7 +151,7 @@ def _verdict(
     lagging = [row["node"] for row in others if (row["lag_us"] or 0) > LAGGING_US]
     if lagging:
         return f"Changes of this node are on their way to {_listed(lagging)}.", "warm"
-    if any(alarm["severity"] == "critical" for alarm in health["alarms"]):
+    if is_critical:
         return "A critical alarm stands.", "bad"
     if not members:
         return "The memory is ready.", "good"

@@ -58,6 +58,12 @@ def test_member_that_failed_or_was_stopped_is_named(state: str) -> None:
     assert "No answer from us/two." in _page(_row("us"), silent)
 
 
+def test_absent_short_lived_member_is_routine_unless_a_lasting_one_is_absent_too() -> None:
+    pod = _row("us", node="us/pod", state="dead", stream=False, short_lived=True)
+    assert "No answer from us/pod. The cluster evicts" in _page(_row("us"), pod)
+    assert "The cluster evicts" not in _page(_row("us", state="dead", stream=False), pod)
+
+
 def test_page_of_one_node_names_it_and_allows_only_its_own_script(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
 
