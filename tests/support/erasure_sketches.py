@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from crdtmem.crdt.codec import pack
+from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import ERASURES_SPACE
@@ -80,7 +81,7 @@ def executor_of(node: KernelNode, *members: int) -> Any:
     epoch = SimpleNamespace(
         own=own,
         members=set(members),
-        records=dict.fromkeys(members),
+        records=dict.fromkeys(members, SimpleNamespace(features=FEATURES, is_short_lived=False)),
         name_of="n{}".format,
         lowest_live_member=lambda: min(members),
     )

@@ -59,7 +59,7 @@ def test_part_of_a_shard_leaves_out_the_members_of_its_source():
     engine = engine_of(KernelNode(2), 2)
     shard = SimpleNamespace(number=1, map=SimpleNamespace(sites={0: None, 1: None}))
     engine.replica = SimpleNamespace(erased=engine.replica.erased, shard=shard)
-    engine.epoch.records |= dict.fromkeys((1, 3, former := 1 << 60 | 2))
+    engine.epoch.records |= dict.fromkeys((1, 3, former := 1 << 60 | 2), engine.epoch.records[2])
     for replica in 1, 2:
         report(engine, replica)
     receipt = receipt_of(engine, "e")
