@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -11,11 +13,14 @@ from crdtmem.crdt.features import FEATURES
 from crdtmem.membership.members import admission_operations
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.handlers.cluster import members_of
+from crdtmem.node.handlers.departure import retire
 from crdtmem.node.health import subjects
 from crdtmem.node.node import Node
 from crdtmem.node.peers.link_causes import LinkFacts, causes_of
 from crdtmem.node.settings import Settings
 from tests.support.inside import alarms, run, settings_of, started
+from tests.support.shard_fleet import PATIENCE_MS, fleet_of
+from tests.support.store_places import place_of
 from tests.support.waiting import eventually
 
 
@@ -25,20 +30,37 @@ def pod_of(folder: Path, home: Node) -> Settings:
 
 
 @pytest.mark.slow
-def test_stopped_node_is_evicted_and_returns_with_its_unsent_write(tmp_path: Path) -> None:
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgresql", marks=pytest.mark.deep)])
+def test_stopped_node_is_evicted_and_returns_with_its_unsent_write(
+    tmp_path: Path, engine: str
+) -> None:
+    stores = {name: place_of(engine, tmp_path / name).url for name in ("home", "pod")}
+
+    def settings(name: str, **given: Any) -> Settings:
+        if engine == "postgresql":
+            given["mesh__plain_text"] = True
+        elif "join" in given:
+            given["mesh__keyring"] = str(tmp_path / "home" / "store.db.keys")
+        return settings_of(tmp_path, name, store=stores[name], **given)
+
     async def scenario() -> None:
-        async with started(settings_of(tmp_path, "home", evict_after_ms=1_000)) as home:
-            epoch, joining = home.memory.engine.epoch, pod_of(tmp_path, home)
+        async with started(settings("home", evict_after_ms=1_000)) as home:
+            epoch = home.memory.engine.epoch
+            joining = settings("pod", short_lived=True, join=home.peers.address)
             async with started(joining) as pod:
                 await pod.memory.session(durability="region").space("team").put("sent", 1)
                 assert [row["short_lived"] for row in members_of(home)] == [False, True]
                 assert [row["short_lived"] for row in members_of(pod)] == [True, False]
-            async with started(settings_of(tmp_path, "pod", isolated=True)) as pod:
+            async with started(settings("pod", isolated=True)) as pod:
                 await pod.memory.space("team").put("unsent", 2)
             await eventually(lambda: len(epoch.members) == 1, "the eviction")
             async with started(joining) as pod:
                 await eventually(lambda: alarms(pod, "rescued"), "the rescue")
                 await home.memory.wait_for(await pod.memory.joined())
+                await retire(pod, False, PATIENCE_MS)
+            async with started(joining) as pod:
+                await eventually(lambda: pod.memory.engine.replica.writable, "a third admission")
+                await eventually(lambda: len(epoch.settled) == 2, "the retirement")
             assert not alarms(home, "mesh: name_conflict")
             assert [await home.memory.space("team").get(key) for key in ("sent", "unsent")] == [
                 1,
@@ -119,5 +141,35 @@ def test_newcomer_has_time_to_confirm_an_earlier_erasure(tmp_path: Path) -> None
                 )
                 named = [one.subject for one in subjects.erasure_findings(later)]
                 assert ("eu/pod" in named) == is_late
+
+    run(scenario)
+
+
+@pytest.mark.deep
+def test_shard_splits_beside_a_short_lived_member_and_the_new_shard_rescues_its_own() -> None:
+    async def scenario() -> None:
+        async with fleet_of({"": [0]}, evict_after_ms=1_000) as fleet:
+            start_pod = partial(fleet.start, short_lived=True, region="eu")
+            pod = await start_pod(0, "pod")
+            await fleet.until_ready()
+            await pod.memory.space("europe", "a").bounded_counter("calls").mint(10)
+            await fleet.split(0, 1, ("europe",), whole=True)
+            await retire(pod, False, PATIENCE_MS)
+            await fleet.stop(0, "pod")
+
+            await start_pod(1, "pod")
+            await fleet.until_ready()
+            await fleet.stop(1, "pod")
+            alone = await start_pod(1, "pod", isolated=True, join="")
+            await alone.memory.space("europe", "a").put("unsent", 2)
+            await fleet.stop(1, "pod")
+            epochs = [node.memory.engine.epoch for node in fleet.nodes.values()]
+            await eventually(lambda: all(len(one.members) == 1 for one in epochs), "evictions")
+            pod = await start_pod(1, "pod")
+            await eventually(lambda: alarms(pod, "rescued"), "the rescue")
+            await retire(pod, False, PATIENCE_MS)
+            space = fleet.nodes[1, "eu"].memory.space("europe", "a")
+            assert await space.get("unsent") == 2
+            await space.bounded_counter("calls").consume(10)
 
     run(scenario)

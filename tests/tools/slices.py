@@ -112,7 +112,7 @@ DEEP: Final = (
     _deep("regressions", "regressions/"),
     _deep("store", "store/ runtime/ hosting/postgres/", "postgres pgbouncer rclone"),
     _deep("recall", "recall/ integrations/", "llama npm"),
-    _deep("node", "node/", "llama"),
+    _deep("node", "node/", "llama postgres"),
     _deep("http", "node/http/", "browser haproxy"),
     _deep("clients", "cli/ client/", "haproxy"),
     *_split(2, _deep("networks", "end_to_end/", "typescript")),
