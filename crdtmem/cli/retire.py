@@ -32,7 +32,7 @@ async def _retire(client: Client, forced: bool, timeout_ms: int) -> Any:
     "--force",
     "forced",
     is_flag=True,
-    help="Give up the history and the quarantined writes that only this node holds.",
+    help="Give up the history, events and quarantined writes that only this node holds.",
 )
 @node_options
 def retire_command(forced: bool, as_json: bool, **where: Any) -> None:
@@ -62,6 +62,8 @@ def retire_command(forced: bool, as_json: bool, **where: Any) -> None:
     ]
     if lost := outcome.get("history_lost"):
         lines.append(f"only its store holds the history of {period_text(lost)}")
+    if outcome.get("events_lost"):
+        lines.append("the other members still lack older events of streams")
     if count := outcome.get("writes_lost"):
         lines.append(f"only its store holds {count} quarantined writes")
     for line in (*lines, *undone):

@@ -69,6 +69,8 @@ class HistoryRecord(NamedTuple):
     stalled: bool = False
     accepted_us: int = 0
     """The setting ``history.accept_gaps_until``."""
+    lacks_events: bool = False
+    """Whether it still fetches events of streams that a snapshot has covered."""
 
 
 class Announcement(NamedTuple):
@@ -159,6 +161,7 @@ class OwnHistory:
             fetches=settings.fetch,
             stalled=bool(gaps) and settings.fetch and is_idle,
             accepted_us=settings.accepted_us,
+            lacks_events=bool(self._memory.engine.sync.events),
         )
         return Announcement(gaps, record)
 
@@ -194,7 +197,9 @@ class OwnHistory:
                     await self._announce()
             except CrdtmemError as error:
                 _log.debug("the history of this node is not announced yet: %s", error)
-            wait_s = _CHECK_S if memory.engine.epoch.is_member else _PAUSE_S
+            record = announcement_of(memory.engine, memory.replica_id).record or HistoryRecord()
+            check_s = _READ_S if record.lacks_events else _CHECK_S
+            wait_s = check_s if memory.engine.epoch.is_member else _PAUSE_S
             # Snapshots and cuts that follow each other closely share one announcement.
             await asyncio.sleep(_PAUSE_S)
 

@@ -1,7 +1,7 @@
 """Retires a node, by the verb ``retire`` or by SIGTERM with the setting ``retire_on_stop``.
 
 ``coordination.departure`` has the protocol. This module adds what only a node knows: which members
-are alive, and the history and quarantined writes that would be lost with its store.
+are alive, and the history, events and quarantined writes that would be lost with its store.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ async def retire(node: NodeParts, forced: bool, timeout_ms: int) -> dict[str, An
         "eviction": departed.eviction,
         "awaited": [engine.epoch.name_of(one) or replica_text(one) for one in departed.awaited],
         **({"history_lost": history.lost} if history.lost else {}),
+        **({"events_lost": True} if history.lacks_events else {}),
         **({"writes_lost": unrescued} if unrescued else {}),
     }
 
@@ -94,20 +95,25 @@ async def retire_and_stop(node: NodeParts) -> None:
 
 
 class _HistoryCheck:
-    """Finds the history that the members which stay would lack. ``lost`` is the latest finding."""
+    """Finds the history (``lost``) and the events that the members which stay would lack."""
 
     def __init__(self, node: NodeParts, is_forced: bool) -> None:
         self._node = node
         self._is_forced = is_forced
         self.lost: dict[str, int] | None = None
+        self.lacks_events = False
 
     def obstacle(self, staying: frozenset[int]) -> str:
         """Return what the departure has to wait for, or an empty text."""
         node, engine = self._node, self._node.memory.engine
         # A member without a record may have joined by a snapshot a moment ago.
-        known = [one for one in staying if announcement_of(engine, one).record is not None]
+        known = {one: found for one in staying if (found := announcement_of(engine, one).record)}
         if not known:
             return "the other members to announce their history"
+        # A snapshot holds no events, although the acknowledgement after it covers them.
+        self.lacks_events = all(record.lacks_events for record in known.values())
+        if self.lacks_events and not self._is_forced:
+            return "a lasting member to fetch the older events of streams, which --force gives up"
         held = HeldHistory(node, dict.fromkeys([engine.replica_id, *known], True))
         self.lost = held.lost_by_departure()
         if self.lost is None or self._is_forced:

@@ -16,6 +16,7 @@ from crdtmem.node.handlers.departure import retire
 from crdtmem.node.health.findings import not_ready
 from crdtmem.node.node import Node
 from crdtmem.node.settings import Settings
+from crdtmem.sync.stream_gaps import EventGaps
 from tests.support.inside import cluster, run, settings_of, started
 from tests.support.shard_fleet import PATIENCE_MS, fleet_of
 from tests.support.waiting import eventually, every
@@ -39,6 +40,23 @@ def joining(folder: Path, first: Node, **given: Any) -> Settings:
 
 async def until_alone(node: Node) -> None:
     await eventually(lambda: len(node.memory.engine.epoch.members) == 1, "eviction")
+
+
+async def force_joins_by_snapshot(node: Node) -> None:
+    """Erase a person, since the log then cannot serve a new node."""
+    await node.memory.session(about="vera").space("s").put("ticket", "of vera")
+    erasure = await node.memory.erase("vera", reason="asked")
+    async for _ in every(0.02):
+        if (await node.memory.receipt(erasure))["acknowledgements"]:
+            break
+
+
+async def until_refused(node: Node, words: str) -> None:
+    async for _ in every(0.02):
+        with pytest.raises(NotCovered) as refusal:
+            await retire(node, False, 500)
+        if words in refusal.value.message:
+            break
 
 
 def test_client_and_tasks_move_on_and_the_store_later_joins_as_a_new_member(tmp_path: Path) -> None:
@@ -128,12 +146,7 @@ def test_only_holder_of_history_retires_once_it_is_fetched_or_given_up(
             space = first.memory.space("s")
             early = (await space.put("k", "early")).context
             await space.put("k", "late")
-            # After an erasure, nodes join by a snapshot.
-            await first.memory.session(about="vera").space("s").put("ticket", "of vera")
-            erasure = await first.memory.erase("vera", reason="asked")
-            async for _ in every(0.02):
-                if (await first.memory.receipt(erasure))["acknowledgements"]:
-                    break
+            await force_joins_by_snapshot(first)
             async with started(joining(tmp_path, first, history__fetch=fetches)) as second:
                 await eventually(lambda: second.memory.engine.epoch.is_member, "admission")
                 if fetches:
@@ -141,12 +154,28 @@ def test_only_holder_of_history_retires_once_it_is_fetched_or_given_up(
                     await first.stop()
                     assert await second.memory.space("s").register("k").get(as_of=early) == "early"
                     return
-                async for _ in every(0.02):
-                    with pytest.raises(NotCovered) as refusal:
-                        await retire(first, False, 500)
-                    if "to fetch the history" in refusal.value.message:
-                        break
+                await until_refused(first, "to fetch the history")
                 assert "only its store holds the hist" in (await command(first, "--force")).stdout
+
+    run(play)
+
+
+def test_only_holder_of_events_retires_once_they_are_fetched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def play() -> None:
+        async with started(settings_of(tmp_path, "n0")) as first:
+            for number in range(5):
+                await first.memory.space("s").stream("orders").publish(number)
+            await force_joins_by_snapshot(first)
+            monkeypatch.setattr(EventGaps, "_peer_for", lambda *_: None)
+            async with started(joining(tmp_path, first)) as second:
+                await eventually(lambda: len(second.memory.engine.sync.events), "gap of events")
+                await until_refused(first, "to fetch the older events")
+                monkeypatch.undo()
+                assert "events_lost" not in await retire(first, False, PATIENCE_MS)
+                await first.stop()
+                assert len((await second.memory.space("s").stream("orders").read()).events) == 5
 
     run(play)
 
