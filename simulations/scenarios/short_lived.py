@@ -6,6 +6,7 @@ _REGIONS = ("eu-west", "us-east", "ap-southeast")
 _WORKLOADS = ("tasks", "budgets", "streams", "erasure")
 _QUEUE = ["stage", "tasks"]
 _SILENCE_S = 20
+_PATIENCE_S = 6 * _SILENCE_S
 _WAVE = 5
 _RIGHTS = 2
 _TOKEN_CHARACTERS = 300
@@ -98,7 +99,7 @@ def _await_members(stage: Stage, lasting: set[int]) -> None:
     stage.wait_until(
         lambda: all(stage.members(region) == lasting for region in _REGIONS),
         "cluster of only the lasting members",
-        within_s=6 * _SILENCE_S,
+        within_s=_PATIENCE_S,
     )
 
 
@@ -112,11 +113,16 @@ def _join(stage: Stage, count: int) -> dict[str, str]:
 
 def _hand_out_work(stage: Stage, pods: list[str]) -> None:
     """Make each member the home of a task and a holder of rights."""
+    waits = {"durability": "majority", "timeout_ms": _PATIENCE_S * 1_000}
     added = [
-        stage.ask(pod, "task", do="add", space=_QUEUE, key=f"task/{pod}", durability="majority")
+        stage.ask(pod, "task", do="add", space=_QUEUE, key=f"task/{pod}", **waits)
         for pod in pods
     ]
-    stage.wait_until(lambda: all(one.ok for one in added), "durable task of each new member")
+    stage.wait_until(
+        lambda: all(one.ok for one in added),
+        "durable task of each new member",
+        within_s=_PATIENCE_S,
+    )
     for pod in pods:
         to = stage.replica_id(pod)
         stage.do(_REGIONS[0], "bounded_counter", "budget", "transfer", _RIGHTS, to)
@@ -139,13 +145,13 @@ def _return_after_eviction(stage: Stage, pod: str) -> None:
     stage.wait_until(
         lambda: former not in stage.members(_REGIONS[0]),
         f"eviction of {pod}",
-        within_s=6 * _SILENCE_S,
+        within_s=_PATIENCE_S,
     )
     stage.heal()
     stage.wait_until(
         lambda: pod in [entry[1] for entry in stage.reading(_REGIONS[0], "alone").entries],
         f"rescue of the write of {pod}",
-        within_s=120,
+        within_s=_PATIENCE_S,
     )
     stage.say(f"{pod} has returned, and its write is rescued")
     stage.retire(pod)

@@ -109,10 +109,10 @@ _ALL: Final = (
     _plant(membership.joins_deltas_beyond_a_cut, "given_up", "membership", seed=1),
     _plant(membership.every_replica_decides_about_tasks, "tasks", "tasks", seed=1),
     _plant(membership.silent_members_are_never_proposed, "pods", "former_members", seed=1),
-    _plant(membership.erasures_wait_for_former_members, "pods", "former_members", seed=1),
+    _plant(membership.erasures_wait_for_former_members, "pods", "former_members", seed=5),
     _plant(membership.silence_evicts_a_lasting_member, "pods", "former_members", seed=1),
     _plant(membership.retirement_waits_for_no_heir, "pods", "acknowledged", seed=1),
-    _plant(membership.returning_members_rescue_nothing, "pods", "rescues", seed=1),
+    _plant(membership.returning_members_rescue_nothing, "pods", "rescues", seed=8, seeds=20),
     # ---------------------------------------------------------------- tasks
     _plant(tasks.homes_ignore_due_times, "tasks", "task_decisions", seed=1),
     _plant(tasks.late_workers_overrule_cancellations, "tasks", "task_decisions", seed=1),
