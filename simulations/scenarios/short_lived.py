@@ -115,8 +115,7 @@ def _hand_out_work(stage: Stage, pods: list[str]) -> None:
     """Make each member the home of a task and a holder of rights."""
     waits = {"durability": "majority", "timeout_ms": _PATIENCE_S * 1_000}
     added = [
-        stage.ask(pod, "task", do="add", space=_QUEUE, key=f"task/{pod}", **waits)
-        for pod in pods
+        stage.ask(pod, "task", do="add", space=_QUEUE, key=f"task/{pod}", **waits) for pod in pods
     ]
     stage.wait_until(
         lambda: all(one.ok for one in added),
