@@ -110,7 +110,7 @@ class Engine:
         self.eraser = SubjectEraser(
             identity.replica, self.replica.erased, self.replica.subjects, limits
         )
-        self.durability = DurabilityWaits(self.epoch, identity.region, self.state.folds)
+        self.durability = DurabilityWaits(self.epoch, identity.region)
         self.silence = SilenceWatch(self.epoch, self.node.evict_after_us)
         self.skew = SkewWatch(identity.replica, self.node.skew_alarm_us, self._name_of)
         self.sync = Sync(self, sync)

@@ -361,7 +361,7 @@ class Memory(MemoryBase, FormerNames):
         if type(space) is not tuple or type(datatype) is not int:
             space, datatype = space_name(space), code_of(datatype)
         if as_of is not None:
-            moment = self.local_reads.of_this_shard(as_of)
+            moment = await self.local_reads.unfolded(as_of, timeout_ms)
             needed = moment if at_least is None else moment.merge(Context.of(at_least))
             await self._joined(needed, timeout_ms)
             read = partial(self.histories.read, vector=moment.vector)
@@ -414,7 +414,7 @@ class Memory(MemoryBase, FormerNames):
         if at_least is not None:
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
-        vector = None if after is None else self.engine.state.folds.unfold_known(after.vector)
+        vector = None if after is None else after.vector.copy()
         return await self.turns.run(self.engine.replica.read_updates(space, key, vector))
 
     async def read_events(
@@ -434,7 +434,7 @@ class Memory(MemoryBase, FormerNames):
         selected = None if buckets is None else checked_buckets(buckets, last)
         if last is not None:
             return await self._events.latest(space, stream, last, key=key, order=order)
-        cursor = None if after is None else self.local_reads.of_this_shard(after)
+        cursor = None if after is None else await self.local_reads.unfolded(after)
         return await self._events.read(
             space,
             stream,
@@ -822,10 +822,6 @@ class Memory(MemoryBase, FormerNames):
 
         return await streams_with_key(self.runtime, space, key)
 
-    async def shorten(self, context: AnyContext) -> str:
-        self.runtime.check_alive()
-        return str(Context(self.engine.state.folds.fold(Context.of(context).vector)))
-
     async def erasures_digest(self) -> int:
         self.runtime.check_alive()
         return NO_ERASURES | self.engine.replica.erased.digest
@@ -844,7 +840,7 @@ class Memory(MemoryBase, FormerNames):
         redacted: bool = False,
     ) -> Feed:
         space = space_name(space)
-        begin = None if after is None else self.local_reads.of_this_shard(after)
+        begin = None if after is None else await self.local_reads.unfolded(after)
         explain = self.histories.explain
         feed = Feed(self.runtime, space, begin, limit_batches, prolonged, redacted, explain)
         self._feeds.add(feed)

@@ -29,14 +29,13 @@ from crdtmem.crdt.batch import Batch, Segment, decode_batch, superseded_dots
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Metadata
-from crdtmem.crdt.folds import Fold
+from crdtmem.crdt.folds import FOLD_PREFIX, Fold
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.snapshot import decode_header
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
-from crdtmem.membership.folding import FOLD_PREFIX
 from crdtmem.replica.dependencies import add_folded
 from crdtmem.store.base import KIND_BATCH, LogRecord, content_digest
 from crdtmem.store.identity_check import Fingerprint, judge

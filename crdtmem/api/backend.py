@@ -366,15 +366,6 @@ class Backend(Protocol):
         Raises ``NotCovered`` after ``timeout_ms``.
         """
 
-    async def shorten(self, context: AnyContext) -> str:
-        """Return a short token for a context or a feed's cursor, such as for an HTTP header.
-
-        A ``Context`` names every member that ever wrote. In the token, one entry stands for nearly
-        all former members, as in the answers of HTTP. Every node of the cluster accepts it in place
-        of the context. Keep the context itself for comparisons: ``<=`` does not see these members.
-        """
-        return str(Context.of(context))
-
     async def changes(
         self,
         space: AnySpace | None = None,

@@ -22,7 +22,7 @@ from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.streams.event import UNDONE, Event
 from crdtmem.crdt.streams.summary import is_summary, stream_of
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.transaction import ORIGIN
 
@@ -166,7 +166,7 @@ class _StreamCopy:
         """
         if (tuple(record["space"]), stream_of(record["key"])) == (self._space, self._name):
             stored = record["arguments"][-1]
-            stored["covers"] = str(self._position(Context.of(stored["covers"])))
+            stored["covers"] = complete_text(self._position(Context.of(stored["covers"])))
 
 
 def _named(event: Event) -> list[str]:

@@ -45,7 +45,7 @@ from crdtmem.crdt.policy import TASK_HANDOVER, TASK_RETENTION
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.verdicts import VERDICTS
-from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.crdt.version_vector import AnyContext, Context, is_folded
 from crdtmem.errors import (
     Closed,
     ConditionFailed,
@@ -250,7 +250,10 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         answer = declared.form.decode(await self._ask(ask, wait_ms=wait_ms))
         if isinstance(answer, Reading):
             # Most reads see nothing new, and need no token.
-            if not self.nodes.seen.vector.dominates(answer.vector or {}):
+            seen = self.nodes.seen
+            # A copy takes the members of an unknown fold for unseen, and does not raise.
+            held = seen.vector.copy() if is_folded(seen) else seen.vector
+            if not held.dominates(answer.vector or {}):
                 self.nodes.saw(answer.context)
         elif isinstance(answer, Context):
             self.nodes.saw(answer)

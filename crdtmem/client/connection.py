@@ -31,6 +31,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any, Final, Protocol, Self
 
+from crdtmem.api.wire.folds import FOLLOW_FOLDS, known_of_offer, learn_fold
 from crdtmem.api.wire.framing import (
     CONTROL_VERSION,
     ERROR,
@@ -290,9 +291,19 @@ class NodeConnection:
                 raise MalformedFrame(
                     f"the greeting of {self.shown} has the wrong shape", hint="is it a node?"
                 ) from error
+            if "folds" in greeting:
+                await self._follow_folds(*known_of_offer(greeting["folds"]), deadline_s)
         except BaseException:
             await self.close(Unreachable("the connection was not greeted"))
             raise
+
+    async def _follow_folds(self, known: int, offered: int, deadline_s: float) -> None:
+        """Request the node's folds; wait only for those that this process lacks now."""
+        if known < offered:
+            await self.call(FOLLOW_FOLDS, known, deadline_s)
+        else:
+            # The id 0 gets no answer, which would hide a silence after the first call.
+            self._write([encode_body((0, FOLLOW_FOLDS, known))])
 
     async def authenticate(self, key: str, deadline_s: float, verb: str = "authenticate") -> None:
         """Use the rights of an API key from now on. Raises ``Unauthenticated``.
@@ -624,6 +635,9 @@ class NodeConnection:
             raise decode_error(body)
         call = self._calls.get(number)
         if call is None:
+            if number == 0 and body is not None:
+                learn_fold(body)
+                return
             # This is a receipt, or the call was forgotten, or this answers a cancellation.
             self._is_uploading = self._is_uploading or number == 0
             return

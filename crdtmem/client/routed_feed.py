@@ -20,7 +20,7 @@ from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.folds import marks_in
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, HistoryGap, WrongShard

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 
+SHARD_BITS: Final = 12
 SEQUENCE_BITS: Final = 64
 SEQUENCE_MASK: Final = (1 << SEQUENCE_BITS) - 1
 
@@ -87,6 +88,11 @@ class Dot(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.replica:016x}:{self.sequence}"
+
+
+def shard_of_replica(replica: int) -> int:
+    """Return the shard of a replica. Ids without a shard are odd, and count as shard 0."""
+    return 0 if replica & 1 else replica >> 1 & (1 << SHARD_BITS) - 1
 
 
 def pack_dot(replica: int, sequence: int) -> int:

@@ -98,7 +98,7 @@ RETIRE_PREFIX: Final = "retire:"
 """The key prefix, before a replica id, of a member's proposal to be evicted itself."""
 
 FOLDED_TOKENS: Final = "folded-tokens"
-"""Announced by members that read the marks of ``crdt.folds``. Older versions ignore the records."""
+"""Announced by members that read the marks of ``crdt.fold_index``."""
 
 
 class Feature(NamedTuple):

@@ -14,6 +14,8 @@ from typing import Any, Final
 from zlib import crc32
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import SHARD_BITS
+from crdtmem.crdt.entries import shard_of_replica as shard_of_replica
 from crdtmem.crdt.space_names import parse_space, space_text
 from crdtmem.crdt.spelling import composed
 from crdtmem.errors import ConfigError, InvalidValue
@@ -30,7 +32,6 @@ HELPER_LABELS: Final = frozenset({"", "tasks", "rights", "bridges"})
 """The labels of the spaces that crdtmem keeps below a space. They are never tenants of their own,
 since a budget, for example, is written together with the requests for its rights."""
 
-_SHARD_BITS: Final = 12
 _OTHER_TENANTS: Final = ("(other tenants)",)
 _MOST_CACHED: Final = 10_000
 _RULE_HINT: Final = 'write 2 for one tenant, [0, 1] to divide it, or {"0-99" = 0, "100-1023" = 1}'
@@ -39,14 +40,9 @@ Rule = int | tuple[int, ...]
 """The shard of a whole prefix, or the shard of each slot."""
 
 
-def shard_of_replica(replica: int) -> int:
-    """Return the shard of a replica. Ids without a shard are odd, and count as shard 0."""
-    return 0 if replica & 1 else replica >> 1 & (1 << _SHARD_BITS) - 1
-
-
 def id_in_shard(drawn: int, shard: int) -> int:
     """Return a drawn replica id, with its lowest 13 bits replaced unless the shard is 0."""
-    return drawn >> _SHARD_BITS + 1 << _SHARD_BITS + 1 | shard << 1 if shard else drawn
+    return drawn >> SHARD_BITS + 1 << SHARD_BITS + 1 | shard << 1 if shard else drawn
 
 
 def slot_of(label: str) -> int:

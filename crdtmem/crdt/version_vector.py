@@ -7,8 +7,9 @@
   not a ``Context``: a replica may have joined a value that the caller has not read.
 
 A token is a ``str``, so that the JSON encoders of other libraries can write results that hold one.
-A vector never holds a zero, and equal sets have equal text. Sources: Parker et al. 1983 (version
-vectors); Almeida et al., "Scalable and Accurate Causality Tracking".
+A vector never holds a zero, and equal sets have equal text in processes that know their folds.
+Sources: Parker et al. 1983 (version vectors);
+Almeida et al., "Scalable and Accurate Causality Tracking".
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from array import array
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
 
 import msgpack
 
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, shard_of_replica
+from crdtmem.crdt.fold_index import FIRST_CUTS, KNOWN_FOLDS, marks_in
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.errors import InvalidToken
+from crdtmem.errors import InvalidToken, NotCovered
 
 _TOKEN_LIMIT_BYTES: Final = 64 * 1024
 _OBSERVED_LIMIT_BYTES: Final = 32 * 1024 * 1024
@@ -131,6 +133,28 @@ def _are_flat_entries(numbers: Sequence[int]) -> bool:
     return bool not in {*map(type, numbers)} and all(numbers[1::2])
 
 
+class _PartialVector(VersionVector):
+    """A vector with the mark of an unknown fold: a replica that it lacks may be in that fold."""
+
+    __slots__ = ()
+
+    def get(self, replica: int, default: Any = None) -> Any:
+        if replica not in self and shard_of_replica(replica) in _folded_shards(self):
+            raise _unknown_fold()
+        return super().get(replica, default)
+
+
+def _folded_shards(vector: Mapping[int, int]) -> set[int]:
+    return set(map(shard_of_replica, marks_in(vector)))
+
+
+def _unknown_fold() -> NotCovered:
+    return NotCovered(
+        "the answer depends on former members that this process does not know",
+        hint="call memory.wait_for(context) first, at a memory of the context's cluster",
+    )
+
+
 def _encode(prefix: str, body: object) -> str:
     return _as_text(prefix, _PACKER.pack(body))
 
@@ -177,15 +201,31 @@ class _Token(str):
         return f"{type(self).__name__}({str(self)!r})"
 
 
+class _Folded(NamedTuple):
+    """The entries in the text of a folded context, and the marks among them.
+
+    ``is_minimal`` says that no entry is within a fold, which a merge without knowing the folds
+    cannot promise. Such a text lists its replicas in falling order, and any other in rising order.
+    """
+
+    entries: VersionVector
+    marks: Mapping[int, int]
+    is_minimal: bool
+
+
 class Context(_Token):
     """A causally closed set of dots as a token: comparable, mergeable, printable.
 
     ``a <= b`` means that ``b`` includes all of ``a``. Two contexts may be concurrent: then neither
     ``a <= b`` nor ``b <= a``. A context is also its own text, such as ``c1.ks8A…``, so it can be
     stored, or sent as JSON, as it is.
+
+    In the text, one entry stands for nearly all former members. A process learns their list when it
+    opens a memory of the cluster, or connects to one. Until then it can merge contexts and pass
+    them on, but a comparison or ``vector.covers`` that depends on the list raises ``NotCovered``.
     """
 
-    __slots__ = ("vector",)
+    __slots__ = ("_folded", "vector")
     _PREFIX = "c1."
 
     vector: VersionVector
@@ -193,9 +233,36 @@ class Context(_Token):
     def __new__(cls, vector: Mapping[int, int] | None = None) -> Self:
         """Return the context that includes each replica's writes up to its sequence."""
         own = VersionVector(vector or ())
+        if len(own) > FIRST_CUTS or marks_in(own):
+            whole = KNOWN_FOLDS.unfold(own)
+            if marks := marks_in(short := KNOWN_FOLDS.fold(whole, whole) or whole):
+                is_minimal = whole.keys().isdisjoint(marks)
+                return cls._of_folded(VersionVector(short), is_minimal=is_minimal)
+            own = VersionVector(whole)
         context = str.__new__(cls, _encode(cls._PREFIX, own.flat()))
-        context.vector = own
+        context.vector, context._folded = own, None
         return context
+
+    @classmethod
+    def _of_folded(cls, entries: VersionVector, *, is_minimal: bool) -> Self:
+        flat = [*chain.from_iterable(sorted(entries.items(), reverse=is_minimal))]
+        context = str.__new__(cls, _encode(cls._PREFIX, flat))
+        context._folded = _Folded(entries, marks_in(entries), is_minimal)
+        return context
+
+    if TYPE_CHECKING:
+        _folded: _Folded | None
+    else:
+
+        def __getattr__(self, name: str) -> VersionVector:
+            """Unfold ``vector`` at its first use."""
+            if name != "vector":
+                return object.__getattribute__(self, name)
+            whole = KNOWN_FOLDS.unfold(self._folded.entries)
+            if not whole.keys().isdisjoint(self._folded.marks):
+                return _PartialVector(whole)
+            self.vector = VersionVector(whole)
+            return self.vector
 
     @classmethod
     def parse(cls, token: AnyContext) -> Context:
@@ -209,7 +276,7 @@ class Context(_Token):
         if not isinstance(body, list):
             raise InvalidToken("a Context token with the wrong shape", hint="pass it unchanged")
         try:
-            return cls(VersionVector.from_flat(body))
+            return context_of_flat(body, cls)
         except ValueError as error:
             raise InvalidToken(
                 f"a Context token that is no vector: {error}", hint="pass it unchanged"
@@ -233,6 +300,8 @@ class Context(_Token):
 
     def merge(self, other: Context) -> Context:
         """Return the context that includes both."""
+        if self._folded or other._folded:
+            return _merge_folded(self, other)
         if other.vector.dominates(self.vector):
             return other
         if self.vector.dominates(other.vector):
@@ -251,26 +320,36 @@ class Context(_Token):
         return not self <= other and not other <= self
 
     def __str__(self) -> str:
+        if self._folded:
+            return str.__str__(self)
         # From the vector, which a program may have changed, or unpickled from an older version.
         return _encode(self._PREFIX, self.vector.flat())
 
     def __reduce__(self) -> tuple[Any, ...]:
+        if isinstance(self.vector, _PartialVector):
+            return type(self).parse, (str(self),)
         return type(self), (dict(self.vector),)
 
     def __le__(self, other: Context) -> bool:  # type: ignore[override]
+        if self._folded or other._folded:
+            return _decided(_includes(other, self))
         return other.vector.dominates(self.vector)
 
     def __lt__(self, other: Context) -> bool:  # type: ignore[override]
         return self <= other and self != other
 
     def __ge__(self, other: Context) -> bool:  # type: ignore[override]
-        return self.vector.dominates(other.vector)
+        return Context.__le__(other, self)
 
     def __gt__(self, other: Context) -> bool:  # type: ignore[override]
         return self >= other and self != other
 
     def __eq__(self, other: object) -> bool:
-        return self.vector == other.vector if isinstance(other, Context) else str(self) == other
+        if not isinstance(other, Context):
+            return str(self) == other or (bool(self._folded) and complete_text(self) == other)
+        if self._folded or other._folded:
+            return _decided(_includes(self, other), _includes(other, self))
+        return self.vector == other.vector
 
     def __ne__(self, other: object) -> bool:
         return not self == other
@@ -279,49 +358,98 @@ class Context(_Token):
         return hash(str(self))
 
 
-def context_of_flat(numbers: Sequence[int]) -> Context:
+def context_of_flat(numbers: Sequence[int], kind: type[Context] = Context) -> Context:
     """Return the context of a flat vector; raises ``ValueError`` for any other list."""
     vector = VersionVector.from_flat(numbers)
-    canonical = [*numbers] if sorted(vector) == [*vector] else vector.flat()
-    context = str.__new__(Context, _encode(Context._PREFIX, canonical))
-    context.vector = vector
+    if marks := marks_in(vector):
+        context = str.__new__(kind, _encode(kind._PREFIX, numbers))
+        context._folded = _Folded(vector, marks, numbers[0] > numbers[-2])
+    elif len(vector) > FIRST_CUTS:
+        context = kind(vector)
+    else:
+        context = str.__new__(kind, _encode(kind._PREFIX, vector.flat()))
+        context.vector, context._folded = vector, None
     return context
 
 
-class ContextTemplate:
-    """Makes the contexts of long vectors that differ only in the sequences of a few replicas.
+def complete_text(context: AnyContext) -> str:
+    """Return a token that names each former member, for a reader that may never learn the folds."""
+    return _encode(Context._PREFIX, Context.parse(context).vector.flat())
 
-    The entries that ``vector`` has in common with ``constant`` are sorted and encoded only once.
-    ``fixed`` is their number, and ``changing`` lists the other replicas.
+
+def is_folded(context: Context) -> bool:
+    """Return whether the text of a context has a mark."""
+    return context._folded is not None
+
+
+def token_entries(context: Context) -> VersionVector:
+    """Return the entries in the text of a context, which must not be modified."""
+    return context._folded.entries if context._folded else context.vector
+
+
+def passed_marks(context: Context) -> dict[int, int]:
+    """Return the marks of a context whose sender has passed them on without knowing their folds."""
+    folded = context._folded
+    if folded is None or folded.is_minimal:
+        return {}
+    return {name: folded.entries[name] for name in folded.marks}
+
+
+def _are_aligned(one: Context, other: Context) -> bool:
+    """Return whether the entries of two texts can be compared and joined without unfolding them.
+
+    They can if both have the same mark in each shard that both name.
     """
+    for folded, entries in (one._folded, token_entries(other)), (other._folded, token_entries(one)):
+        if folded and not folded.is_minimal:
+            return False
+        if folded and any(
+            entries.get(name) != folded.entries[name]
+            and shard_of_replica(name) in map(shard_of_replica, entries)
+            for name in folded.marks
+        ):
+            return False
+    return True
 
-    def __init__(self, vector: Mapping[int, int], constant: Mapping[int, int]) -> None:
-        self._expected = dict(vector)
-        self.changing: list[int] = []
-        # The bytes before each changing sequence, and those after the last.
-        self._pieces = [bytearray(_PACKER.pack_array_header(2 * len(vector)))]
-        for replica, sequence in sorted(vector.items()):
-            self._pieces[-1] += _PACKER.pack(replica)
-            if constant.get(replica) == sequence:
-                self._pieces[-1] += _PACKER.pack(sequence)
-            else:
-                self.changing.append(replica)
-                self._pieces.append(bytearray())
-        self.fixed = len(vector) - len(self.changing)
 
-    def fits(self, vector: Mapping[int, int]) -> bool:
-        """Return whether a vector has the same replicas, and the same fixed entries."""
-        for replica in self.changing:
-            self._expected[replica] = vector.get(replica, 0)
-        return self._expected == vector
+def _merge_folded(one: Context, other: Context) -> Context:
+    folded, entries = other._folded, token_entries(one)
+    if folded and folded.is_minimal and folded.entries.dominates(entries):
+        return other
+    if _are_aligned(one, other):
+        entries = entries.copy()
+        entries.join(token_entries(other))
+        return Context._of_folded(entries, is_minimal=True)
+    vector = one.vector.copy()
+    vector.join(other.vector)
+    return Context(vector)
 
-    def context_of(self, vector: Mapping[int, int]) -> Context:
-        """Return ``Context(vector)`` for a vector that fits."""
-        sequences = [*[_PACKER.pack(vector[replica]) for replica in self.changing], b""]
-        packed = b"".join(chain.from_iterable(zip(self._pieces, sequences, strict=True)))
-        context = str.__new__(Context, _as_text(Context._PREFIX, packed))
-        context.vector = VersionVector(vector)
-        return context
+
+def _includes(one: Context, other: Context) -> bool | None:
+    """Return whether a context includes another; ``None`` if that depends on an unknown fold."""
+    if token_entries(one).dominates(token_entries(other)):
+        return True
+    if _are_aligned(one, other):
+        return False
+    held, wanted = one.vector.copy(), other.vector
+    lacking, marks = wanted.beyond(held), marks_in(held)
+    if not lacking:
+        return True
+    # An entry is exact unless an unknown fold may raise it. A fold never lists its own writer.
+    unsure = _folded_shards(held)
+    exact = {dot >> SEQUENCE_BITS for dot in marks.values() if len(marks) == len(unsure)}
+    if one._folded and one._folded.is_minimal:
+        exact.update(held)
+    replicas = lacking.keys() - marks_in(wanted)
+    is_sure = any(name in exact or shard_of_replica(name) not in unsure for name in replicas)
+    return False if is_sure else None
+
+
+def _decided(*answers: bool | None) -> bool:
+    """Return whether all answers are true; raises ``NotCovered`` if that is open."""
+    if None in answers and False not in answers:
+        raise _unknown_fold()
+    return all(answers)
 
 
 class Observed(_Token):

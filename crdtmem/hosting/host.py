@@ -153,6 +153,7 @@ class Host:
             greeting=self._greeting,
             frame_bytes=memory.limits.frame_bytes,
             quick=quick_verbs(memory),
+            folds=lambda: memory.engine.state.folds.linked,
             admission=admission,
         )
         self._server = None if path is None else ControlServer(path, self.service)

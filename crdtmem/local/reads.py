@@ -16,7 +16,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.folds import marks_in
+from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.replica.select.newest import SelectOrders
@@ -48,6 +49,13 @@ class LocalReads:
     def __init__(self, memory: MemoryParts) -> None:
         self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
         self._key_orders = SelectOrders()
+
+    async def unfolded(self, given: AnyContext, timeout_ms: int = 10_000) -> Context:
+        """Return ``of_this_shard``, after waiting for the folds of a node that is ahead."""
+        if marks := marks_in(Context.of(given).vector):
+            records = Context(dict(map(unpack_dot, marks.values())))
+            await self._memory.wait_for(records, timeout_ms=timeout_ms)
+        return self.of_this_shard(given)
 
     def of_this_shard(self, given: AnyContext) -> Context:
         """Return a context unfolded, and without the writes that only other shards have."""
@@ -154,7 +162,7 @@ class LocalReads:
             from crdtmem.api.wire.queries import encode_page
             from crdtmem.recall.search_past import recall_past
 
-            query = replace(query, as_of=self.of_this_shard(query.as_of))
+            query = replace(query, as_of=await self.unfolded(query.as_of, timeout_ms))
             return encode_page(
                 await recall_past(self._memory, self._memory.recall_indexer, space, query)
             )

@@ -33,7 +33,7 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.resolvers import BY_TRUST, require_resolver
 from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.user_spaces import is_user_space
-from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.crdt.version_vector import AnyContext, Context, token_entries
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.local.older_policies import with_unknown_settings
@@ -233,7 +233,7 @@ class LocalWrites:
         runtime = self._runtime
         now = runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
-        after = None if context is None else awaited(Context.of(context).vector)
+        after = None if context is None else awaited(token_entries(Context.of(context)))
         runtime.queued(
             runtime.engine.submit(ticket, transaction, now, after=after, deadline_us=deadline_us),
             writer,
@@ -339,7 +339,7 @@ class LocalWrites:
         now = self._runtime.now_us()
         self._runtime.apply(
             self._runtime.engine.await_durability(
-                ticket, context.vector, durability, now, deadline_us
+                ticket, token_entries(context), durability, now, deadline_us
             )
         )
         await answered(self._runtime, ticket)

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.folds import Folds, awaited
+from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, DurabilityTimeout, UnknownName
 from crdtmem.lean_dataclass import lean_dataclass
@@ -89,8 +89,7 @@ class _Wait:
 class DurabilityWaits:
     """The callers that wait for their writes to become durable on other nodes."""
 
-    def __init__(self, epoch: Epoch, region: str, folds: Folds | None = None) -> None:
-        self._folds = folds or Folds()
+    def __init__(self, epoch: Epoch, region: str) -> None:
         self._epoch = epoch
         self._region = region
         # By the ticket's ``id``, so that ``forget`` finds it.
@@ -120,7 +119,7 @@ class DurabilityWaits:
         if len(self._waits) >= limit:
             # With the deadline now, the answer still names the regions reached.
             deadline_us = now_us
-        needed = awaited(self._folds.fold(vector))
+        needed = awaited(vector)
         self._waits[id(ticket)] = _Wait(ticket, vector, durability, deadline_us, needed)
         return self.check(now_us)
 

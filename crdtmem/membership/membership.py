@@ -392,12 +392,13 @@ class Membership:
         return effects
 
     def _fold(self, now_us: int) -> list[Effect]:
-        """Read the folds that shorten tokens, and write the next one if it is due."""
-        may_write = self._is_member and self.replica.halted is None
-        operations = self._folding.react(self.replica.state, may_write=may_write)
-        if self.evictions.closed:
+        """Write the next fold if it is due."""
+        if not self.evictions.closed:
             # The records of closed evictions keep older versions out of cluster and store.
-            self.replica.dependencies.folds = self.replica.state.folds
+            return []
+        self.replica.dependencies.folds = self.replica.state.folds
+        may_write = self._is_member and self.replica.halted is None
+        operations = self._folding.react(self.replica.state) if may_write else []
         return self._write(operations, now_us) if operations else []
 
     def _upgrade_policies(self, now_us: int) -> list[Effect]:

@@ -147,8 +147,7 @@ class Node:
         memory.services.after_restart.append(self.meshing.restart)
         name = f"{settings.region}/{settings.node_name}"
         self.audit = Audit(memory, name, settings.audit.records)
-        reads = DailyReads(self.audit.note_read)
-        self.gate = Gate(memory, reads, settings.http.admin_key_file)
+        self.gate = Gate(memory, DailyReads(self.audit.note_read), settings.http.admin_key_file)
         self.gate.cancel_claims_of_ended_keys()
         memory.services.after_restart.append(self.gate.cancel_claims_of_ended_keys)
         self.health = HealthWatch(
@@ -178,6 +177,7 @@ class Node:
             greeting=self.greeting,
             frame_bytes=settings.limits.frame_bytes,
             quick=self.state_gate.quick,
+            folds=lambda: self.runtime.engine.state.folds.linked,
             admission=self.admission,
             gate=self.gate,
         )

@@ -20,7 +20,7 @@ The flight is etcd/raft's ``Ready`` with the group commit of a database log.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
@@ -683,6 +683,7 @@ class Replica(ReadSide):
             self._note_published(batch)
             self.operations.note(batch)
         self._policies.note_all()
+        self._read_folds()
         self._read_shard()
         self.erased.recover(self.state)
         self.erased.late_arrivals += 1
@@ -706,6 +707,7 @@ class Replica(ReadSide):
                 grow(table, delta_bytes * segment.count)
             if segment.space == SYSTEM_SPACE:
                 self._policies.note(segment.keys)
+                self._read_folds([segment.keys] if isinstance(segment.keys, str) else segment.keys)
                 self._read_shard()
             elif segment.space == ERASURES_SPACE:
                 self.erased.note(segment)
@@ -734,6 +736,11 @@ class Replica(ReadSide):
                 self._shelver.note(table, (keys,) if type(keys) is str else keys)
         if has_facts:
             self.facts.note(batch.segments)
+
+    def _read_folds(self, keys: Iterable[str] | None = None) -> None:
+        """Note new folds before any context that covers their records is made."""
+        if (table := self.state.find(SYSTEM_SPACE, REGISTER)) is not None:
+            self.state.folds.read(table.slots, table.slots if keys is None else keys)
 
     def _read_shard(self) -> None:
         """Take ``shard`` from its record, if that has changed."""
@@ -894,6 +901,7 @@ class Replica(ReadSide):
             order, physical_us = unpack(stamps)
             self.clock.recover(order, physical_us)
         self._policies.note_all()
+        self._read_folds()
         self._read_shard()
         self.erased.recover(self.state)
         self.subjects.forget()

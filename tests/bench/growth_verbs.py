@@ -210,7 +210,6 @@ def _of_memory() -> list[Case]:
             whole=True,
         ),
         Case("MemoryProtocol.joined", lambda w: w.memory.joined()),
-        Case("MemoryProtocol.shorten", lambda w: w.memory.shorten(w.begun)),
         Case("MemoryProtocol.wait_for", lambda w: w.memory.wait_for(w.begun)),
         Case("MemoryProtocol.changes", _next_change),
         Case("ChangeFeed.next", _all_changes, "from the beginning", whole=True),

@@ -127,7 +127,7 @@ async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
         for durability in [*old.writes_us] * plan.rounds:
             for cluster in old, new:
                 await cluster.write(durability, plan.writes)
-        context = await old.memory.shorten(await old.memory.joined())
+        context = await old.memory.joined()
     wanted, imports_s = partial(Row, peer="the bound"), _imports_s()
     checkpoint = (old.checkpoint_bytes - new.checkpoint_bytes) / plan.former
     log = (old.log_bytes - new.log_bytes) / plan.former
@@ -141,7 +141,7 @@ async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
         _beside("a start", "s", old.start_s + imports_s, new.start_s + imports_s, 2),
         Row("imports, a part of both", imports_s, "s"),
         Row("fetching and reading the history", old.history_s - new.history_s, "s more"),
-        wanted("a context over HTTP", len(context), "characters", peer_value=300),
+        wanted("a context", len(context), "characters", peer_value=300),
         wanted("a former member in a checkpoint", checkpoint, "B", peer_value=1_024),
         wanted("with its log and history", checkpoint + log, "B", peer_value=1_024),
     ]

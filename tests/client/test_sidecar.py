@@ -34,6 +34,7 @@ asyncio.run(life())
 
 def test_reconnect_takes_one_greeting_and_one_read(tmp_path: Path) -> None:
     """Nothing is fetched, replayed or waited for between the connection and the first value."""
+    greeting = "hello", "follow_folds"  # The second has no answer.
 
     async def scenario() -> None:
         with NodeProcess(tmp_path, "--region=here") as node:
@@ -45,12 +46,12 @@ def test_reconnect_takes_one_greeting_and_one_read(tmp_path: Path) -> None:
             await gate.open()
             async with await connect(gate.url) as client:
                 assert await client.space("agent").get("9999") == 9_999
-            assert gate.verbs == ["hello", "read"]
+            assert gate.verbs == [*greeting, "read"]
             # Who brings along what an earlier life has seen asks for it first.
             gate.verbs.clear()
             async with await connect(gate.url, seen=seen) as client:
                 assert await client.space("agent").get("0") == 0
-            assert gate.verbs == ["hello", "wait", "read"]
+            assert gate.verbs == [*greeting, "wait", "read"]
             assert gate.connections == 2
             # The very same node need not be asked, for what it published it has on disk.
             gate.verbs.clear()
@@ -58,7 +59,7 @@ def test_reconnect_takes_one_greeting_and_one_read(tmp_path: Path) -> None:
                 await client.space("agent").put("0", 1)
                 gate.cut()
                 assert await client.space("agent").get("0") == 1
-            assert gate.verbs == ["hello", "commit", "hello", "read"]
+            assert gate.verbs == [*greeting, "commit", *greeting, "read"]
             await gate.shut()
 
     asyncio.run(scenario())

@@ -72,7 +72,6 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
-Memory Client MemoryProtocol SyncMemory SyncClient: shorten
 crdtmem.testing: Fault NotConverged Regions Schedule Stuck Turn report save_picture
 crdtmem.testing.Regions: advance close converge crash cut delay elapsed_ms heal is_up restart run
 crdtmem.testing.Regions: shared skew sync

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import FEATURES, FOLDED_TOKENS
+from crdtmem.crdt.streams.fields import GROUP, joined_position
+from crdtmem.crdt.streams.topic import fields_of
 from crdtmem.membership.members import announcement_operation
-from tests.support.engines import World
+from tests.support.engines import SPACE, World
 from tests.support.former_members import add_former_members
 
 pytestmark = pytest.mark.slow
@@ -20,7 +23,7 @@ def test_token_keeps_its_meaning_after_restart_and_eviction_of_the_writer() -> N
     state = nodes[1].engine.state
     whole, held = state.vector.copy(), state.folds.fold(state.vector)
     assert len(held) <= 4
-    (writer,) = {fold.writer for fold in state.folds.chains_in_use()[0]}
+    (writer,) = {fold.writer for fold in state.folds}
     staying = [node for node in nodes if node.id != writer]
     next(node for node in nodes if node.id == writer).kill()
     staying[0].evict(writer)
@@ -31,7 +34,17 @@ def test_token_keeps_its_meaning_after_restart_and_eviction_of_the_writer() -> N
         state = node.engine.state
         assert state.folds.unfold(held, state.vector) == whole
     state = staying[0].engine.state
-    assert len(state.folds.fold(state.vector | held)) == 3
+    assert len(state.folds.fold(state.vector)) == 3
+
+
+def test_position_of_a_group_is_stored_folded() -> None:
+    (node,) = World(3).cluster("a")
+    add_former_members([node], 40)
+    replica, position = node.engine.replica, node.engine.replica.context
+    ticket = node.operate("stream", "s", "commit", "group", str(position))
+    node.world.until(lambda: ticket in node.replies, "a commit")
+    stored = as_siblings(fields_of(replica.state, (SPACE, "s"))[GROUP + "group"])
+    assert (len(stored[0][1]), joined_position(stored)) == (4, position.vector)
 
 
 def test_no_fold_is_written_beside_an_older_member() -> None:
@@ -42,5 +55,5 @@ def test_no_fold_is_written_beside_an_older_member() -> None:
     announcement = announcement_operation(older.own, FEATURES - {FOLDED_TOKENS})
     nodes[1].run(older._write([announcement], world.now_us))
     world.settle()
-    add_former_members(nodes, 8)
+    add_former_members(nodes, 20)
     assert [node.engine.state.folds.base_for(node.id) for node in nodes] == [0, 0]

@@ -12,20 +12,27 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.streams.event import event_rows
 from crdtmem.engine import Engine
 from crdtmem.membership.members import identity_operation
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.store import open_store
+from crdtmem.store.streams.table import EventTable
 from tests.support.engines import SPACE, EngineNode
 
 
-def add_former_members(lasting: Sequence[EngineNode], count: int, at_once: int = 10) -> None:
-    """Let ``count`` members come, write and be evicted, in groups of ``at_once``."""
+def add_former_members(
+    lasting: Sequence[EngineNode], count: int, at_once: int = 10, more: Sequence[Operation] = ()
+) -> None:
+    """Let ``count`` members come, write and be evicted, in groups of ``at_once``.
+
+    Each also carries out the operations ``more``.
+    """
     sponsor, world = lasting[0], lasting[0].world
     for first in range(0, count, at_once):
         visitors = [
@@ -39,7 +46,7 @@ def add_former_members(lasting: Sequence[EngineNode], count: int, at_once: int =
         sponsor.run([effect for one in visitors for effect in greet(one.hello(0))])
         world.spend(0.1)
         for visitor in visitors:
-            sponsor.run(sponsor.engine.offer(_first_batch(visitor, sponsor))[1])
+            sponsor.run(sponsor.engine.offer(_first_batch(visitor, sponsor, more))[1])
         world.spend(0.5)
         evict = partial(sponsor.engine.evict, now_us=world.now_us, forced=True)
         sponsor.run([effect for one in visitors for effect in evict(one.replica_id)])
@@ -53,7 +60,7 @@ def _has_evicted(lasting: Sequence[EngineNode], visitors: Sequence[Engine]) -> b
     return all(node.engine.eviction_cut(one.replica_id) for node in lasting for one in visitors)
 
 
-def _first_batch(visitor: Engine, sponsor: EngineNode) -> Batch:
+def _first_batch(visitor: Engine, sponsor: EngineNode, more: Sequence[Operation]) -> Batch:
     """Return the batch that a visitor writes once it has joined all that its sponsor holds."""
     replica, world = visitor.replica, sponsor.world
     replica.state.vector = sponsor.engine.state.vector.copy()
@@ -62,6 +69,8 @@ def _first_batch(visitor: Engine, sponsor: EngineNode) -> Batch:
     transaction = Transaction()
     transaction.add(identity_operation(visitor.replica_id, world.random.randbytes(32).hex()))
     transaction.add(Operation(SPACE, REGISTER, visitor.node.name, "set", (True,)))
+    for operation in more:
+        transaction.add(operation)
     transaction.finalize(replica.limits)
     replica.submit(None, transaction, world.now_us)
     replica.stage(world.now_us)
@@ -76,4 +85,6 @@ def copy_to_file(node: EngineNode, path: Path) -> None:
         store.claim_identity()
         for record in node.store.replay(after_ordinal=0):
             store.append([record], arrived_at_us=record.arrived_at_us)
+            if rows := list(event_rows([decode_batch(record.data)])):
+                store.change_events(partial(EventTable.insert, rows=rows))
         store.sync()

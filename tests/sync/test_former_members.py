@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.folds import Fold
-from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.crdt.version_vector import VersionVector, token_entries
 from crdtmem.history.gaps import SnapshotGap, gaps_value, read_gaps
 from crdtmem.memory import Memory
 from crdtmem.replica.dependencies import Dependencies, add_folded
@@ -45,7 +45,11 @@ def lines_of_writes(former: int) -> int:
         return count
 
     def write(node: EngineNode) -> None:
-        vector, ticket, now_us = node.put("key", 1).context.vector, object(), node.world.now_us
+        vector, ticket, now_us = (
+            token_entries(node.put("key", 1).context),
+            object(),
+            node.world.now_us,
+        )
         node.run(node.engine.await_durability(ticket, vector, "all", now_us, now_us + PATIENCE_US))
         node.world.until(lambda: ticket in node.replies, "durability")
 
@@ -94,7 +98,7 @@ def test_first_batch_names_no_folded_member_and_its_moment_has_all(tmp_path):
 def test_first_batch_names_all_while_an_older_version_may_join():
     _, new = joined_after(8)
     assert not new.engine.membership.evictions.closed
-    assert [*new.engine.state.folds]
+    assert not [*new.engine.state.folds]
     new.put("key", 1)
     assert len(first_dependencies(new)) == 9
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Operation
@@ -128,4 +129,4 @@ def _is_lease(value: Any) -> bool:
 
 
 def _cursor_of(lease: Mapping[str, Any]) -> Context | None:
-    return None if lease["cursor"] is None else Context.parse(lease["cursor"])
+    return None if lease["cursor"] is None else awaited_context(Context.parse(lease["cursor"]))

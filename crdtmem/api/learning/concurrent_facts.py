@@ -24,6 +24,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.turns import NO_TURNS, text_digest
 from crdtmem.crdt.verdicts import other_of
@@ -213,7 +214,7 @@ async def follow(session: Session, finders: Sequence[ConcurrentFacts]) -> None:
     open_feed = partial(session._backend.changes, None if more else first, redacted=True)
     for saved in (await register.read()).siblings[:1]:
         with suppress(HistoryGap, NotCovered, InvalidToken):
-            async with await open_feed(after=Context.of(saved.value)) as feed:
+            async with await open_feed(after=awaited_context(Context.of(saved.value))) as feed:
                 await _check_feed(feed, finders, register.set)
         finders[0].unsaved_reads += _READS_PER_SAVE
     async with await open_feed() as feed:

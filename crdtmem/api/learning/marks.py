@@ -14,6 +14,7 @@ from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.turns import LEARNED, text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
@@ -44,7 +45,10 @@ class Mark:
             case {"facts": [*ids], "digests": [*texts]}:
                 digests = dict(zip(map(str, ids), map(str, texts), strict=False))
                 with suppress(InvalidToken):
-                    read, related = Context.of(value.get("read")), _pairs(value.get("verdicts"))
+                    read, related = (
+                        awaited_context(Context.of(value.get("read"))),
+                        _pairs(value.get("verdicts")),
+                    )
                     return cls(
                         digests, read, value.get("at_us"), related, str(value.get("first", ""))
                     )

@@ -22,6 +22,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.version_vector import Context
@@ -92,7 +93,7 @@ async def _follow(session: Session, spaces: Sequence[SpaceName], author: Preferr
     saved, unsaved = saved_cursor(session, followed, backend.replica_id) if followed else None, 0
     for sibling in () if saved is None else (await saved.read()).siblings[:1]:
         with suppress(InvalidToken):  # Any client may have written the register.
-            if after <= (cursor := Context.of(sibling.value)) <= began:
+            if after <= (cursor := awaited_context(Context.of(sibling.value))) <= began:
                 # All later changes count as live, since a mark's deletion may lie before them.
                 after = began = cursor
     while True:

@@ -22,7 +22,7 @@ from crdtmem.api.streams.rejected import REJECTED_SUFFIX, reject
 from crdtmem.api.streams.subscription import Subscription, cursor_before
 from crdtmem.crdt.codec import check_label
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.folds import marks_in
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.streams.consumer import Change, Consumer, Read, Taken
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.groups import check_change
@@ -300,8 +300,8 @@ class SharedSubscription(Subscription):
         wanted = Context.of(cursor)
         if marks_in(wanted.vector):
             raise InvalidToken(
-                "a shared group cannot store this folded cursor",
-                hint="read the stream after it, and pass the cursor of that page",
+                "this cursor names former members that this process does not know",
+                hint="pass a cursor of this stream, or call memory.wait_for(cursor) first",
             )
         if wanted < self.cursor:
             raise InvalidValue(

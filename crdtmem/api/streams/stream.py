@@ -34,7 +34,7 @@ from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.groups import MOST_GROUPS_PER_PAGE
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.streams.summary import summary_key
-from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.crdt.version_vector import AnyContext, Context, complete_text
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.replica.transaction import Operation, made_from, with_added_subjects
 
@@ -135,7 +135,7 @@ class Stream(Generic[R]):
 
         A reader whose cursor had not passed them all gets a ``HistoryGap``.
         """
-        return self._do("cut", str(Context.of(before)))
+        return self._do("cut", complete_text(Context.of(before)))
 
     def set(self, name: str, value: Any) -> R:
         """Set an attribute of the stream as a whole; ``None`` removes it."""

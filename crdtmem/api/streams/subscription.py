@@ -12,8 +12,9 @@ from crdtmem.api.places import page_size
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.streams.groups import StreamPlace, count_events
 from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.folds import short_between
 from crdtmem.crdt.streams.event import Event, EventsRead
-from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
+from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, is_folded
 from crdtmem.errors import HistoryGap, InvalidValue, LocalError
 from crdtmem.replica.transaction import Operation, Transaction
 
@@ -73,6 +74,7 @@ class Subscription:
         self._page: list[Event] = []
         self._taken = 0
         self._end = cursor or Context()
+        self._page_start: Context | None = None
         self._prefetch: asyncio.Task[EventsRead] | None = None
         self.group = group
         """The name of the consumer group; empty if there is none."""
@@ -100,6 +102,7 @@ class Subscription:
         await self._drop_erased()
         if self._running.is_set() and self._taken == len(self._page):
             page = await self._next(max(max_events, 500), timeout_ms)
+            self._page_start = await self._start_of(page)
             self._page, self._taken, self._end = page.events, 0, page.cursor
             self._has_cursor = True
         if not self._running.is_set():
@@ -127,7 +130,23 @@ class Subscription:
     @property
     def cursor(self) -> Context:
         """The context behind the last event that was returned."""
-        return cursor_before(self._page[self._taken :], self._end)
+        highest = cursor_before(self._page[self._taken :], self._end)
+        if self._page_start is None or self._taken == len(self._page):
+            return highest
+        # ``highest`` also names each writer that only the rest of the page has.
+        lowest = self._page_start.vector.meet(highest.vector)
+        taken = self._page[: self._taken]
+        lowest.join(dict(unpack_dot(parse_dot(event.dot) or 0) for event in taken))
+        return short_between(lowest, highest.vector)
+
+    async def _start_of(self, page: EventsRead) -> Context | None:
+        """Return the cursor before a new page, if the cursors within it can be shortened."""
+        if self._max_lag or not (page.events and is_folded(page.cursor)):
+            return None
+        if self._has_cursor:
+            return self._end
+        first: EventsRead = await self._read(limit=1)
+        return cursor_before(first.events, first.cursor)
 
     async def _next(self, limit: int, wait_ms: int = 0) -> EventsRead:
         """Return the next page, or the last ``max_lag`` events if more than these are unread."""

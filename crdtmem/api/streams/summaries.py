@@ -18,7 +18,7 @@ from crdtmem.api.taken_back import UndoneEvents
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.summary import MARKED
 from crdtmem.crdt.subjects import MANY_SUBJECTS, is_refused_as_erased, persons_of
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import ConditionFailed, HistoryGap
 from crdtmem.replica.read_results import Reading
 
@@ -73,7 +73,7 @@ async def summary(
 
 async def _store(keep: StoreSummary, made: Summary, persons: set[str], read: Context) -> bool:
     """Store a summary; return ``False`` if one of its persons was erased since a context."""
-    stored = {"summary": made.value, "covers": str(made.covers), "events": made.events}
+    stored = {"summary": made.value, "covers": complete_text(made.covers), "events": made.events}
     try:
         await keep({**stored, MARKED: True}, persons, read)
     except ConditionFailed as error:

@@ -23,8 +23,7 @@ _TOKEN: Final = re.compile(r" ?\[handover (c1\.[\w.=-]*)\]?", re.ASCII)
 async def handover_token(session: Session, spaces: Sequence[SpaceName]) -> str:
     """Return a token for all writes to some spaces that the session's replica has."""
     with concerning(spaces):
-        backend = session._backend
-        return f"[handover {await backend.shorten(await backend.joined())}]"
+        return f"[handover {await session._backend.joined()}]"
 
 
 async def await_handovers(

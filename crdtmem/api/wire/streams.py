@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from crdtmem.api.wire.values import checked, decode_context, encode_context, items_of, require
+from crdtmem.api.wire.values import checked, decode_context, items_of, require
 from crdtmem.crdt.streams.event import EventsRead, LazyEventsRead, events_of
 
 _COLUMNS: Final = [{int}, {int}, {bytes}]
 
 
-def encode_events(read: LazyEventsRead) -> list[Any]:
-    """Return a page as plain values."""
-    return [read.packed, encode_context(read.cursor), read.ended, read.lacking]
+def encode_events(read: LazyEventsRead, *, exact: bool = False) -> list[Any]:
+    """Return a page as plain values; an ``exact`` cursor is shorter for a client without folds."""
+    cursor = read.exact_cursor if exact else read.cursor.vector
+    return [read.packed, cursor.flat(), read.ended, read.lacking]
 
 
 @checked

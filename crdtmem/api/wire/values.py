@@ -24,7 +24,13 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
 from crdtmem.crdt.policy import SYSTEM_SPACE, as_received, as_sent
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, context_of_flat
+from crdtmem.crdt.version_vector import (
+    AnyContext,
+    Context,
+    VersionVector,
+    context_of_flat,
+    is_folded,
+)
 from crdtmem.errors import CrdtmemError, MalformedFrame, error_from_code
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import (
@@ -341,12 +347,16 @@ def encode_committed(committed: Committed, flat: Any = None) -> list[Any]:
     ]
 
 
-def packed_outcomes(group: Committed) -> Iterator[bytes]:
+def packed_outcomes(group: Committed, *, folded: bool = False) -> Iterator[bytes]:
     """Yield the outcome of each write of a ``PutGroup``, as ``encode_committed``, but packed.
 
-    The outcomes differ only in their dots, so the rest is encoded once.
+    The outcomes differ only in their dots, so the rest is encoded once. ``folded`` is for clients
+    that know the node's folds.
     """
-    head, events = encode_array(5, (group.context._packed(),)), set(group.results)
+    context = group.context
+    is_as_text = folded or not is_folded(context)
+    packed = context._packed() if is_as_text else encode_body(encode_context(context))
+    head, events = encode_array(5, (packed,)), set(group.results)
     for dot in range(group.first, group.first + group.count):
         first = encode_wide(dot)
         yield head + (_ONE_RESULT + first if dot in events else _NO_RESULT) + first + _ONE_NEW_DELTA

@@ -14,10 +14,9 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import InternalBackend, TaskReads
 from crdtmem.api.conflicts import open_conflicts
@@ -28,8 +27,6 @@ from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, LOG
-from crdtmem.crdt.folds import FIRST_CUTS, Folds
-from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConditionFailed, Forbidden, MalformedFrame, NotCaughtUp, UnknownName
@@ -396,17 +393,6 @@ class VerbReads(InternalBackend):
         with UNLESS_UNKNOWN:
             return int(await self._answer("erasures_digest"))
         return 0
-
-    async def shorten(self, context: AnyContext) -> str:
-        vector, folds, placement = Context.of(context).vector, Folds(), self._placement
-        entries = Counter(map(shard_of_replica, vector))
-        for number in [0] if placement is None else placement.owners_below(()):
-            if entries[number] >= FIRST_CUTS:
-                space = None if placement is None else placement.some_space_of(number)
-                shard = cast("VerbReads", (await self._shard_clients(space))[0])
-                with UNLESS_UNKNOWN:
-                    folds.add_sent(await shard._answer("folds", "", ""))
-        return str(Context(folds.fold(vector)))
 
     async def joined(self) -> Context:
         joined: Context = await self._answer("context")

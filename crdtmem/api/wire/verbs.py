@@ -488,9 +488,6 @@ _DECLARED: Final = (
          asked_by="find_moment"),
     Verb("context", Access.ANY, Merge.CONTEXT, form=JOINED, answer="context",
          asked_by="read_context"),
-    Verb("folds", Access.ANY, Routing.NODE, Arg("wanted", TEXT), Arg("known", TEXT),
-         answer="`[dot, record]` of the fold with the dot `wanted`, or of the one in use, and of "
-         "its bases after `known`", no_route="the tokens of HTTP are folded already"),
     Verb("erasures_digest", Access.ANY, Merge.DIGEST,
          answer="a number that changes with each erasure", no_route="only views need it"),
     Verb("wait", Access.ANY, Merge.WAIT, Arg("context", AWAITED), _TIMEOUT, form=JOINED,

@@ -28,7 +28,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, parse_dot
-from crdtmem.crdt.folds import marks_in
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
     LEASES,
@@ -37,6 +37,7 @@ from crdtmem.crdt.streams.fields import (
     STREAM,
     greatest_value,
     joined_position,
+    read_position,
 )
 from crdtmem.crdt.streams.fields import BEGIN as BEGIN
 from crdtmem.crdt.streams.fields import CUTS as CUTS
@@ -45,12 +46,12 @@ from crdtmem.crdt.streams.fields import FORMS as FORMS
 from crdtmem.crdt.streams.fields import GROUP as GROUP
 from crdtmem.crdt.streams.fields import attribute_names as attribute_names
 from crdtmem.crdt.streams.fields import attributes_of as attributes_of
-from crdtmem.crdt.streams.groups import GroupState, check_change, stored_group
+from crdtmem.crdt.streams.groups import GroupState, check_change, stored_group, with_positions
 from crdtmem.crdt.streams.publication import event_parts, rule_fields, without_spelling
 from crdtmem.crdt.streams.rules import RULE, check_and_mask, exported_rule, stored_rule
 from crdtmem.crdt.streams.topic import GONE, GONE_FIELD, joined_notes
 from crdtmem.crdt.table import State
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue
 
 _OF_CUTS: Final = CUTS | {GONE_FIELD}
@@ -104,7 +105,9 @@ class StreamType(NestedType):
         In a shared group this sets the position of every bucket.
         """
         _require_text(group, "group")
-        dot = _replace(view, GROUP + group, tuple(_position(view, position).flat()))
+        dot = _replace(
+            view, GROUP + group, tuple(view.folds.fold(_position(view, position)).flat())
+        )
         view.remove(view.supersede_all(view.slot(PROGRESS + group)), PROGRESS + group)
         return dot
 
@@ -138,10 +141,11 @@ class StreamType(NestedType):
             raise ConditionFailed(f"the group {group!r:.60} was forgotten", hint="subscribe again")
         state = GroupState(*stored)
         getattr(state, change)(*arguments)
-        if (floor := state.floor.flat()) != stored[1]:
-            _replace(view, GROUP + group, tuple(floor))
+        if (floor := state.floor).flat() != stored[1]:
+            _replace(view, GROUP + group, tuple(view.folds.fold(floor).flat()))
         if [progress := state.progress()] != stored[2]:
-            _replace(view, PROGRESS + group, progress)
+            short = with_positions(progress, lambda flat: view.folds.fold(read_position(flat)))
+            _replace(view, PROGRESS + group, short)
         _write_leases(view, state)
 
     def forget(self, view: WriteView, group: Any) -> None:
@@ -230,7 +234,7 @@ class StreamType(NestedType):
             elif type(field) is str and field.startswith(GROUP):
                 joined = joined_position(reader.live(slot))
                 if joined or PROGRESS + field[1:] in fields:
-                    positions[field[1:]] = str(Context(joined))
+                    positions[field[1:]] = complete_text(Context(joined))
         read = {
             "latest": latest,
             "groups": dict(sorted(positions.items())),
@@ -276,7 +280,7 @@ def rules_of(state: State, space: SpaceName, name: str) -> dict[str, list[Any]]:
 
 
 def _position(view: WriteView, token: Any) -> VersionVector:
-    """Return the vector of a cursor without marks, which older versions could not read."""
+    """Return the vector of a cursor without marks."""
     vector = Context.of(token).vector
     return view.folds.unfold(vector, view.joined) if marks_in(vector) else vector
 

@@ -20,6 +20,7 @@ from functools import reduce
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.folds import short_between
 from crdtmem.crdt.streams.event import Event, EventsRead, bucket_of
 from crdtmem.crdt.streams.groups import (
     REJECTED,
@@ -32,7 +33,7 @@ from crdtmem.crdt.streams.groups import (
     lost_buckets,
     mask_of,
 )
-from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.crdt.version_vector import Context, VersionVector, is_folded
 from crdtmem.errors import ConditionFailed, LimitExceeded
 
 MOST_IN_HAND: Final = 100_000
@@ -93,7 +94,7 @@ class Consumer:
         # The rest of the last page, the buckets for which it counts, and the cursor behind it.
         self._page: deque[tuple[int, int, Event]] = deque()
         self._page_buckets: set[int] = set()
-        self._page_end = VersionVector()
+        self._page_end = Context()
         # The buckets that were taken over, until a read of them reaches the end of the stream.
         self._adopted: set[int] = set()
         self._reads = self._observed_us = self._renewed_us = 0
@@ -306,7 +307,7 @@ class Consumer:
         held = [bucket for bucket in read.buckets if bucket in self.cursors]
         self._page_buckets = {one for one in held if self.cursors[one].dominates(read.after)}
         self._page = deque([(bucket_of(one), parse_dot(one.dot) or 0, one) for one in page.events])
-        self._page_end = page.cursor.vector
+        self._page_end = page.cursor
         if page.ended or page.lacking:
             self._adopted -= self._page_buckets
 
@@ -347,8 +348,12 @@ class Consumer:
             page.popleft()
             replica, sequence = unpack_dot(dot)
             passed[replica] = sequence
+        if page and is_folded(self._page_end):
+            unread = dict(unpack_dot(dot - 1) for _, dot, _ in reversed(page))
+            passed = short_between(passed, self._page_end.vector | unread).vector
+        reached = passed if page else self._page_end.vector
         for bucket in self._page_buckets:
-            self.cursors[bucket] = joined(self.cursors[bucket], passed if page else self._page_end)
+            self.cursors[bucket] = joined(self.cursors[bucket], reached)
         self.in_hand.update({taken.dot: taken for taken in handed})
         self._handed = _handed(handed) if handed and self.max_attempts else None
         return events, exhausted

@@ -7,12 +7,13 @@ The names are stored and sent to peers, so they never change.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.fold_index import KNOWN_FOLDS, marks_in
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 
@@ -73,9 +74,21 @@ def greatest_value(entries: Iterable[Entry]) -> Any:
     return thaw(max([value for _, value, _ in entries], key=pack))
 
 
+def read_position(flat: Sequence[int]) -> VersionVector:
+    """Return a stored position, which may be folded.
+
+    If its fold was lost with an evicted writer, the events of former members count as unread.
+    """
+    vector = VersionVector.from_flat(flat)
+    if marks := marks_in(vector):
+        whole = KNOWN_FOLDS.unfold(vector)
+        return VersionVector({name: last for name, last in whole.items() if name not in marks})
+    return vector
+
+
 def joined_position(entries: Iterable[Entry]) -> VersionVector:
     """Return the join of the positions that concurrent entries hold."""
     joined = VersionVector()
     for _, value, _ in entries:
-        joined.join(VersionVector.from_flat(value))
+        joined.join(read_position(value))
     return joined

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeAlias
 
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, pack_dot, parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import BUCKETS
-from crdtmem.crdt.streams.fields import GROUP, LEASES, PROGRESS, joined_position
+from crdtmem.crdt.streams.fields import GROUP, LEASES, PROGRESS, joined_position, read_position
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -147,8 +147,13 @@ def stored_group(slot: Callable[[str], Sequence[Entry]], name: str) -> list[Any]
         (*value, str(unpack_dot(dot)), stamp.region, stamp.physical_us)
         for dot, value, stamp in sorted(slot(LEASES + name), key=_precedence)
     ]
-    progress = [value for _, value, _ in slot(PROGRESS + name)]
+    progress = [with_positions(value, read_position) for _, value, _ in slot(PROGRESS + name)]
     return [name, joined_position(floors).flat(), progress, leases]
+
+
+def with_positions(progress: Any, convert: Callable[[Any], VersionVector]) -> tuple[Any, ...]:
+    """Return the value of a progress, with the flat position of each row converted."""
+    return tuple([(mask, tuple(convert(flat).flat()), *rest) for mask, flat, *rest in progress])
 
 
 def _precedence(lease: Entry) -> tuple[int, int, int]:

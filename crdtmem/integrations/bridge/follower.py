@@ -34,7 +34,7 @@ from crdtmem.api.backend import NO_ERASURES, ChangeFeed
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import Forbidden, HistoryGap, MalformedFrame, NotCovered
 from crdtmem.integrations.bridge.memory_pages import event_pages, events_covered_by, key_pages
 from crdtmem.integrations.bridge.rejected import publish_refusals
@@ -169,7 +169,7 @@ class Follower:
                 erasures = await self._erasures_hash()
                 position = replace(
                     position,
-                    context=str(await self._memory.joined()),
+                    context=complete_text(await self._memory.joined()),
                     selection=wanted,
                     erasures=position.erasures if erasures is None else erasures,
                 )
@@ -229,8 +229,10 @@ class Follower:
             _logger.warning("the other side has writes that this node lacks: they leave it")
             joined = (await self._memory.joined()).vector
             writer.move(
-                context=str(Context(context.vector.meet(joined))),
-                streams={at: str(Context(one.vector.meet(joined))) for at, one in ahead.items()},
+                context=complete_text(Context(context.vector.meet(joined))),
+                streams={
+                    at: complete_text(Context(one.vector.meet(joined))) for at, one in ahead.items()
+                },
             )
 
     async def _after_write(self, part: TargetPart, refused: Sequence[Refusal]) -> None:
@@ -349,7 +351,7 @@ class Follower:
                 # Streams last: each is read to its end.
                 await self._write_keys(sorted(changed, key=lambda place: place[1] == STREAM))
                 joined = found.cursor
-                writer.move_and_drop_cursors(joined, context=str(joined))
+                writer.move_and_drop_cursors(joined, context=complete_text(joined))
                 changed = {}
                 await writer.flush(even_if_empty=False)
                 if not self._seconds_until_renewal():

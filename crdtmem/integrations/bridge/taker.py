@@ -29,7 +29,7 @@ from crdtmem.crdt.entries import WRITTEN
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import (
     ConditionFailed,
     Forbidden,
@@ -268,7 +268,7 @@ class Taker:
             self._item_writer.sets_times = False
             return await self._commit(position, done, items, lost=lost, answers=answers)
         assert transaction.committed is not None
-        self._context = str(Context.of(transaction.committed))
+        self._context = complete_text(Context.of(transaction.committed))
         self._count(items, lost)
         return await self._record.read()
 

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.integrations.bridge.target import (
     PAGE,
     PART_BYTES,
@@ -92,7 +92,7 @@ class TargetWriter:
         await self._make_room(size, max(1, len(part.events)))
         self._part.events.append(part)
         if not part.again:
-            cursor = str(part.through)
+            cursor = complete_text(part.through)
             self.move(streams={**self.position.streams, (part.space, part.stream): cursor})
 
     async def _make_room(self, size: int, count: int) -> None:

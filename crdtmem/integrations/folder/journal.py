@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.api.files.copies import CommonBase
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import StoreLocked
 from crdtmem.integrations.folder.steps import CommonFile
 from crdtmem.store.files import create_private
@@ -94,10 +94,10 @@ class Journal:
 
     def set_memory(self, joined: Context) -> None:
         """Record the memory's causal context, once the memory has every file in the journal."""
-        self._change((_SET, [("memory", str(joined)), *self._ever_joined_rows(joined)]))
+        self._change((_SET, [("memory", complete_text(joined)), *self._ever_joined_rows(joined)]))
 
     def _ever_joined_rows(self, joined: Context) -> list[tuple[str, str]]:
-        return [("met", str(self.ever_joined.merge(joined)))]
+        return [("met", complete_text(self.ever_joined.merge(joined)))]
 
     def _setting(self, name: str) -> str | None:
         row = self._database.execute("SELECT value FROM settings WHERE name = ?", (name,))
@@ -129,7 +129,7 @@ class Journal:
         self._change(
             ("DELETE FROM known WHERE path = ?", [(path,) for path in forget]),
             ("INSERT OR REPLACE INTO known VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", rows),
-            (_SET, [("memory", str(joined))] if memory_has_all else []),
+            (_SET, [("memory", complete_text(joined))] if memory_has_all else []),
             (_SET, self._ever_joined_rows(joined)),
         )
 

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from typing import IO, Any, Final
 
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.integrations.sessions.agents import MILLISECOND_NS
 from crdtmem.integrations.sessions.files import refuse_secret, rewrite_file
@@ -138,7 +139,13 @@ class SideFile(FileSync):
         return self._sync_point(size, newest[-1].dot, pieces, stamp_of(self._path))
 
     def _sync_point(self, size: int, last: str, pieces: Pieces, stamp: str) -> SyncPoint:
-        return SyncPoint(size, tail_hash(self._path, size), last, str(pieces.cursor), stamp)
+        return SyncPoint(
+            size,
+            tail_hash(self._path, size),
+            last,
+            complete_text(pieces.cursor or Context()),
+            stamp,
+        )
 
 
 def _incomplete_version_error() -> ConditionFailed:

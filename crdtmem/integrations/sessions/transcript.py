@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
 
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import ConditionFailed
 from crdtmem.integrations.sessions.agents import MILLISECOND_NS
 from crdtmem.integrations.sessions.files import (
@@ -77,7 +78,9 @@ class TranscriptFile(FileSync):
             last = sent[-1]
         if lines.has_more:
             self.left = "lines of it were erased or have expired in the space: each keeps its own"
-        return self._sync_point(end, last, known.cursor if lines.has_more else str(pieces.cursor))
+        return self._sync_point(
+            end, last, known.cursor if lines.has_more else complete_text(pieces.cursor or Context())
+        )
 
     async def _sync_one_direction(self, known: SyncPoint) -> SyncPoint | None:
         """Copy new lines across if only the file or only the stream has any.
@@ -97,7 +100,7 @@ class TranscriptFile(FileSync):
         with spooled_file() as file:
             news = await self._new_pieces(file, known)
             if {*news.dots} <= {*sent}:
-                return equal._replace(cursor=str(news.cursor))
+                return equal._replace(cursor=complete_text(news.cursor or Context()))
             if (
                 sent
                 or self._rules.dry_run
@@ -111,7 +114,7 @@ class TranscriptFile(FileSync):
                 size = self._path.stat().st_size
                 self._set_modified(news.modified_ms)
         self.done.append("received")
-        return self._sync_point(size, news.dots[-1], str(news.cursor))
+        return self._sync_point(size, news.dots[-1], complete_text(news.cursor or Context()))
 
     async def _merge(self, pieces: Pieces) -> SyncPoint | None:
         """Compare all of file and stream, and give each what it lacks."""
@@ -134,7 +137,7 @@ class TranscriptFile(FileSync):
             size = await asyncio.to_thread(rewrite_file, self._path, lines, end)
             self._set_modified(pieces.modified_ms)
         self.done += ["received"] * known.has_more
-        return self._sync_point(size, self._last, str(pieces.cursor))
+        return self._sync_point(size, self._last, complete_text(pieces.cursor or Context()))
 
     async def _find_unsent_lines(
         self, start: int, parent: str, known: LineIndex

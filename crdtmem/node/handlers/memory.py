@@ -32,8 +32,9 @@ from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.conflicts import open_conflicts
 from crdtmem.api.export import export_records
 from crdtmem.api.wire.feeds import encode_part
-from crdtmem.api.wire.framing import ANSWER_BYTES, WideNumbers, encode_body, wide
+from crdtmem.api.wire.framing import ANSWER_BYTES, WideNumbers, decode_body, encode_body, wide
 from crdtmem.api.wire.long_answers import pack_log_page, pack_reading
+from crdtmem.api.wire.streams import encode_events
 from crdtmem.api.wire.values import (
     decode_context,
     decode_in_slices,
@@ -52,12 +53,16 @@ from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType, attributes_of, rules_of
-from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.folds import awaited
-from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.lifetime import forks_of
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import (
+    Context,
+    VersionVector,
+    is_folded,
+    passed_marks,
+    token_entries,
+)
 from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCovered
 from crdtmem.history.written_keys import AuthorWrites, Key
 from crdtmem.memory import Memory
@@ -251,7 +256,7 @@ class _MemoryVerbs:
             self._options, self._encoded_options = decode_write_options(written), written
             self._is_plain = self._options.durability == "local" and self._options.after is None
         options = self._options
-        request.encode = self._encode_committed
+        request.encode = self._encode_folded if request.takes_folded else self._encode_complete
         if isinstance(sent, Transaction):
             # HTTP requests pass the object itself, not its encoding.
             self._commit(request, sent, options, parent)
@@ -364,18 +369,29 @@ class _MemoryVerbs:
     def _has_joined(self, context: Context | None) -> bool:
         """Return whether a context has been joined; ``None`` asks for nothing."""
         vector = self._memory.engine.replica.state.vector
-        return context is None or vector.dominates(awaited(context.vector))
+        return context is None or vector.dominates(awaited(token_entries(context)))
 
     def _answer_puts(self, requests: list[Any], committed: Committed) -> None:
         """Answer single writes that were committed together."""
-        for request, outcome in zip(requests, packed_outcomes(committed), strict=True):
+        folded = is_folded(committed.context) and all(one.takes_folded for one in requests)
+        outcomes = packed_outcomes(committed, folded=folded)
+        for request, outcome in zip(requests, outcomes, strict=True):
             if not request.done():
                 request.set_encoded(outcome)
 
-    def _encode_committed(self, committed: Committed) -> list[Any] | WideNumbers:
+    def _encode_folded(self, committed: Committed) -> list[Any] | WideNumbers:
+        if not is_folded(committed.context):
+            return self._encode_complete(committed)
+        return self._encode_committed(committed, decode_body(committed.context._packed()))
+
+    def _encode_complete(self, committed: Committed) -> list[Any] | WideNumbers:
         if committed.context is not self._context:
             self._context, self._flat_context = committed.context, encode_context(committed.context)
-        encoded = encode_committed(committed, self._flat_context)
+        return self._encode_committed(committed, self._flat_context)
+
+    @staticmethod
+    def _encode_committed(committed: Committed, flat: Any) -> list[Any] | WideNumbers:
+        encoded = encode_committed(committed, flat)
         encoded[_FIRST] = wide(committed.first)
         if committed.count > _MANY_RESULTS:
             return WideNumbers(encoded)
@@ -485,6 +501,8 @@ class _MemoryVerbs:
     ) -> Work:
         if wait_ms:
             request.release_admission()
+        if not request.takes_folded:
+            request.encode = partial(encode_events, exact=True)
         selected: dict[str, Any] = {"after": after, "last": last, "key": key, "order": order}
         return self._memory.read_events(
             space, stream, **selected, limit=limit, wait_ms=wait_ms, buckets=buckets
@@ -843,15 +861,6 @@ class _MemoryVerbs:
     def context(self, request: VerbRequest) -> None:
         request.set_result(self._memory.engine.replica.context)
 
-    def folds(self, request: VerbRequest, wanted: str, known: str) -> None:
-        engine = self._memory.engine
-        folds, shard = engine.state.folds, shard_of_replica(engine.replica_id)
-        dot = parse_dot(wanted)
-        chain = folds.chain(dot) if dot else folds.chains_in_use().get(shard, [])
-        held = {fold.dot for fold in folds.chain(parse_dot(known) or 0)}
-        new = [fold for fold in chain if fold.dot not in held]
-        request.set_result([(str(unpack_dot(fold.dot)), fold.as_value()) for fold in new])
-
     def member_ids(self, request: VerbRequest, _: SpaceName) -> None:
         request.set_result(sorted(self._memory.engine.epoch.members))
 
@@ -894,6 +903,9 @@ class _MemoryVerbs:
             raise NotCovered("wait was called without a context", hint="pass a context token")
         if not self._has_joined(context):
             request.release_admission()
+        if marks := passed_marks(context):
+            # A client waits until the answer covers its question, entry by entry.
+            request.encode = lambda joined: VersionVector(joined.vector | marks).flat()
         return self._memory.wait_for(context, timeout_ms=timeout_ms)
 
     async def subscribe(

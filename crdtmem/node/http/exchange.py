@@ -53,6 +53,8 @@ from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import is_long
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.slices import SLICE
@@ -80,7 +82,6 @@ from crdtmem.node.http.negotiation import (
 )
 from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import Route, RouteMatch, space_of, text_of
-from crdtmem.node.http.short_tokens import ShortTokens
 from crdtmem.node.pace import paced
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -173,7 +174,7 @@ class ExchangeServer(Protocol):
     sent_keys: IdempotencyKeys
     consumers: HttpConsumers
     slow_reads: SlowReads
-    tokens: ShortTokens
+    latest_context: tuple[Mapping[int, int] | None, str]
     errors: Counter[str]
     body_bytes: int
     receive_s: float
@@ -452,8 +453,12 @@ class HttpExchange:
         return None if token is None else awaited_context(Context.parse(token))
 
     async def unfolded(self, token: str) -> Context:
-        """Return the context of a token. The mark of an unknown fold stays, and reads refuse it."""
-        return Context(self.face.tokens.folds.unfold_known(Context.parse(token).vector))
+        """Return the context of a token, once the folds of the request's shards are known here."""
+        context = Context.parse(token)
+        if marks := marks_in(context.vector):
+            records = Context(dict(map(unpack_dot, marks.values())))
+            await self.ask("wait", (encode_context(records), self.timeout_ms()))
+        return context
 
     async def moment(self, text: str | None) -> Context | None:
         """Return the context of ``as_of``: a token, a time, TIME@REGION or a dot."""
@@ -658,7 +663,7 @@ class HttpExchange:
             shows_state = answer.status < 400 or answer.status in _STATES_SHOWN
             if not shows_state or not self.route.path.startswith(_API_PATHS):
                 return
-            token = await self._present_context()
+            token = str(await self._present_context())
         answer.headers[CONTEXT] = self.with_sent_context(token)
 
     async def _present_context(self) -> Context:
@@ -670,12 +675,11 @@ class HttpExchange:
 
         That of another shard, of the past or of a route that does not wait may lack parts of it.
         """
-        token = self.face.tokens.of(token)
         sent = self.request.headers.get(CONTEXT, token)
         if sent != token:
             # Only a route that does not wait for the header gets here with an invalid one.
             with suppress(InvalidToken):
-                return self.face.tokens.of(Context.parse(token).merge(Context.parse(sent)))
+                return str(Context.parse(token).merge(Context.parse(sent)))
         return token
 
     @property
@@ -693,12 +697,12 @@ class HttpExchange:
         safe: bool = False,
     ) -> web.Response:
         """Return a response in the client's preferred format; ``safe`` is that of ``encode``."""
-        msgpack, plain = self.msgpack, self.face.tokens.in_answer(plain)
+        msgpack = self.msgpack
         return self._respond(encode(plain, msgpack=msgpack, safe=safe), status, context, msgpack)
 
     async def reply_long(self, plain: Any, *, context: str | None = None) -> web.Response:
         """Return a response that may be long; other requests are served during its encoding."""
-        msgpack, plain = self.msgpack, self.face.tokens.in_answer(plain)
+        msgpack = self.msgpack
         return self._respond(await self.encode_long(plain, msgpack=msgpack), 200, context, msgpack)
 
     async def encode_long(self, plain: Any, *, msgpack: bool = True) -> bytearray:
@@ -715,7 +719,7 @@ class HttpExchange:
         self, reading: Reading, *, siblings: bool, paged: bool = False
     ) -> web.Response:
         """Return the response to a read; ``paged`` adds the cursor of a log's page."""
-        context, is_large = self.face.tokens.of_vector(reading.vector), len(reading.entries) > SLICE
+        context, is_large = self.context_text(reading.vector), len(reading.entries) > SLICE
         answer = (
             await self.reading_as_value(reading, siblings=siblings)
             if is_large
@@ -737,12 +741,24 @@ class HttpExchange:
             return self._respond(write_json(answer), 200, context, False)
         return self.reply(answer, context=context)
 
+    def context_text(self, vector: Mapping[int, int] | None) -> str:
+        """Return the context token for a version vector, which must not be modified afterwards.
+
+        The latest token is cached by the vector's identity, since many responses share it.
+        """
+        latest, text = self.face.latest_context
+        if vector is not latest:
+            replica = self.face.node.memory.engine.replica
+            text = str(replica.context if vector is replica.state.vector else Context(vector))
+            self.face.latest_context = vector, text
+        return text
+
     def _respond(
         self, body: bytes | bytearray, status: int, context: str | None, msgpack: bool
     ) -> web.Response:
         named = {**HEADERS, "Content-Type": MSGPACK if msgpack else JSON}
         if context is not None:
-            named[CONTEXT] = self.face.tokens.of(context)
+            named[CONTEXT] = context
         return web.Response(body=body, status=status, headers=named)
 
 

@@ -30,6 +30,7 @@ from weakref import WeakValueDictionary
 
 from aiohttp import HttpVersion11, web
 
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,
     ConfigError,
@@ -62,7 +63,6 @@ from crdtmem.node.http.routes.durable_streams import DURABLE_ROUTES
 from crdtmem.node.http.routes.mem0 import MEM0_ROUTES
 from crdtmem.node.http.routing import RouteMatch, Router
 from crdtmem.node.http.shard_paths import named_shard
-from crdtmem.node.http.short_tokens import ShortTokens
 from crdtmem.node.http.tls import Certificate, TlsServer, name_of_client
 from crdtmem.node.settings import Settings, is_loopback, parse_address
 from crdtmem.runtime.admission import SMALL_BYTES
@@ -116,7 +116,7 @@ class HttpFace:
         self.origins = Origins(settings.origins, self.scheme)
         self.proxies = TrustedProxies(settings.trusted_proxies, self.scheme)
         self.sent_keys = IdempotencyKeys()
-        self.tokens = ShortTokens(lambda: node.memory.engine.state.folds)
+        self.latest_context: tuple[Mapping[int, int] | None, str] = (None, str(Context()))
         # A lock per place, for requests that check a place and then write to it.
         self.write_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
         self.consumers = HttpConsumers(node.gate)
@@ -271,9 +271,7 @@ class HttpFace:
         """Return an error as the answer, and count it."""
         status, problem, headers = problem_of(error)
         self.errors[problem["code"]] += 1
-        if CONTEXT in headers:
-            headers[CONTEXT] = self.tokens.of(headers[CONTEXT])
-        return await problem_answer(request, status, self.tokens.in_answer(problem), headers)
+        return await problem_answer(request, status, problem, headers)
 
     async def _answer_or_problem(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = request.protocol

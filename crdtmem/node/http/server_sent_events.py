@@ -111,13 +111,13 @@ class EventWriter:
     """Writes the events of one response; several tasks may write, one event at a time."""
 
     def __init__(self, exchange: HttpExchange) -> None:
-        self._request, self._tokens = exchange.request, exchange.face.tokens
+        self._request = exchange.request
         self._write_lock = asyncio.Lock()
         self.answer = web.StreamResponse(headers={**HEADERS, **_HEADERS, **exchange.cors_headers})
 
     async def send(self, name: str, value: Any, cursor: str | None = None) -> None:
         """Write one event, as soon as the reader has room."""
-        await self.send_encoded(name, encode(self._tokens.in_answer(value), safe=True), cursor)
+        await self.send_encoded(name, encode(value, safe=True), cursor)
 
     async def send_encoded(self, name: str, data: bytes, cursor: str | None = None) -> None:
         """Write one event whose value is already JSON."""
@@ -162,7 +162,7 @@ async def _changes(exchange: HttpExchange) -> web.StreamResponse:
             _, missed = part
             await events.send("lagging", {"lagging": missed})
             return
-        cursor = None if part.cursor is None else exchange.face.tokens.of(part.cursor)
+        cursor = None if part.cursor is None else str(part.cursor)
         changes = b",".join([piece.encoded(_as_json) for piece in part.pieces])
         data = b'{"cursor":%b,"changes":[%b]}' % (write_json(cursor), changes)
         await events.send_encoded("changes", data, cursor)

@@ -14,7 +14,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
@@ -24,8 +23,7 @@ from crdtmem.api.wire.verb_reads import is_unknown_verb
 from crdtmem.api.wire.verbs import VERBS, Access, Merge, Routing
 from crdtmem.client.routed_calls import named_space
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.entries import unpack_dot
-from crdtmem.crdt.folds import marks_in
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -81,6 +79,22 @@ class ShardedExchange(HttpExchange):
             return ()
         with self._client(space) as client:
             return await client.router.connected_clients(space)
+
+    async def unfolded(self, token: str) -> Context:
+        """Return the context of a token, after a call at each shard whose fold is unknown here.
+
+        The request's shard may have been split off from one of these, and hold its writes.
+        """
+        own, named = self._shard, set(map(shard_of_replica, marks_in(Context.parse(token).vector)))
+        for number in sorted(named.intersection(own.map.sites) - {own.number}):
+            try:
+                async with asyncio.timeout(_CONTEXT_S):
+                    with self._forwarding.client_of(self._caller, own.number, number, 0) as client:
+                        await client.router.on(number, lambda one: one.joined())
+            except (TimeoutError, CrdtmemError) as error:
+                # A shard that needs this fold then refuses the request.
+                _log.debug("shard %d has not sent its folds: %r", number, error)
+        return await super().unfolded(token)
 
     def keeping_other_shards(self, space: SpaceName | None) -> AbstractContextManager[object]:
         """Return a block in which the caller's client counts as busy."""
@@ -185,8 +199,6 @@ class ShardedExchange(HttpExchange):
         else:
             # A refusal must not depend on whether the other shard answers, or knows the key.
             self.require(verb, body)
-        if verb == "subscribe" and on_part is not None:
-            on_part = partial(self._pass_feed_part, space, on_part)
         try:
             with self._client(space) as client:
                 if space and space not in HIDDEN_SPACES and "X-Timeout-Ms" in self.request.headers:
@@ -198,49 +210,7 @@ class ShardedExchange(HttpExchange):
             raise
         if verb == "commit":
             self._written = self._written.merge(answer.context)
-        if isinstance(context := getattr(answer, "context", answer), Context):
-            await self._fetch_due_folds(context, space)
         return answer
-
-    # ------------------------------------------------------------------ folds of other shards
-
-    async def unfolded(self, token: str) -> Context:
-        """Return the context of a token, after fetching the folds that it names."""
-        for name, dot in marks_in(Context.parse(token).vector).items():
-            if dot not in self.face.tokens.folds:
-                await self._fetch_folds(shard_of_replica(name), str(unpack_dot(dot)))
-                if dot not in self.face.tokens.folds:
-                    break
-        return await super().unfolded(token)
-
-    async def _pass_feed_part(self, space: SpaceName | None, on_part: OnPart, part: Any) -> None:
-        if isinstance(part, SharedPart) and part.cursor is not None:
-            await self._fetch_due_folds(part.cursor, space)
-        await on_part(part)
-
-    async def _fetch_due_folds(self, context: Context, space: SpaceName | None) -> None:
-        """Fetch the folds of the shards that have just answered, if their context stays long."""
-        tokens, placement = self.face.tokens, self._shard.map.placement
-        answered = [placement.owner(space)] if space else concerned_shards(placement)
-        for number in tokens.due_shards(context, answered, asyncio.get_running_loop().time()):
-            await self._fetch_folds(number)
-
-    async def _fetch_folds(self, number: int, wanted: str = "") -> None:
-        """Fetch the fold with a dot from another shard, by default the one that it uses."""
-        own, folds = self._shard, self.face.tokens.folds
-        if number == own.number or number not in own.map.sites:
-            return
-        chain = folds.chains_in_use().get(number)
-        body = wanted, str(unpack_dot(chain[-1].dot)) if chain else ""
-        try:
-            async with asyncio.timeout(_CONTEXT_S):
-                with self._forwarding.client_of(self._caller, own.number, number, 0) as client:
-                    rows = await client.router.on(number, lambda one: one.call("folds", body))
-        except (TimeoutError, CrdtmemError) as error:
-            # Tokens then stay long, and a shard that needs an unknown fold refuses the request.
-            _log.debug("shard %d has not sent its folds: %r", number, error)
-            return
-        folds.add_sent(rows)
 
     # ------------------------------------------------------------------ the context of the answer
 

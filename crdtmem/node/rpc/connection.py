@@ -22,9 +22,11 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from contextlib import suppress
 from itertools import repeat
 from typing import Any, Final, Protocol
 
+from crdtmem.api.wire.folds import FOLLOW_FOLDS, encode_fold, offer_folds
 from crdtmem.api.wire.framing import (
     ANSWER_BYTES,
     CONTROL_VERSION,
@@ -41,11 +43,14 @@ from crdtmem.api.wire.framing import (
     messages_of_payloads,
     payload_of_messages,
 )
-from crdtmem.api.wire.values import encode_refusal
+from crdtmem.api.wire.values import encode_refusal, require
 from crdtmem.crdt.features import FEATURES
+from crdtmem.crdt.fold_index import LinkedFold
+from crdtmem.crdt.version_vector import complete_text
 from crdtmem.errors import (
     CrdtmemError,
     Forbidden,
+    InvalidToken,
     LimitExceeded,
     MalformedFrame,
     Overloaded,
@@ -139,6 +144,11 @@ class ControlRequest:
         """The rights of the connection's key; ``None`` for the node's owner."""
         return self._connection.grant
 
+    @property
+    def takes_folded(self) -> bool:
+        """Whether the client follows the node's folds."""
+        return self._connection.sent_folds is not None
+
     def handler_of(self, verb: str) -> Handler:
         """Return a verb's handler with this client's checks; its call is no further request."""
         return self._connection.uncounted[verb]
@@ -184,7 +194,7 @@ class ControlRequest:
     def set_exception(self, error: BaseException) -> None:
         """Answer with an error; an unexpected exception is also logged."""
         self._connection.count_error(error)
-        self._answer(encode_failure(self.id, error))
+        self._answer(encode_failure(self.id, error, folded=self.takes_folded))
 
     async def emit(self, event: Any) -> None:
         """Send an event before the answer, once the client has read enough.
@@ -259,14 +269,18 @@ def _check_size(size_bytes: int) -> None:
         )
 
 
-def encode_failure(number: int, error: BaseException) -> bytes:
+def encode_failure(number: int, error: BaseException, *, folded: bool = False) -> bytes:
     """Return the encoded answer with an error; an unexpected exception is also logged."""
     if not isinstance(error, CrdtmemError):
         _log.error("a request failed unexpectedly", exc_info=error)
         error = CrdtmemError(
             f"the node failed to answer: {error!r:.500}", hint="see the node's log"
         )
-    return encode_body((number, ERROR, encode_refusal(error)))
+    *refusal, details = encode_refusal(error)
+    for name in () if folded else details.keys() & ("context", "resume"):
+        with suppress(InvalidToken):  # Other kinds of cursors stay.
+            details = {**details, name: complete_text(details[name])}
+    return encode_body((number, ERROR, (*refusal, details)))
 
 
 async def carry_out(request: ControlRequest, work: Coroutine[Any, Any, Any]) -> None:
@@ -325,6 +339,8 @@ _TURN_S: Final = 0.002
 
 _QUICK_GROUP: Final = 64
 """Requests of a quick verb that are answered together."""
+
+_FOLDS_PER_FRAME: Final = 500
 
 _RESULTS: Final = repeat(RESULT)
 _RECEIPT: Final = encode_body((0, EVENT, None))
@@ -386,6 +402,8 @@ class ControlConnection:
         self._arrived_bytes = 0
         self._checked_s = 0.0
         self._wants_receipts = False
+        self.sent_folds: int | None = None
+        """How many of the node's folds the client has; ``None`` unless it follows them."""
         self._out: list[bytes] = []
         self._out_bytes = 0
         self._flush_due = False
@@ -624,7 +642,7 @@ class ControlConnection:
             self._group_size = 1 if len(payload) >= _FLUSH_BYTES else _QUICK_GROUP
             if self._out:
                 self.flush()  # The answers of earlier requests leave first.
-            self._carrier.write(payload)
+            self._write(payload)
         else:
             self._group_size = 1
             count = self._answer_one_by_one(answer, numbers, bodies)
@@ -691,6 +709,9 @@ class ControlConnection:
                 self._wants_receipts = True
                 request.set_result(None)
                 return
+            if verb == FOLLOW_FOLDS:
+                self._follow_folds(request, body)
+                return
             if verb in _OF_IDENTITY and self._service.gate is not None:
                 self._authenticate(request, verb, body, self._service.gate)
                 return
@@ -703,6 +724,14 @@ class ControlConnection:
             handler(request, body)
         except Exception as error:  # noqa: BLE001 - whatever a request provokes ends with it
             request.set_exception(error)
+
+    def _follow_folds(self, request: ControlRequest, known: Any) -> None:
+        require(type(known) is int and known >= 0, "a number of folds")
+        self.sent_folds = known
+        if request.id:
+            request.set_result(None)
+        else:
+            request.forget()
 
     def count_error(self, error: BaseException) -> None:
         """Count the error of an answer, for metrics."""
@@ -809,6 +838,16 @@ class ControlConnection:
 
     # ------------------------------------------------------------------ answers
 
+    def _write(self, payload: bytes | bytearray) -> None:
+        """Write a payload after the folds that its contexts may need."""
+        sent = self.sent_folds
+        if sent is not None and sent < len(folds := self._service.folds()):
+            self.sent_folds = len(folds)
+            for first in range(sent, len(folds), _FOLDS_PER_FRAME):
+                some = folds[first : first + _FOLDS_PER_FRAME]
+                self._carrier.write(encode_body([(0, EVENT, encode_fold(one)) for one in some]))
+        self._carrier.write(payload)
+
     def send(self, message: bytes) -> None:
         """Queue one encoded message; the messages of one turn leave in one frame."""
         if self.lost:
@@ -833,7 +872,7 @@ class ControlConnection:
         else:
             if self._flow.unreported:
                 self._flow.report()
-            self._carrier.write(ONE_MESSAGE + message)
+            self._write(ONE_MESSAGE + message)
 
     def send_in_own_frame(self, head: bytes, body: bytearray) -> None:
         """Send one long message after the queued ones; ``body`` becomes the payload."""
@@ -841,7 +880,7 @@ class ControlConnection:
         if not self.lost:
             # Copying the whole message would take tens of milliseconds.
             body[:0] = ONE_MESSAGE + head
-            self._carrier.write(body)
+            self._write(body)
 
     def flush(self) -> None:
         """Write all queued messages."""
@@ -850,7 +889,7 @@ class ControlConnection:
             self._flow.report()
         if self._out and not self.lost:
             out, self._out, self._out_bytes = self._out, [], 0
-            self._carrier.write(payload_of_messages(out))
+            self._write(payload_of_messages(out))
 
     def end(self) -> None:
         """Accept no more requests, and close after the queued messages."""
@@ -905,7 +944,8 @@ class ControlService:
 
     ``handlers`` maps verbs to their handlers, ``quick`` some verbs to functions that can answer at
     once. ``greeting`` returns the node's part of the greeting. ``frame_bytes`` limits one frame,
-    ``admission`` the requests of all clients. ``gate`` checks API keys.
+    ``admission`` the requests of all clients. ``gate`` checks API keys. ``folds`` returns those of
+    the replica; that list only grows while a connection lasts.
     """
 
     def __init__(
@@ -917,7 +957,9 @@ class ControlService:
         quick: Mapping[str, Quick] | None = None,
         admission: AdmissionControl | None = None,
         gate: Gate | None = None,
+        folds: Callable[[], Sequence[LinkedFold]] = tuple,
     ) -> None:
+        self.folds = folds
         self.admission = admission or AdmissionControl(Bounds())
         self.handlers = handlers
         self.quick = quick or {}
@@ -940,6 +982,7 @@ class ControlService:
         return {
             **self._greeting(),
             **offered,
+            "folds": offer_folds(self.folds()),
             "further_options": True,
             "turn": "turn" in self.handlers,
         }

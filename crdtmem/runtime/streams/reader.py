@@ -32,6 +32,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.streams.read_ahead import ReadAhead
+from crdtmem.runtime.streams.short_cursors import past_former_members
 from crdtmem.store.streams.archive import Archive, Extent, extent_of
 from crdtmem.store.streams.distinct import last_page, next_originals, next_page
 from crdtmem.store.streams.table import EventTable
@@ -115,7 +116,7 @@ class EventReader:
             version = partial(self._version, space, stream)
             read = partial(self._ahead.page, read, selection, version)
         if not wait_ms:
-            return LazyEventsRead(await read(after=vector))
+            return await self._result(space, stream, order, await read(after=vector))
 
         async def read_with_signal(after: VersionVector | None) -> tuple[asyncio.Event, EventPage]:
             # The signal is taken first, so that an event that arrives during the read sets it.
@@ -126,7 +127,7 @@ class EventReader:
 
         signal, page = await read_with_signal(vector)
         if page.rows:
-            return LazyEventsRead(page)
+            return await self._result(space, stream, order, page)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_ms / 1000):
                 while not page.rows and (page.ended or page.stuck):
@@ -135,7 +136,7 @@ class EventReader:
                     is_passed = buckets is not None and page.ended
                     vector = page.cursor if is_passed else vector
                     signal, page = await read_with_signal(vector)
-        return LazyEventsRead(page)
+        return await self._result(space, stream, order, page)
 
     async def latest(
         self, space: SpaceName, stream: str, count: int, *, key: str = "", order: str = "arrival"
@@ -155,7 +156,16 @@ class EventReader:
             ask, erased = self._runtime.archive.ask, self._runtime.engine.replica.erased
             archived = await self._run_blocking(ask, Archive.latest, extent, key, more)
             page.rows[:0] = filter(None, map(erased.shown_event, archived))
-        return LazyEventsRead(page)
+        return await self._result(space, stream, order, page)
+
+    async def _result(
+        self, space: SpaceName, stream: str, order: str, page: EventPage
+    ) -> LazyEventsRead:
+        if order == ORIGINALS:
+            # Views and Kafka take the entries of a cursor for events.
+            return LazyEventsRead(page)
+        moved = await past_former_members(self._runtime, space, stream, page.cursor)
+        return LazyEventsRead(page, moved)
 
     def _version(self, space: SpaceName, stream: str) -> object:
         """Return ``stream_version``, and have the pages that are read ahead dropped at the end."""

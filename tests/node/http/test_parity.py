@@ -82,7 +82,6 @@ _WITHOUT_ROUTE: Final = {
     "Space.log Space.map Space.multi_value Space.register Space.set Space.stream",
     "it concerns the caller's process": "MemoryProtocol.close MemoryProtocol.draw_number "
     "MemoryProtocol.now_us SharedSubscription.pause SharedSubscription.resume",
-    "the tokens of HTTP are short already": "MemoryProtocol.shorten",
     "it runs a function of the caller": "Facts.decided_by Facts.judge Facts.keep_judging "
     "Tasks.work Stream.work Document.edit Facts.settle Space.settle",
     "it is a step of another method, whose route takes it": "MemoryProtocol.find_facts "

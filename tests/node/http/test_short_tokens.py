@@ -9,8 +9,7 @@ import pytest
 
 from crdtmem import Context
 from crdtmem.api.streams.audit import events_at
-from crdtmem.crdt.folds import marks_in
-from crdtmem.errors import InvalidToken
+from crdtmem.crdt.version_vector import is_folded
 from tests.support import inside
 from tests.support.serving import Served, events_of
 from tests.support.shard_fleet import PATIENCE_MS, Fleet, fleet_of
@@ -34,7 +33,7 @@ async def _visit(nodes: Fleet, number: int) -> None:
     await eventually(lambda: replica in lasting.memory.engine.epoch.settled, "an eviction")
 
 
-def _short(token: str) -> str:
+def _short(token: Any) -> Any:
     assert len(token) <= 300
     return token
 
@@ -67,14 +66,14 @@ async def _check_http(served: Served, other: Served, space: tuple[str, ...]) -> 
 
 
 async def _check_python(memory: Any, labels: tuple[str, ...], context: str, cursor: str) -> None:
-    assert marks_in(Context.parse(context).vector)
-    assert marks_in(Context.parse(cursor).vector)
+    assert is_folded(Context.parse(context))
+    assert is_folded(Context.parse(cursor))
     space = memory.session(after=context).made_from(context).space(*labels)
     await space.put("other", 1)
     assert Context.parse(context) <= await memory.wait_for(context)
     assert (await memory.read(labels, "register", "k", at_least=context)).value == "new"
     assert (await memory.read(labels, "register", "last", as_of=context)).value == _FORMER - 1
-    now = _short(await memory.shorten(await memory.joined()))
+    now = _short(await memory.joined())
     assert (await memory.read(labels, "register", "last", as_of=now)).value == _FORMER - 1
     async with await memory.changes(labels, after=context) as feed:
         assert (await feed.next()).changes[0].key == "k"
@@ -86,9 +85,8 @@ async def _check_python(memory: Any, labels: tuple[str, ...], context: str, curs
             assert [one.value for one in await events.take(10)] == [25, 26, 27]
             await events.commit()
             if shared:
-                with pytest.raises(InvalidToken):
-                    events.seek(cursor)
-        assert not marks_in((await space.stream("s").group(group)).cursor.vector)
+                events.seek(str(_short(events.cursor)))
+        assert Context.parse(cursor) < _short((await space.stream("s").group(group)).cursor)
 
 
 def test_tokens_are_short_at_own_and_other_shard_and_keep_their_meaning() -> None:

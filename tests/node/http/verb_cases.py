@@ -22,7 +22,6 @@ from crdtmem.api.wire.values import (
     encode_write_options,
 )
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.folds import marks_in
 from crdtmem.crdt.streams.event import decode_event
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.facts.index import FactQuery
@@ -210,10 +209,6 @@ async def _finds_streams_of_run(http: HttpMemory) -> Answer:
 async def _names_only_member(http: HttpMemory) -> Answer:
     await http.ask("GET", path_of(_TEAM, "stream", "calls", "events"))
     return [], [http.replica_id]
-
-
-async def _tells_no_fold(http: HttpMemory) -> Answer:
-    return [], tuple(marks_in((await http.joined()).vector))
 
 
 async def _tells_no_erasure(http: HttpMemory) -> Answer:
@@ -502,7 +497,6 @@ def _cases_of_subjects() -> list[Case]:
         Case("written_keys", (_TEAM, "ann", 0, (), 10), _finds_keys_of_ann, _lists),
         Case("streams_with_key", (_TEAM, "run"), _finds_streams_of_run, _result),
         Case("member_ids", (_TEAM,), _names_only_member, _result),
-        Case("folds", ("", ""), _tells_no_fold, _result),
         Case("erasures_digest", (), _tells_no_erasure, _result),
         Case("shards", (0,), None),
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),

@@ -6,13 +6,12 @@ import copy
 import json
 from typing import Any
 
-from crdtmem import Context, LastEvents
+from crdtmem import LastEvents
 from crdtmem.api.shards.answers import is_complete_in_shard
 from tests.product_model.answers import outline
 from tests.product_model.calls import MEMORY, Refusal, items
 from tests.product_model.doors.command import Command
 from tests.product_model.doors.mcp import STREAM
-from tests.product_model.doors.python import Socket
 from tests.product_model.model import TAG, Event, Space, tag_prefix
 from tests.product_model.product import Moment
 from tests.product_model.rules.archive import check_archived
@@ -93,8 +92,6 @@ def look_back(step: Step) -> None:
     for version in history.versions[-1:]:
         step.read(MEMORY.moment(dot=version.dot), may=step.gaps)
     assert context <= step.read(MEMORY.wait_for(context))
-    short = step.product.door(Socket, step.region).perform(MEMORY.shorten(context))
-    assert context <= step.read(MEMORY.wait_for(Context.parse(short)))
     step.read(MEMORY.joined())
 
 

@@ -95,8 +95,6 @@ def inspect_node(step: Step) -> None:
             MEMORY.call("member_ids", (step.labels,))
         )
         assert {one.memory.replica_id for one in cluster.nodes.values()} <= set(ids), ids
-        folds = step.product.door(Socket, step.region).perform(MEMORY.call("folds", ("", "")))
-        assert not {one for _, record in folds for one in record[2::2]} & set(ids), folds
     _check_history(step)
     step.write(MEMORY.call("checkpoint", ()))
     status = step.read(MEMORY.call("status", ()), view=outline)

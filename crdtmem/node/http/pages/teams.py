@@ -16,6 +16,7 @@ from crdtmem.api.teams.findings import SETTLED
 from crdtmem.api.teams.lines import claims_of, persons_of
 from crdtmem.api.teams.team import TEAMS
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
@@ -73,13 +74,13 @@ class ShownTeam(NamedTuple):
     lacks_answers: bool
 
 
-async def _answer(visit: Visit, event: Event) -> _Answer | None:
+def _answer(event: Event) -> _Answer | None:
     basis: Any = event.headers.get("basis")
     match event.value, basis:
         case {"agents": dict(agents)}, {"context": str(context)}:
             with suppress(InvalidToken):  # Any client may have written the header.
                 text, facts = str(event.value.get("text", "")), frozenset(listed_in(basis, "facts"))
-                read = await visit.exchange.unfolded(context)
+                read = awaited_context(Context.parse(context))
                 return _Answer(event, text, sorted(map(str, agents)), facts, read)
     return None
 
@@ -119,7 +120,7 @@ async def shown_team(visit: Visit) -> ShownTeam | None:
         facts.conflicts_page(limit=_CONTESTED),
         space.stream(ANSWERS).read(last=_ANSWERS),
     )
-    answers = [*filter(None, [await _answer(visit, one) for one in reversed(read.events)])]
+    answers = [*filter(None, map(_answer, reversed(read.events)))]
     # A program may use such a space for data of its own.
     if not (found.facts or answers or query.agent or query.cursor):
         return None

@@ -55,7 +55,7 @@ from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import PART_OF, Event, EventsRead
 from crdtmem.crdt.streams.lifetime import ends_at_us, has_live_fork, sources_of
 from crdtmem.crdt.streams.rules import check_and_mask
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import (
     CrdtmemError,
     Forbidden,
@@ -73,6 +73,7 @@ from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import OCTETS, Route, text_of
 from crdtmem.node.http.server_sent_events import EventWriter, stream_events
 from crdtmem.replica.transaction import Committed, Operation, WriteOptions, with_added_subjects
+from crdtmem.runtime.streams.short_cursors import SHORT_ENTRIES
 from crdtmem.wall_clock import elapsed_us, now_us
 
 _CLOSING: Final = "stream-closed"
@@ -257,7 +258,12 @@ class _DurableStream:
         """Return the context behind the last event."""
         read = await self.memory.read_events(*self.place, last=1)
         sources = sources_of(await self._read_attributes(self.place[1], ["fork"]))
-        return reduce(Context.merge, [end for _, end in sources], read.cursor)
+        tail = reduce(Context.merge, [end for _, end in sources], read.cursor)
+        if sources and len(tail.vector) > SHORT_ENTRIES:
+            # A reader's cursor has these writers together, and so may pass more former members.
+            read = await self.memory.read_events(*self.place, after=tail, limit=1)
+            return tail if read.events else read.cursor
+        return tail
 
     async def next_page(self, after: Context | None, wait_ms: int = 0, limit: int = _PAGE) -> _Page:
         """Return the content after a context; waits for it if there is none yet."""
@@ -335,13 +341,14 @@ def _offset(after: Context, held_back: bytes = b"") -> str:
     return f"{sum(after.vector.values()):016x}{'.' if held_back else ''}{held_back.hex()}_{after}"
 
 
-def _parsed_offset(text: str) -> tuple[Context | None, bytes]:
+async def _parsed_offset(exchange: HttpExchange, text: str) -> tuple[Context | None, bytes]:
     if text in _START_OFFSETS:
         return None, b""
     if found := _OFFSET.fullmatch(text):
-        after, held_back = Context.parse(found[2]), bytes.fromhex(found[1] or "")
+        after, held_back = await exchange.unfolded(found[2]), bytes.fromhex(found[1] or "")
+        offset = _offset(after, held_back)
         if (
-            _offset(after, held_back) == text
+            text in (offset, offset.replace(after, complete_text(after)))
             and not _split_incomplete_end(held_back, by_lines=True)[0]
         ):
             return after, held_back
@@ -409,7 +416,7 @@ async def _read(exchange: HttpExchange) -> web.StreamResponse:
     if query.offset == "now":
         after = await stream.tail()
     elif query.offset is not None:
-        after, held_back = _parsed_offset(query.offset)
+        after, held_back = await _parsed_offset(exchange, query.offset)
     if query.live == "sse":
         return await _send_events(stream, held, after, held_back, query.cursor)
     wait_ms = min(exchange.timeout_ms(), _LONGEST_POLL_MS) if query.live else 0
@@ -593,7 +600,7 @@ async def _fork_source(
         raise _conflict("the source was deleted")
     held, part, after = await source.existing(), None, await source.tail()
     if offset:
-        tail, after = after, _parsed_offset(offset)[0] or Context()
+        tail, after = after, (await _parsed_offset(exchange, offset))[0] or Context()
         if not after <= tail:
             raise InvalidValue("the offset is beyond the end of the source")
     most = _PAGE if _media_type(held["content"][0]) == JSON else 1

@@ -427,7 +427,7 @@ async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
         while True:
             now_s = asyncio.get_running_loop().time()
             if found or now_s >= due_s:
-                cursor = exchange.face.tokens.of(feed.cursor)
+                cursor = str(feed.cursor)
                 await events.send(
                     "disagreements", {"cursor": cursor, "disagreements": found}, cursor
                 )

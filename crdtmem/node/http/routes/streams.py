@@ -9,7 +9,8 @@ from typing import Any, Final, Literal
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.crdt.folds import past_former_writers
+from crdtmem.crdt.folds import short_between
+from crdtmem.crdt.version_vector import is_folded
 from crdtmem.errors import HistoryGap
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
@@ -17,7 +18,10 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.models.responses import AnswerModel, ContextToken, DotText
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
-from crdtmem.node.http.short_tokens import LONG_TOKEN
+
+_LONG_CURSOR: Final = 300
+"""The characters above which a cursor moves to the newest folds, even if it then differs from the
+cursor of an earlier read of the same events: see ``runtime.streams.short_cursors``."""
 
 _ORDER: Final = (
     "Events come in the order in which this node got them; an event never comes before one that "
@@ -89,20 +93,17 @@ async def _read_events(exchange: HttpExchange) -> web.StreamResponse:
     memory, place = RequestBackend(exchange), (exchange.space, exchange.key)
     read = partial(memory.read_events, *place)
     after = None if query.after is None else await exchange.unfolded(query.after)
-    chains = exchange.face.tokens.folds.chains_in_use()
     page = await read(**query.model_dump(exclude={"after"}), after=after)
     answer = page.as_value()
-    answer["cursor"] = exchange.face.tokens.of(page.cursor)
-    if chains and len(answer["cursor"]) > LONG_TOKEN:
+    if len(page.cursor) > _LONG_CURSOR and is_folded(joined := await memory.joined()):
         # A cut may overtake these reads; the long cursor is right too.
         with suppress(HistoryGap):
-            end = page
-            if not page.ended or query.last or query.order != "arrival":
-                # The inner read ignores events that this node still lacks; the outer one does not.
-                end = await read(after=(await read(last=1)).cursor)
+            # The inner read ignores events that this node still lacks; the outer one does not.
+            end = await read(after=(await read(last=1)).cursor)
             if end.ended:
-                moved = past_former_writers(page.cursor.vector, end.cursor.vector, chains)
-                answer["cursor"] = exchange.face.tokens.of_vector(moved)
+                cursor = page.cursor.vector
+                unread = {name: cursor.get(name, 0) for name in end.cursor.vector.beyond(cursor)}
+                answer["cursor"] = str(short_between(cursor, joined.vector | unread))
     return await exchange.reply_long(answer)
 
 

@@ -264,7 +264,7 @@ async def commit_prepared(exchange: HttpExchange, wanted: Prepared) -> web.Strea
     transaction = options.transaction(options.operation_id)
     transaction.steps += wanted.steps
     committed = await exchange.commit(transaction, options)
-    context = exchange.face.tokens.of_vector(committed.context.vector)
+    context = committed.context[:]  # The plain text, without encoding it again.
     first = str(unpack_dot(committed.first)) if committed.count else None
     if wanted.are_plain and first is not None and not committed.repeated:
         replica, _, sequence = first.partition(":")
