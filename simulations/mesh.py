@@ -133,7 +133,7 @@ class VirtualMesh:
         self.keys = None if self.ring is None else KeyDelivery(self, self.ring)
         self.left = False
         self.incarnation_schedule.cancel()
-        self._links = ConnectionPlanner(engine.replica_id)
+        self._links = ConnectionPlanner(engine.replica_id, address_of(machine.name))
         self._published_vector = None
 
     def _profile(self) -> Profile:

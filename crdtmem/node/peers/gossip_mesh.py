@@ -177,7 +177,7 @@ class MeshMember:
         local, wide = settings.mesh.pools(settings.listen)
         self._announced_address = self._own_address.at(self._peers.address)
         self._check_profile(local)
-        self._links = ConnectionPlanner(engine.replica_id)
+        self._links = ConnectionPlanner(engine.replica_id, self._announced_address)
         self.mesh = Mesh(
             Record(engine.replica_id, self._incarnation.begin(), 0, self._profile()),
             local,

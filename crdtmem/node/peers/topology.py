@@ -80,6 +80,7 @@ class ConnectionPlanner:
     def __init__(
         self,
         me: int,
+        address: str = "",
         *,
         patience_us: int = 2_000_000,
         settle_us: int = 1_000_000,
@@ -87,6 +88,7 @@ class ConnectionPlanner:
         detours: int = 3,
     ) -> None:
         self._me = me
+        self._address = address
         self._patience_us = patience_us
         self._settle_us = settle_us
         self._grace_us = grace_us
@@ -198,6 +200,9 @@ class ConnectionPlanner:
         if not leaving.isdisjoint(self._wanted):
             staying = sorted(self._others.keys() - leaving)[: self._most_detours]
             dial |= {replica: self._others[replica] for replica in staying if self._others[replica]}
+        # The mesh may still list a former id at this node's address. The node would reach itself
+        # there, and report a clone.
+        dial = {replica: address for replica, address in dial.items() if address != self._address}
         if self._double:
             dial[self._me] = self._double
         hang_up: list[int] = []

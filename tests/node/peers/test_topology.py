@@ -172,3 +172,9 @@ def test_node_also_dials_survivors_while_the_mesh_names_an_evicted_member() -> N
     # Once the eviction is final, the mesh names others.
     assert mine.due_actions(60 * SECOND).hang_up == (6,)
     assert mine.due_actions(60 * SECOND, frozenset({3})).dial == {2: "b:1"}
+
+
+def test_former_id_at_the_own_address_is_not_dialled() -> None:
+    planner = ConnectionPlanner(1, "here:1")
+    planner.members({2: "here:1", 3: "there:1"}, {}, (), 0)
+    assert planner.due_actions(0).dial == {3: "there:1"}
