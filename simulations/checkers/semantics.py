@@ -183,7 +183,7 @@ def _is_special(applied: Applied) -> bool:
     """Return whether this checker does not model a transaction.
 
     That is so with a trust order, with a lifetime, and for changes of single names of a dict.
-    A rescue repeats an operation without what its new writer has seen, and omits outdated values.
+    A rescue repeats an operation without what its new writer has seen.
     """
     if applied.is_rescue:
         return True
