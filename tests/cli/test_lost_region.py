@@ -93,7 +93,7 @@ def test_lost_region_is_one_alarm_and_one_command(
                 (report,) = (await evict("--json", "--budgets=reclaim")).json["clusters"]
                 assert (report["returned"], report["stranded"]) == (returned, {})
             assert (await shop.bounded_counter("calls").get())["available"] == 30
-            assert "the region of replica" in (await command(run, here, "audit")).out
+            assert "region us" in (await command(run, here, "audit")).out
             assert "no region is called" in (await command(run, here, "evict", "--region=u")).err
 
     inside.run(play)

@@ -64,9 +64,7 @@ def _exported_space(body: Any) -> str:
 
 def _evicted_replica(body: Any) -> str:
     is_number = type(body) is tuple and len(body) > 0 and type(body[0]) is int
-    if not is_number:
-        return ""
-    return f"{'the region of ' if body[2:] == (True,) else ''}replica {body[0]:016x}"
+    return f"replica {body[0]:016x}" if is_number else ""
 
 
 def _revoked_key(body: Any) -> str:
@@ -259,6 +257,10 @@ class Audit:
             if details is None:
                 handler(request, body)
                 return
+            if verb == "evict" and details and body[2:] == (True,):
+                # The request names the region by one of its members.
+                region = self._memory.engine.epoch.region_of(body[0])
+                details = f"region {region}" if region else details
             recorded = _RecordedRequest(request, self.note(name, details, request.grant))
             try:
                 handler(recorded, body)
