@@ -12,7 +12,8 @@ subjects of its source too, so that one erasure removes both: see ``with_persons
 An erasure removes the entries that were written before their writer knew of it. So the first write
 of each member after it has joined an erasure is a *seen record* (key prefix ``SEEN``). Its later
 writes stay, since the subject may return, for example as a customer who signs up again. A replica
-without a seen record never learned of the erasure, so all its writes count as earlier.
+without a seen record never learned of the erasure, so all its writes count as earlier, unless
+it was admitted afterwards with an exemption (``replica.subjects.exemptions``).
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
 
-from crdtmem.crdt.features import FEATURES, unread_features
+from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS, unread_features
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.resolvers import BY_TRUST
 from crdtmem.crdt.version_vector import VersionVector
@@ -370,7 +370,21 @@ class Membership:
         except LocalError as error:
             return [Alarm("not admitted", str(error), {"newcomer": newcomer})]
         self._sponsored.add(newcomer)
-        return self._write(operations, now_us) if operations else []
+        return self._write([*operations, *self._exemption(hello)], now_us) if operations else []
+
+    def _exemption(self, hello: Hello) -> list[Operation]:
+        """Return the write that exempts a newcomer with an empty store from complete erasures.
+
+        An older version would erase the newcomer's writes about these subjects. So exemptions
+        begin with the first closed eviction, whose record keeps such versions out of the cluster.
+        """
+        is_readable = self.evictions.closed and not self.epoch.lacking([SHORT_LIVED_MEMBERS])
+        if hello.vector or hello.predecessor or not is_readable:
+            return []
+        erased, state, limits = self.replica.erased, self.replica.state, self.replica.limits
+        return erased.exemptions.operations(
+            hello.replica, self.own, erased.erasures, self.epoch.members, state, limits
+        )
 
     # ------------------------------------------------------------------ changes
 

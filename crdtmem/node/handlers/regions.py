@@ -60,7 +60,7 @@ async def region_reports(node: NodeParts, name: str) -> list[dict[str, Any]]:
             "budgets": len(rights),
             "stranded": _stranded_in(region, engine),
             "erasures": sum(
-                any(one not in erased.done.get(erasure, ()) for one in members)
+                not all(erased.is_done(erasure, one) for one in members)
                 for erasure in erased.erasures
             ),
             "history_lost": history.only_copy(*members),

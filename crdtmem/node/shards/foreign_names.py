@@ -71,7 +71,7 @@ async def make_ready_for(memory: Memory, shard: Shard, sites: Mapping[int, Site]
         await _forget(memory, shard, is_foreign)
         await drop_other_tenants(memory.runtime, shard, identity)
     # A member that is away sends no history before it has made its own pass.
-    return memory.replica_id in erased.done.get(identity, ())
+    return erased.is_done(identity, memory.replica_id)
 
 
 async def _forget(memory: Memory, shard: Shard, is_foreign: _IsForeign) -> None:

@@ -2,6 +2,7 @@
 
 * ``erased``: knows the erasures, and decides whether one of them concerns an entry.
 * ``eraser``: searches the state after each new erasure, and queues the removals.
+* ``exemptions``: spares newcomers the records of erasures that were complete before they joined.
 * ``index``: finds the entries of a subject without reading those of other subjects.
 * ``derived_writes``: refuses a write, such as a task's result, whose source was erased meanwhile.
 * ``stale_writes``: refuses a write whose data was read before an erasure.

@@ -78,7 +78,9 @@ class ArchiveErasure:
         if not new <= self._cleaned_for:
             self._clean, self._cleaned_for = {}, new
         joined_by_all = [
-            one for one in sorted(new) if erased.seen_by(one).keys() >= set(engine.epoch.members)
+            one
+            for one in sorted(new)
+            if all(erased.has_seen(one, member) for member in engine.epoch.members)
         ]
         extents = [extent_of(engine.state, *place) for place in places]
         outlines: dict[str, list[Outline]] = {}

@@ -3,7 +3,7 @@
 Once its disk holds nothing more of the subject, a member signs an *acknowledgement* of the erasure,
 the time, and the members that it knew. So no acknowledgement can be left out of a receipt
 unnoticed, because the remaining ones name its member. The node that issues the receipt signs it as
-a whole.
+a whole. An exempt member (``replica.subjects.exemptions``) acknowledges only to issue a receipt.
 
 A receipt contains the public keys of the members, and can be checked without a node. A forger could
 replace all keys together with the signatures, so an auditor should note the *fingerprint* of the
@@ -97,7 +97,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         }
         for replica, report in sorted(done.items())
     ]
-    signed = {row["replica"] for row in rows}
+    cleared = done.keys() | (_exempt(engine, identity, epoch.records, waits) - {engine.replica_id})
     former = [one for one in epoch.records.keys() - epoch.members if _is_of_shard(engine, one)]
     copies = _reasons_copies_remain(engine, waits).get(identity)
     unmarked = [UNTRACEABLE] if written_by_earlier_versions(engine) else []
@@ -113,11 +113,11 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         "requested_by": erasure.by,
         "time_us": erasure.at_us,
         "acknowledgements": rows,
-        "pending": [name for name in _hex_ids(epoch.members) if name not in signed],
+        "pending": _hex_ids(epoch.members - cleared),
         "waits": {
             f"{replica:016x}": _why_member_is_pending(engine, identity, replica, wait)
             for replica, wait in waits.items()
-            if replica not in done
+            if replica not in cleared
         }
         | ({"archive": _why_archive_is_pending(engine)} if is_archived else {})
         | ({"copies": copies} if copies else {}),
@@ -125,7 +125,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
             "former_members": [
                 {"replica": f"{replica:016x}", "node": epoch.name_of(replica)}
                 for replica in sorted(former)
-                if f"{replica:016x}" not in signed
+                if replica not in cleared
             ],
             "backups": _backups_before_erasure(engine, erasure),
             "archive": is_archived,
@@ -150,9 +150,9 @@ def _is_of_shard(engine: Engine, replica: int) -> bool:
 def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any]]:
     """Return the erasures as plain maps, the newest first, each with the progress of all members.
 
-    ``erased_us`` is when a member had erased the bytes; until then it is ``None``, and ``waits``
-    says why. ``own_wait_reason`` is why this replica cannot erase bytes now. With shards,
-    ``complete`` speaks of this shard alone.
+    ``erased_us`` is when a member had erased the bytes, or was admitted as exempt; until then it is
+    ``None``, and ``waits`` says why. ``own_wait_reason`` is why this replica cannot erase bytes
+    now. With shards, ``complete`` speaks of this shard alone.
     """
     erased, epoch = engine.replica.erased, engine.epoch
     waits, archived = _store_blockers(engine, own_wait_reason), in_archive(engine)
@@ -161,13 +161,13 @@ def erasures_of(engine: Engine, own_wait_reason: str = "") -> list[dict[str, Any
     copies = _unrepeated_copies(engine) | earlier
     listed: list[dict[str, Any]] = []
     for one in sorted(erased.erasures.values(), key=lambda one: (-one.at_us, one.id)):
-        met, done = erased.seen_by(one.id), _reports(engine, one.id, waits)
+        done = _erased_times(engine, one.id, waits)
         members = [
             {
                 "replica": f"{replica:016x}",
                 "node": epoch.name_of(replica),
-                "joined": replica in met,
-                "erased_us": done.get(replica, {}).get("at_us"),
+                "joined": erased.has_seen(one.id, replica),
+                "erased_us": done.get(replica),
                 "waits": ""
                 if replica in done
                 else _why_member_is_pending(engine, one.id, replica, wait),
@@ -203,7 +203,7 @@ def _reasons_copies_remain(engine: Engine, waits: Mapping[int, ErasureBlocker]) 
     archived = in_archive(engine) if earlier else set()
 
     def is_complete(identity: str) -> bool:
-        return _is_erased(identity, _reports(engine, identity, waits), waits, archived)
+        return _is_erased(identity, _erased_times(engine, identity, waits), waits, archived)
 
     return {identity: why_copies_remain(engine, identity, is_complete) for identity in earlier}
 
@@ -254,13 +254,34 @@ def _reports(engine: Engine, identity: str, waits: Mapping[int, ErasureBlocker])
     }
 
 
+def _exempt(
+    engine: Engine, identity: str, replicas: Iterable[int], waits: Mapping[int, ErasureBlocker]
+) -> set[int]:
+    """Return the replicas that are exempt from an erasure, and hold no late data of it."""
+    return {
+        replica
+        for replica in replicas
+        if engine.replica.erased.exemptions.covers(identity, replica)
+        and identity not in waits.get(replica, ErasureBlocker()).again
+    }
+
+
+def _erased_times(
+    engine: Engine, identity: str, waits: Mapping[int, ErasureBlocker]
+) -> dict[int, int]:
+    """Return by replica the time of its report, or else of its admission if it is exempt."""
+    records, reports = engine.epoch.records, _reports(engine, identity, waits)
+    admitted = {one: records[one].order for one in _exempt(engine, identity, waits, waits)}
+    return admitted | {one: report["at_us"] for one, report in reports.items()}
+
+
 def _why_member_is_pending(
     engine: Engine, identity: str, replica: int, wait: ErasureBlocker
 ) -> str:
     """Return why a member has not reported an erasure yet."""
     if wait.reason:
         return wait.reason
-    if replica in engine.replica.erased.seen_by(identity):
+    if engine.replica.erased.has_seen(identity, replica):
         return "it has not reported the end of its pass over the store"
     return silent_member_reason(engine, replica)
 
@@ -293,6 +314,8 @@ def _backups_before_erasure(engine: Engine, erasure: Erasure) -> list[dict[str, 
     for key, slot in () if table is None else sorted(table.slots.items()):
         for dot, made, _ in as_siblings(slot) if key.startswith(BACKUPS) else ():
             report: Any = done.get(dot >> SEQUENCE_BITS)
+            if report is None and engine.replica.erased.is_done(erasure.id, dot >> SEQUENCE_BITS):
+                continue
             end_us = report["at_us"] if is_erasure_report(report) else _NEVER_US
             node = engine.epoch.name_of(dot >> SEQUENCE_BITS)
             found += [

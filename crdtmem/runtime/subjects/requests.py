@@ -63,6 +63,7 @@ from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.subjects.earlier_versions import CHECKED, unchecked_erasures
 from crdtmem.runtime.subjects.names import plan_renames
 from crdtmem.runtime.subjects.receipts import LIST_ERASURES_HINT, receipt_of, statement_of
+from crdtmem.runtime.subjects.scrub import signed_reports
 from crdtmem.runtime.subjects.unmarked_search import copies_of, unmarked_copies
 from crdtmem.runtime.subjects.waits import own_wait_reason
 from crdtmem.runtime.turns import Turns
@@ -342,9 +343,7 @@ async def finish_earlier_erasures(runtime: Runtime) -> None:
     """Check the erasures that versions before 0.4.0 made, and erase the copies that they missed."""
     while waiting := unchecked_erasures(runtime.engine):
         engine = runtime.engine
-        due = [
-            one for one in waiting if engine.replica_id in engine.replica.erased.done.get(one, ())
-        ]
+        due = [one for one in waiting if engine.replica.erased.is_done(one, engine.replica_id)]
         try:
             if due and engine.replica.writable:
                 further = await _erase_missed_copies(runtime)
@@ -514,6 +513,17 @@ async def erasure_sources(
     return sorted(sources_of(gone))
 
 
+async def _report_if_exempt(runtime: Runtime, identity: str) -> None:
+    """Write the report of an exempt replica, since a receipt needs that of its issuer."""
+    engine, own = runtime.engine, runtime.engine.replica_id
+    erased = engine.replica.erased
+    is_due = erased.exemptions.covers(identity, own) and own not in erased.done.get(identity, ())
+    can_write = engine.replica.writable and engine.replica.halted is None
+    if is_due and can_write and not own_wait_reason(runtime):
+        for report in await runtime.perform(signed_reports(runtime, engine, [identity])):
+            await _commit(runtime, report)
+
+
 async def signed_receipt(
     runtime: Runtime, identity: str, subject: str, *, is_merged: bool = False
 ) -> dict[str, Any]:
@@ -527,6 +537,7 @@ async def signed_receipt(
             f"the erasure {identity} is not that of {subject!r:.60}",
             hint=f"names count by letter and case; {LIST_ERASURES_HINT}",
         )
+    await _report_if_exempt(runtime, identity)
     receipt = receipt_of(runtime.engine, identity, own_wait_reason(runtime))
     if not is_merged and (lacking := why_part_is_not_enough(receipt)):
         receipt["waits"]["shards"] = lacking

@@ -427,8 +427,9 @@ class SubjectScrub:
         if held.late_arrivals == late:
             yield InStore(partial(_clear_late_flag, store))
         own = engine.replica_id
-        new = {one for one in erased.erasures if own not in held.done.get(one, ())}
-        yield from self._report(engine, sorted(new | survey.found))
+        new = {one for one in erased.erasures if not held.is_done(one, own)}
+        for report in (yield from signed_reports(executor, engine, sorted(new | survey.found))):
+            executor.attempt(partial(engine.submit, None, report, executor.now_us()))
         for _ in range(_REPORT_POLLS):
             # Until its report is published, the replica would want the same pass again.
             if all(own in held.done.get(one, ()) for one in new):
@@ -459,31 +460,33 @@ class SubjectScrub:
             note.finalize(engine.limits)
             executor.attempt(partial(engine.submit, None, note, executor.now_us()))
 
-    def _report(self, engine: Engine, identities: Sequence[str]) -> Procedure[None]:
-        """Write a signed report for each erasure, that this replica has erased the bytes."""
-        executor, erased = self._executor, engine.replica.erased
-        own, members = engine.replica_id, sorted(engine.epoch.members)
-        now_us, reports = executor.now_us(), dict[str, Any]()
-        outside = [
-            *(yield InStore(executor.store.unscrubbed_locations)),
-            *executor.archive.unerasable_locations(),
+
+def signed_reports(
+    executor: Executor, engine: Engine, identities: Sequence[str]
+) -> Procedure[list[Transaction]]:
+    """Return the writes of a signed report for each erasure, that the store lacks its bytes."""
+    erased, own, present = engine.replica.erased, engine.replica_id, sorted(engine.epoch.members)
+    now_us, reports = executor.now_us(), dict[str, Any]()
+    outside = [
+        *(yield InStore(executor.store.unscrubbed_locations)),
+        *executor.archive.unerasable_locations(),
+    ]
+    for identity in identities:
+        # A receipt needs the signature of each member that a report names.
+        members = [
+            one for one in present if one == own or not erased.exemptions.covers(identity, one)
         ]
-        for identity in identities:
-            record = erased.erasures[identity]
-            said = acknowledgement(engine.cluster_id, record, own, now_us, members)
-            key, signature = yield InStore(partial(executor.sign, said))
-            reports[identity] = {
-                "at_us": now_us,
-                "key": key,
-                "members": [f"{member:016x}" for member in members],
-                "signature": signature,
-                "archive": executor.archive.storage is not None,
-                "outside": outside,
-            }
-        for transaction in (
-            erased.record_transactions(DONE, reports) if engine is executor.engine else ()
-        ):
-            executor.attempt(partial(engine.submit, None, transaction, now_us))
+        said = acknowledgement(engine.cluster_id, erased.erasures[identity], own, now_us, members)
+        key, signature = yield InStore(partial(executor.sign, said))
+        reports[identity] = {
+            "at_us": now_us,
+            "key": key,
+            "members": [f"{member:016x}" for member in members],
+            "signature": signature,
+            "archive": executor.archive.storage is not None,
+            "outside": outside,
+        }
+    return erased.record_transactions(DONE, reports) if engine is executor.engine else []
 
 
 def _dots_of(record: LogRecord) -> range:

@@ -23,6 +23,7 @@ from crdtmem.runtime.subjects.earlier_versions import (
 )
 from crdtmem.runtime.subjects.requests import MISSED_COPIES_REASON, finish_earlier_erasures
 from tests.api.erasures import is_erasure_complete
+from tests.support.erasure_sketches import erased_ann
 from tests.support.kernel_node import operation
 from tests.support.memories import fresh_url, with_memory
 from tests.support.stepped_cluster import Cluster, act
@@ -80,7 +81,8 @@ def test_check_waits_for_the_own_pass_and_reports_its_failure(
 ):
     runtime, pause = Mock(), AsyncMock()
     runtime.engine.replica_id = 1
-    runtime.engine.replica = SimpleNamespace(writable=writable, erased=SimpleNamespace(done=done))
+    runtime.engine.replica = SimpleNamespace(writable=writable, erased=erased_ann())
+    runtime.engine.replica.erased.done = done
     monkeypatch.setattr(requests, "unchecked_erasures", Mock(side_effect=[["e"], []]))
     monkeypatch.setattr(requests, "unmarked_copies", AsyncMock(side_effect=StoreFull("no room")))
     monkeypatch.setattr(requests, "asyncio", SimpleNamespace(sleep=pause))

@@ -11,6 +11,7 @@ import pytest
 
 from crdtmem.api.shards.answers import merged_receipt
 from crdtmem.crdt.datatypes import SHAPES
+from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.subjects import ERASURE, erasure_of, record_value
 from crdtmem.crdt.table import State
@@ -48,7 +49,9 @@ def _receipt(
         erased.done.setdefault("one", {})[replica] = said
     epoch = SimpleNamespace(
         members={*_MEMBERS, *joined_since},
-        records=dict.fromkeys((*_MEMBERS, 4)),
+        records=dict.fromkeys(
+            (*_MEMBERS, 4), SimpleNamespace(features=FEATURES, is_short_lived=False)
+        ),
         name_of=lambda one: f"n{one}",
     )
     state = State(SHAPES)
