@@ -147,7 +147,9 @@ class HistoryFetch:
         self._free = {hole.marker: hole.free for hole in holes}
         for hole in [] if has_erasure_due(executor) else holes[::-1]:
             sources = [*self._sources[hole.marker].values()]
-            if due := [one for one in sources if one.due_us <= now_us]:
+            up = [one for one in sources if not one.session.is_doubted]
+            able = sources if all(one.is_exhausted for one in up) else up
+            if due := [one for one in able if one.due_us <= now_us]:
                 # The source of the last page has the lowest pause, and then the nearest one.
                 source = min(due, key=lambda one: (one.pause_us, one.session.round_trip_us or 0))
                 yield from self._fetch(hole, source)

@@ -279,9 +279,16 @@ class Requests:
                 self._wake_at(due_us)
                 return []
             gap.goal = end
-        # Peers without recent failures first, then the origin, then the nearest.
-        best = min(able, key=lambda session: (session.failures, session.replica != replica,
-                                              _round_trip_us(session)))  # fmt: skip
+        # Peers that are up and without recent failures first, then the origin, then the nearest.
+        best = min(
+            able,
+            key=lambda one: (
+                one.is_doubted,
+                one.failures,
+                one.replica != replica,
+                _round_trip_us(one),
+            ),
+        )
         gap.session, gap.requested = best, min(last, best.vector[replica])
         gap.deadline_us = now_us + self._config.request_us
         plan.ranges.setdefault(best, []).append((replica, first, gap.requested))
@@ -295,7 +302,7 @@ class Requests:
         """Return until when a gap from ``first`` on may shrink by itself, without a request."""
         config, moved_us = self._config, self._gaps[replica].moved_us
         origin = next((session for session in sessions if session.replica == replica), None)
-        if origin is not None and origin.gaps.get(replica, 0) > first:
+        if origin is not None and (origin.is_doubted or origin.gaps.get(replica, 0) > first):
             origin = None
         sender = origin or self._source(replica)
         wait_us = config.relay_us
@@ -317,14 +324,14 @@ class Requests:
 
 def _snapshot_source_rank(
     session: PeerSession, bound: Callable[[int], int]
-) -> tuple[bool, int, int]:
+) -> tuple[bool, bool, int, int]:
     """Return a sort key that puts the best peer to request a snapshot from first.
 
     Peers that hold deltas beyond the cut of an evicted replica come last, since their snapshot
-    would be rejected. The others are ordered by recent failures, then by round-trip time.
+    would be rejected. The others are ordered by liveness, recent failures and round-trip time.
     """
     beyond = any(last > bound(replica) for replica, last in session.vector.items())
-    return beyond, session.failures, _round_trip_us(session)
+    return beyond, session.is_doubted, session.failures, _round_trip_us(session)
 
 
 def _round_trip_us(session: PeerSession) -> int:

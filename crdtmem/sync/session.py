@@ -319,6 +319,8 @@ class PeerSession:
     # The round trip of the probe that measured the offset.
     offset_trip_us: int = 0
     failures: int = 0
+    # Whether the peer is silent and reported as down, so that all others are asked before it.
+    is_doubted: bool = False
     closed: bool = False
     # Whether the peer was notified of its eviction.
     evicted: bool = False

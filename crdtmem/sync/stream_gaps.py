@@ -105,9 +105,7 @@ class EventGaps:
             and session.vector.dominates(gap.through)
             and self._ask_again_us.get((gap.position, session.replica), 0) <= now_us
         ]
-        return next(
-            (session for session in able if session is not asked), able[0] if able else None
-        )
+        return min(able, key=lambda session: (session.is_doubted, session is asked), default=None)
 
     def requested(self, session: PeerSession, message: EventsRequest, _: int) -> list[Effect]:
         """Handle a peer's ``EventsRequest``: return the effect that reads the stored events."""

@@ -16,7 +16,7 @@ only probes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from itertools import count
 from typing import Any, Final
@@ -394,6 +394,24 @@ class Sync:
         self.inbound.closed(session, now_us)
         self.events.closed(session)
         return []
+
+    def doubt(self, members: Container[int], now_us: int) -> list[Effect]:
+        """Note the members that are reported as down, and move their open requests to other peers.
+
+        A peer whose bytes still arrive is not doubted, since a full link delays probes too.
+        """
+        doubted = []
+        for replica, session in self.by_replica.items():
+            is_doubted = replica in members and now_us > session.received_us + self.config.push_us
+            if is_doubted and not session.is_doubted:
+                doubted.append(session)
+            session.is_doubted = is_doubted
+        if not doubted or all(session.is_doubted for session in self.by_replica.values()):
+            return []
+        for session in doubted:
+            self.requests.cancel(session)
+            self.events.closed(session)
+        return self.events.plan(now_us) + self._plan(now_us)
 
     def _connections_changed(self) -> None:
         self.acknowledger.connections_changed()

@@ -8,6 +8,7 @@ import pytest
 
 from crdtmem.sync.framing import HEADER_BYTES, decode_payload
 from crdtmem.sync.messages import Batches
+from crdtmem.sync.session import DEFAULT_SYNC
 from tests.sync.host import LIMITS, Cluster, SyncNode
 
 _SMALL_INBOX = replace(LIMITS, early_batches_per_peer=100)
@@ -63,3 +64,23 @@ def test_long_gap_of_interdependent_batches_is_transferred_at_most_twice(is_admi
     cluster.connect(joined, b)
     cluster.run(lambda: joined.state.vector == a.state.vector, limit_s=30)
     assert batch_bytes(a, b) < 2 * log_bytes(a)
+
+
+@pytest.mark.parametrize("is_doubted", [False, True])
+def test_gap_is_requested_from_another_peer_once_its_silent_origin_is_doubted(
+    is_doubted: bool,
+) -> None:
+    cluster = Cluster(1)
+    origin, other, late = (cluster.node(one, config=DEFAULT_SYNC) for one in (1, 2, 3))
+    cluster.mesh()
+    cluster.pass_s(1)
+    # The origin announces a write, and its connection then loses all bytes.
+    session = late.sync.by_replica[1]
+    session.peer.open = False
+    origin.put(city="Bonn")
+    session.vector[1] = 1
+    cluster.pass_s(4)
+    assert late.sync.requests.is_asked(session, 1)
+    late.run(late.sync.doubt({1} if is_doubted else (), cluster.now_us))
+    cluster.pass_s(0.5)
+    assert (late.value("city") == other.value("city")) is is_doubted

@@ -148,6 +148,8 @@ class HealthWatch:
             self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
         self.links.check(self.lag_clock, passed_us)
         engine.reachability.doubted = self.links.doubted()
+        if not (runtime := self._memory.runtime).closed:
+            runtime.attempt(lambda: engine.sync.doubt(self.links.doubted(), runtime.now_us()))
         self._log_progress(passed_us)
         if not self.catch_up.done:
             peers = [info.vector for info in engine.sync.info() if info.replica]
