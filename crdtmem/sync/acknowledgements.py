@@ -185,7 +185,7 @@ class Acknowledger:
         turn = sorted(others.keys() - needless)
         start = bisect_right(turn, session.forwarded_member)
         to_forward: dict[int, VersionVector] = {}
-        numbers = 0
+        numbers = recurring = 0
         for replica in (*turn[start:], *turn[:start]):
             vector = others[replica]
             known = session.forwarded_vectors.get(replica)
@@ -200,9 +200,11 @@ class Acknowledger:
                 to_forward[replica] = news
                 session.forwarded_member = replica
                 numbers += len(news)
+                # Sequences of former members are sent once, so they do not delay the next turn.
+                recurring += min(len(news), len(others) + 1)
                 if numbers >= _FORWARDED_NUMBERS:
                     break
-        pause_us = self.config.relayed_us + numbers * self.config.relayed_number_us
+        pause_us = self.config.relayed_us + recurring * self.config.relayed_number_us
         session.forward_vectors_us = now_us + pause_us
         return to_forward
 
