@@ -72,6 +72,7 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+simulations.stage.Stage: add_short_lived ask is_writable members remove retire token
 crdtmem.testing: Fault NotConverged Regions Schedule Stuck Turn report save_picture
 crdtmem.testing.Regions: advance close converge crash cut delay elapsed_ms heal is_up restart run
 crdtmem.testing.Regions: shared skew sync

@@ -21,8 +21,14 @@ from tests.support.waiting import eventually
 class TwoRegions:
     """Replaces the members of a cluster whose other region is unreachable."""
 
-    def regions(self) -> set[str]:
-        return {"eu", "us"}
+    members = voters = frozenset({1, 2})
+    leaving = frozenset()
+
+    def region_of(self, member: int) -> str:
+        return "eu" if member == 1 else "us"
+
+    def acknowledged_by(self, _: object) -> set[int]:
+        return {1}
 
     def regions_reached(self, _: object) -> set[str]:
         return {"eu"}
