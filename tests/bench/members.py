@@ -22,12 +22,14 @@ from typing import Any, Final, Self
 
 import psutil
 
-from crdtmem import connect
+from crdtmem import Context, connect
+from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.snapshot import encode_chunks, encode_header
+from crdtmem.replica.transaction import Operation
 from tests.bench.clocks import timed
 from tests.bench.report import Row, show_progress
 from tests.support.cluster import clients_of, converge, make_cluster, member_in
-from tests.support.engines import World
+from tests.support.engines import SPACE, EngineNode, World
 from tests.support.former_members import add_former_members, copy_to_file
 from tests.support.processes import NodeProcess
 from tests.support.waiting import every
@@ -36,17 +38,21 @@ _REGIONS: Final = "abc"
 _NO_MODEL: Final = "--set=recall.model="
 _PATIENCE_MS: Final = 120_000
 _HOUR_US: Final = 3_600_000_000
+_PUBLISH: Final = Operation(SPACE, StreamType.code, "events", "publish", ("event",))
+_PAGE: Final = 37
+"""A prime, so that pages end at every place within a group of former members."""
 _PAUSE_S: Final = 0.015
 """Long enough that each write is a commit of its own at every node of both clusters."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The former members, and the single writes in each round."""
+    """The former members, and the single writes and reads in each round."""
 
     former: int = 1_000
     writes: int = 40
     rounds: int = 20
+    reads: int = 300
 
     @classmethod
     def quick(cls) -> Self:
@@ -61,9 +67,7 @@ class _Cluster:
         folder.mkdir()
         self._folder = folder
         self._nodes = make_cluster(folder, _REGIONS, _NO_MODEL)
-        world = World(1)
-        world.now_us = time.time_ns() // 1_000 - _HOUR_US
-        lasting = world.cluster(_REGIONS)
+        lasting = _lasting(_REGIONS)
         add_former_members(lasting, former)
         for engine_node, node in zip(lasting, self._nodes, strict=True):
             copy_to_file(engine_node, node.folder / "store.db")
@@ -73,6 +77,7 @@ class _Cluster:
         self.log_bytes = (self._nodes[0].folder / "store.db").stat().st_size
         self.writes_us: dict[str, list[float]] = {"local": [], "region": []}
         self.client_us: list[float] = []
+        self.reads_us: list[float] = []
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Start the lasting nodes, and let a fourth one join and write."""
@@ -105,6 +110,40 @@ class _Cluster:
         self.client_us.append(client.per(count)["cpu"])
         self.writes_us[durability].append((_processor_s(self._nodes) - before_s) * 1e6 / count)
 
+    async def read(self, count: int) -> None:
+        """Measure one round of reads, in the client and the fourth node together."""
+        register = self.memory.session().space("load").register("key")
+        before_s = _processor_s(self._nodes[-1:])
+        with timed() as client:
+            for _ in range(count):
+                await register.read()
+        node_us = (_processor_s(self._nodes[-1:]) - before_s) * 1e6 / count
+        self.reads_us.append(client.per(count)["cpu"] + node_us)
+
+
+async def _cursors(folder: Path, former: int) -> dict[str, str]:
+    """Return the longest cursors in a third cluster, whose former members all wrote to a stream."""
+    lasting = _lasting("a")
+    add_former_members(lasting, former, more=[_PUBLISH])
+    copy_to_file(lasting[0], folder / "store.db")
+    with NodeProcess(folder, "--region=a", _NO_MODEL) as node:
+        async with connect(node.url, timeout_ms=_PATIENCE_MS) as memory:
+            stream, cursors = memory.space(*SPACE).stream("events"), [Context()]
+            while (page := await stream.read(after=cursors[-1], limit=_PAGE)).events:
+                cursors.append(page.cursor)
+            followed, end = [Context()], (await memory.space(*SPACE).put("key", 0)).context
+            async with await memory.changes(SPACE, after=Context()) as feed:
+                while not end <= followed[-1]:
+                    await feed.next()
+                    followed.append(feed.cursor)
+    return {"a stream's cursor": max(cursors, key=len), "a feed's cursor": max(followed, key=len)}
+
+
+def _lasting(regions: str) -> list[EngineNode]:
+    world = World(1)
+    world.now_us = time.time_ns() // 1_000 - _HOUR_US
+    return world.cluster(regions)
+
 
 def _processor_s(nodes: Sequence[NodeProcess]) -> float:
     return sum(sum(psutil.Process(node.pid).cpu_times()[:2]) for node in nodes)
@@ -120,14 +159,16 @@ def _beside(name: str, unit: str, old: float, new: float, factor: float) -> Row:
     return Row(name, old, unit, "a new cluster", new, 1 / factor)
 
 
-async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
+async def _measured(old: _Cluster, new: _Cluster, cursors: dict[str, str], plan: Plan) -> list[Row]:
     async with AsyncExitStack() as stack:
         for cluster in old, new:
             await cluster.start(stack)
         for durability in [*old.writes_us] * plan.rounds:
             for cluster in old, new:
                 await cluster.write(durability, plan.writes)
-        context = await old.memory.joined()
+        for cluster in (old, new) * plan.rounds:
+            await cluster.read(plan.reads)
+        tokens = {"a context": await old.memory.joined(), **cursors}
     wanted, imports_s = partial(Row, peer="the bound"), _imports_s()
     checkpoint = (old.checkpoint_bytes - new.checkpoint_bytes) / plan.former
     log = (old.log_bytes - new.log_bytes) / plan.former
@@ -137,11 +178,12 @@ async def _measured(old: _Cluster, new: _Cluster, plan: Plan) -> list[Row]:
             for name, times_us in old.writes_us.items()
         ),
         _beside("a write in the client", "us", fmean(old.client_us), fmean(new.client_us), 1.2),
+        _beside("a read by the client", "us", fmean(old.reads_us), fmean(new.reads_us), 1.2),
         _beside("a join and a write", "s", old.join_s + imports_s, new.join_s + imports_s, 2),
         _beside("a start", "s", old.start_s + imports_s, new.start_s + imports_s, 2),
         Row("imports, a part of both", imports_s, "s"),
         Row("fetching and reading the history", old.history_s - new.history_s, "s more"),
-        wanted("a context", len(context), "characters", peer_value=300),
+        *(wanted(name, len(text), "characters", peer_value=300) for name, text in tokens.items()),
         wanted("a former member in a checkpoint", checkpoint, "B", peer_value=1_024),
         wanted("with its log and history", checkpoint + log, "B", peer_value=1_024),
     ]
@@ -151,5 +193,6 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the suite; return its rows, and what they were measured on."""
     with tempfile.TemporaryDirectory() as name:
         show_progress(f"{plan.former} members come and go")
+        cursors = asyncio.run(_cursors(Path(name), plan.former))
         old, new = _Cluster(Path(name, "old"), plan.former), _Cluster(Path(name, "new"), 0)
-        return asyncio.run(_measured(old, new, plan)), {"former members": plan.former}
+        return asyncio.run(_measured(old, new, cursors, plan)), {"former members": plan.former}
