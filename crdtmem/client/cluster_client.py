@@ -55,7 +55,7 @@ from crdtmem.errors import (
     Unreachable,
     WrongShard,
 )
-from crdtmem.replica.read_results import Reading
+from crdtmem.replica.read_results import FoldedReading, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from crdtmem.telemetry import memory_span, parent_of, trace_read, tracer, traces_reads
 from crdtmem.wall_clock import now_us
@@ -248,7 +248,10 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
             return connection.call(verb, sent, deadline_s)
 
         answer = declared.form.decode(await self._ask(ask, wait_ms=wait_ms))
-        if isinstance(answer, Reading):
+        if isinstance(answer, FoldedReading):
+            if answer.context is not self.nodes.seen:
+                self.nodes.saw(answer.context)
+        elif isinstance(answer, Reading):
             # Most reads see nothing new, and need no token.
             seen = self.nodes.seen
             # A copy takes the members of an unknown fold for unseen, and does not raise.

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
 from typing import Any, Final, NamedTuple
+
+import msgpack
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Slot, as_siblings
 from crdtmem.crdt.fold_index import (
@@ -76,6 +79,8 @@ class Folds:
         # A published vector, folded and in the order of a token, and its length before that.
         self._pattern: list[tuple[int, int]] = []
         self._pattern_length = 0
+        # The same vector as runs of packed numbers, between which stand the unfolded replicas.
+        self._pieces: list[bytes | int] = []
 
     def __iter__(self) -> Iterator[Fold]:
         return iter(self._records)
@@ -153,11 +158,33 @@ class Folds:
         """
         if not self.linked:
             return Context(published)
-        if len(published) != self._pattern_length:
-            self._pattern = sorted(self.fold(published).items(), reverse=True)
-            self._pattern_length = len(published)
+        self._update_pattern(published)
         flat = [n for name, mark in self._pattern for n in (name, published.get(name, mark))]
         return context_of_flat(flat)
+
+    def packed(self, published: VersionVector) -> bytes:
+        """Return ``published.flat()`` as MessagePack; folded entries are packed only once."""
+        packer = msgpack.Packer()
+        if not self.linked:
+            return bytes(packer.pack(published.flat()))
+        self._update_pattern(published)
+        if not self._pieces:
+            self._pieces = [packer.pack_array_header(2 * len(published))]
+            for is_unfolded, names in groupby(sorted(published), dict(self._pattern).__contains__):
+                if is_unfolded:
+                    self._pieces += names
+                else:
+                    numbers = [n for name in names for n in (name, published[name])]
+                    self._pieces.append(b"".join(map(packer.pack, numbers)))
+        return b"".join(
+            one if isinstance(one, bytes) else packer.pack(one) + packer.pack(published[one])
+            for one in self._pieces
+        )
+
+    def _update_pattern(self, published: Mapping[int, int]) -> None:
+        if len(published) != self._pattern_length:
+            self._pattern = sorted(self.fold(published).items(), reverse=True)
+            self._pattern_length, self._pieces = len(published), []
 
 
 def short_between(lowest: Mapping[int, int], highest: Mapping[int, int]) -> Context:

@@ -629,6 +629,10 @@ class Epoch:
             self._active = [origin for origin in own_vector if origin not in self._ended]
         return self._active
 
+    def writing(self, own_vector: Mapping[int, int]) -> list[int]:
+        """Return the origins of the published vector that are no former members."""
+        return [origin for origin in self._active_origins(own_vector) if origin not in self.settled]
+
     def counted(self, replica: int, own_vector: VersionVector) -> VersionVector:
         """Return the acknowledged part that counts for stability. Do not modify the result."""
         if replica == self.own:

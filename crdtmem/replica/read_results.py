@@ -310,6 +310,21 @@ class Reading:
         return value
 
 
+class FoldedReading(Reading):
+    """A reading that arrived with a folded context, which is unfolded only to give ``vector``."""
+
+    __slots__ = ("folded",)
+    folded: Context
+
+    @property
+    def context(self) -> Context:
+        """The context as it arrived."""
+        return self.folded
+
+    def __getattr__(self, name: str) -> Any:
+        return self.folded.vector if name == "vector" else object.__getattribute__(self, name)
+
+
 @dataclass(frozen=True, slots=True)
 class Conflict(Tabular):
     """A place that holds concurrent values: its address, its resolved value, and the siblings."""

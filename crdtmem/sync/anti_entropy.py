@@ -66,6 +66,11 @@ def vector_hash(vector: VersionVector) -> bytes:
     return blake2b(pack(vector.flat()), digest_size=8).digest()
 
 
+def published_hash(state: State) -> bytes:
+    """Return the ``vector_hash`` of a published state, without visiting its folded members."""
+    return blake2b(state.folds.packed(state.vector), digest_size=8).digest()
+
+
 def tips_hash(tips: Mapping[int, tuple[int, bytes]]) -> bytes:
     """Return the 8-byte hash of all tips; it differs where equal vectors have two histories."""
     return blake2b(pack([(one, tips[one]) for one in sorted(tips)]), digest_size=8).digest()

@@ -99,6 +99,21 @@ def test_write_unfolds_no_context(memory: Any, monkeypatch: pytest.MonkeyPatch) 
     assert space.put("k", 1).context < space.counter("n").increment(1).context
 
 
+def test_read_through_a_client_visits_no_former_member(node: NodeProcess) -> None:
+    with connect_sync(node.url) as memory, pytest.MonkeyPatch.context() as patch:
+        space = memory.space(*SPACE)
+        written = space.put("k", 1).context
+        patch.setattr(KNOWN_FOLDS, "fold", None)
+        patch.setattr(KNOWN_FOLDS, "unfold", None)
+        reading = space.register("k").read()
+        assert written <= reading.context
+        assert space.get_many(["k"]) == [reading.value] == [1]
+        assert space.put("k", 2).context <= space.register("k").read().context
+    assert len(reading.vector or ()) > _FORMER
+    copy = pickle.loads(pickle.dumps(reading))
+    assert (copy.context, copy.vector) == (reading.context, reading.vector)
+
+
 def test_cursors_are_short_and_skip_no_event(memory: Any) -> None:
     stream, step = memory.space(*SPACE).stream("s"), _FORMER // 9
     whole = stream.read()
@@ -147,6 +162,7 @@ import sys, crdtmem
 with crdtmem.connect_sync(sys.argv[1], seen=sys.argv[2]) as memory:
     space = memory.space("notes")
     print(space.put("k", 2).context, space.counter("n").increment(1).context)
+    print(space.register("k").read().context, memory.joined())
     print(space.stream("s").read(limit=30).cursor)
     print(space.register("k").read(as_of=sys.argv[2]).value)
 """

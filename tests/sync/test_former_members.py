@@ -14,6 +14,7 @@ from crdtmem.crdt.version_vector import VersionVector, token_entries
 from crdtmem.history.gaps import SnapshotGap, gaps_value, read_gaps
 from crdtmem.memory import Memory
 from crdtmem.replica.dependencies import Dependencies, add_folded
+from crdtmem.sync.anti_entropy import published_hash, vector_hash
 from crdtmem.sync.send import REPLAYED_FORMER_MEMBERS
 from tests.support.engines import PATIENCE_US, EngineNode, World
 from tests.support.former_members import add_former_members, copy_to_file
@@ -63,6 +64,17 @@ def lines_of_writes(former: int) -> int:
     finally:
         sys.settrace(tracer)
     return events["line"]
+
+
+@pytest.mark.slow
+def test_hash_in_probes_is_that_of_the_complete_vector() -> None:
+    (node,) = World(1).cluster("a")
+    for former in 0, 20, 1, 10:
+        add_former_members([node], former)
+        for value in range(2):
+            node.put("key", value)
+            assert published_hash(node.engine.state) == vector_hash(node.engine.state.vector)
+    assert node.engine.state.folds.linked
 
 
 @pytest.mark.slow

@@ -12,16 +12,17 @@ with their input.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import wraps
+from functools import lru_cache, wraps
 from types import NoneType
 from typing import Any, Final, TypeVar
 
-from crdtmem.api.wire.framing import encode_array, encode_body, encode_wide
+from crdtmem.api.wire.framing import decode_body, encode_array, encode_body, encode_wide
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import SCALARS, Frozen, pack, thaw, unpack, unstorable
 from crdtmem.crdt.columns import unpack_keys
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
+from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.policy import SYSTEM_SPACE, as_received, as_sent
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import (
@@ -32,7 +33,7 @@ from crdtmem.crdt.version_vector import (
     is_folded,
 )
 from crdtmem.errors import CrdtmemError, MalformedFrame, error_from_code
-from crdtmem.replica.read_results import Conflict, Reading
+from crdtmem.replica.read_results import Conflict, FoldedReading, Reading
 from crdtmem.replica.transaction import (
     STEPS_AT_ONCE,
     Committed,
@@ -134,6 +135,11 @@ def decode_space(labels: Any) -> SpaceName:
 def encode_context(context: AnyContext | None) -> Any:
     """Return a context as a flat version vector, or ``None``."""
     return None if context is None else Context.of(context).vector.flat()
+
+
+def encode_folded(context: Context) -> Any:
+    """Return the entries in the text of a context, for a client that follows the node's folds."""
+    return decode_body(context._packed())
 
 
 @checked
@@ -380,8 +386,11 @@ def decode_committed(body: Any) -> Committed:
 # ------------------------------------------------------------------ readings
 
 
-def encode_reading(reading: Reading) -> list[Any]:
-    """Return a reading as plain values; entries of one transaction share their stamp."""
+def encode_reading(reading: Reading, flat: Any = None) -> list[Any]:
+    """Return a reading as plain values; entries of one transaction share their stamp.
+
+    ``flat`` is its context, if that is encoded already.
+    """
     stamps: dict[int, int] = {}
     table: list[Any] = []
     entries: list[Any] = []
@@ -400,8 +409,12 @@ def encode_reading(reading: Reading) -> list[Any]:
         reading.unknown_resolver,
         table,
         entries,
-        VersionVector(reading.vector or ()).flat(),
+        VersionVector(reading.vector or ()).flat() if flat is None else flat,
     ]
+
+
+_recent_context: Final = lru_cache(16)(context_of_flat)
+"""All reads between two commits of a node have the same context."""
 
 
 @checked
@@ -423,7 +436,8 @@ def decode_reading(body: Any) -> Reading:
     for at in range(0, len(flat), 4):
         replica, sequence, item, index = flat[at : at + 4]
         entries.append((replica << SEQUENCE_BITS | sequence, item, stamps[index]))
-    return Reading(
+    joined = VersionVector.from_flat(vector)
+    reading = (FoldedReading if marks_in(joined) else Reading)(
         thaw(value),
         tuple(entries),
         contested=contested,
@@ -431,8 +445,12 @@ def decode_reading(body: Any) -> Reading:
         also=also,
         exists=exists,
         unknown_resolver=unknown,
-        vector=VersionVector.from_flat(vector),
+        vector=joined,
     )
+    if isinstance(reading, FoldedReading):
+        reading.folded = _recent_context(tuple(vector))
+        del reading.vector
+    return reading
 
 
 def encode_log_page(reading: Reading) -> list[Any]:

@@ -32,7 +32,7 @@ from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.conflicts import open_conflicts
 from crdtmem.api.export import export_records
 from crdtmem.api.wire.feeds import encode_part
-from crdtmem.api.wire.framing import ANSWER_BYTES, WideNumbers, decode_body, encode_body, wide
+from crdtmem.api.wire.framing import ANSWER_BYTES, WideNumbers, encode_body, wide
 from crdtmem.api.wire.long_answers import pack_log_page, pack_reading
 from crdtmem.api.wire.streams import encode_events
 from crdtmem.api.wire.values import (
@@ -44,6 +44,8 @@ from crdtmem.api.wire.values import (
     encode_committed,
     encode_conflict,
     encode_context,
+    encode_folded,
+    encode_reading,
     packed_outcomes,
     require,
 )
@@ -240,6 +242,8 @@ class _MemoryVerbs:
         # All transactions of one group commit share a context: it is encoded once.
         self._context: Context | None = None
         self._flat_context: Any = None
+        self._read_vector: Mapping[int, int] | None = None
+        self._read_context: Any = None
 
     def _may_publish(self) -> bool:
         return not self._memory.engine.epoch.lacking(_OF_STREAMS)
@@ -382,7 +386,7 @@ class _MemoryVerbs:
     def _encode_folded(self, committed: Committed) -> list[Any] | WideNumbers:
         if not is_folded(committed.context):
             return self._encode_complete(committed)
-        return self._encode_committed(committed, decode_body(committed.context._packed()))
+        return self._encode_committed(committed, encode_folded(committed.context))
 
     def _encode_complete(self, committed: Committed) -> list[Any] | WideNumbers:
         if committed.context is not self._context:
@@ -416,6 +420,8 @@ class _MemoryVerbs:
             replica, now = memory.engine.replica, now_us()
             work = replica.read_in_slices(space, datatype, key, now)
             if work is None:
+                if replica.state.folds.linked and request.takes_folded:
+                    request.encode = self._encode_current
                 request.set_result(replica.read(space, datatype, key, now))
                 return None
             request.pack = self._pack_reading
@@ -424,6 +430,13 @@ class _MemoryVerbs:
         return memory.read(
             space, datatype, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
         )
+
+    def _encode_current(self, reading: Reading) -> list[Any]:
+        """Encode a reading of the published state, with a folded context."""
+        replica = self._memory.engine.replica
+        if (vector := replica.state.vector) is not self._read_vector:
+            self._read_vector, self._read_context = vector, encode_folded(replica.context)
+        return encode_reading(reading, self._read_context)
 
     def _prepare_long_read(self, request: VerbRequest, *contexts: Context | None) -> None:
         """Let a possibly large result be encoded in steps, between which other requests are served.
@@ -859,6 +872,8 @@ class _MemoryVerbs:
         return (tuple(labels), DATATYPES[datatype].code, key, field) if more else None
 
     def context(self, request: VerbRequest) -> None:
+        if request.takes_folded:
+            request.encode = encode_folded
         request.set_result(self._memory.engine.replica.context)
 
     def member_ids(self, request: VerbRequest, _: SpaceName) -> None:

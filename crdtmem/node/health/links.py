@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import is_not
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.counted import counted, size_text, span_text
@@ -67,6 +68,20 @@ class _Missing:
         self.backlog = Backlog()
         self._clock = LagClock()
         self._held = VersionVector()
+        # Vectors only grow, so their origins are listed anew only for a new or a longer vector.
+        self._vectors: Sequence[Mapping[int, int]] = ()
+        self._lengths: list[int] = []
+        self._origins: set[int] = set()
+
+    def ahead(self, vectors: Sequence[Mapping[int, int]], engine: Engine) -> VersionVector:
+        """Return the sequences in which vectors exceed this replica's, if it may take them."""
+        own, lengths = engine.state.vector, [*map(len, vectors)]
+        if lengths != self._lengths or any(map(is_not, vectors, self._vectors)):
+            self._vectors, self._lengths, self._origins = vectors, lengths, set().union(*vectors)
+        self._origins = {one for one in self._origins if one not in engine.epoch.settled}
+        joined = {one: max(vector.get(one, 0) for vector in vectors) for one in self._origins}
+        allowed = {one: min(last, engine.take_through(one)) for one, last in joined.items()}
+        return VersionVector({one: last for one, last in allowed.items() if last > own.get(one, 0)})
 
     def oldest(self, own: VersionVector) -> Mapping[int, int]:
         """Return the earliest vector of the other replicas that ``own`` does not cover."""
@@ -138,9 +153,9 @@ class LinkWatch:
             changes = epoch.lag(replica, own)
             link.backlog.note(Sample(now_us, lag_us, changes, link.sent_bytes, link.written_bytes))
         near = [link.vector for link in self._links.values()]
-        self._near.note(_ahead(near, engine), own, self._received_bytes, now_us)
+        self._near.note(self._near.ahead(near, engine), own, self._received_bytes, now_us)
         far = [epoch.acknowledged(one) for one in epoch.members if self._is_alive(one)]
-        self._far.note(_ahead(far, engine), own, self._received_bytes, now_us)
+        self._far.note(self._far.ahead(far, engine), own, self._received_bytes, now_us)
         is_alone = bool(replicas) and not sessions
         self._alone_us = self._alone_us + passed_us if is_alone else 0
         self.hearsay.check(self._sightings(reached), now_us)
@@ -299,15 +314,6 @@ def _follow(link: _Link, session: PeerSession | None, row: Mapping[str, Any], no
     elif now_us - link.changed_us > _STEADY_US:
         link.vector = {}
     return received_bytes
-
-
-def _ahead(vectors: Sequence[Mapping[int, int]], engine: Engine) -> VersionVector:
-    """Return the sequences in which vectors exceed this replica's, as far as it may take them."""
-    own, joined = engine.state.vector, VersionVector()
-    for vector in vectors:
-        joined.join({one: vector[one] for one in vector.keys() - engine.epoch.settled.keys()})
-    allowed = {one: min(last, engine.take_through(one)) for one, last in joined.items()}
-    return VersionVector({one: last for one, last in allowed.items() if last > own.get(one, 0)})
 
 
 def rate_text(bytes_per_s: int) -> str:

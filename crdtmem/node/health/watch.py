@@ -141,7 +141,7 @@ class HealthWatch:
         # Durations do not follow the wall clock, which may be set.
         vector, passed_us = engine.state.vector, elapsed_us()
         # A member that lacks a former member's write also lacks the later record of its eviction.
-        writing = vector.keys() - engine.epoch.settled.keys()
+        writing = engine.epoch.writing(vector)
         self.lag_clock.note({one: vector[one] for one in writing}, passed_us)
         others = engine.epoch.members - {engine.replica_id}
         if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):

@@ -36,7 +36,7 @@ from crdtmem.node.peers.topology import MESH_MEMORY, ConnectionPlanner
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Alarm
-from crdtmem.sync.anti_entropy import vector_hash
+from crdtmem.sync.anti_entropy import published_hash
 from crdtmem.sync.session import PROTOCOL_VERSIONS, certain_offset_us
 from crdtmem.version import __version__
 from crdtmem.wall_clock import now_us
@@ -764,7 +764,7 @@ class MeshMember:
         if vector is self._announced_vector or self.mesh is None:
             return
         self._announced_vector = vector
-        annotation = vector_hash(vector)[:_ANNOTATION_BYTES]
+        annotation = published_hash(self._runtime.engine.state)[:_ANNOTATION_BYTES]
         self.mesh.annotate(annotation)
         self._links.own(annotation, at_us)
 
