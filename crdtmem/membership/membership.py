@@ -267,6 +267,7 @@ class Membership:
     def _others(self) -> set[int]:
         """Return the members that are neither this replica, nor its former ids, nor evicted."""
         evicted = {gone for verdict in self.evictions.verdicts for gone in verdict.evicted}
+        evicted.update(self.evictions.closed)
         return set(self.epoch.members) - evicted - self.former_ids() - {self.own}
 
     def _found(self, now_us: int) -> list[Effect]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sys
 from collections import Counter
 
@@ -135,3 +136,18 @@ def test_announced_gap_has_one_span_for_the_folded_members():
     value = unpack(pack(gaps_value(new.engine, gaps)))
     assert len(value[0][1]) == 2
     assert read_gaps(founder.engine, value) == gaps
+
+
+@pytest.mark.slow
+def test_copied_store_of_the_last_member_waits_for_no_former_member(tmp_path):
+    (node,) = World(1).cluster("a")
+    add_former_members([node], 20)
+    copy_to_file(node, tmp_path / "store.db")
+    shutil.copy(tmp_path / "store.db", tmp_path / "copy.db")
+
+    async def open_copy() -> None:
+        async with await Memory.open(tmp_path / "copy.db", region="a") as memory:
+            assert memory.replica_id != node.id
+            assert memory.engine.replica.writable
+
+    asyncio.run(open_copy())
