@@ -65,8 +65,8 @@ integrations.agent_memory AgentMemory
 integrations.conversation Conversation
 integrations.memories Memories
 memory Memory
-recall.model_extractor ModelExtractor
-recall.model_judge ModelJudge
+recall.models.model_extractor ModelExtractor
+recall.models.model_judge ModelJudge
 recall.pair_screen PairScreen
 replica.changes Change Lagging Part
 replica.read_results Conflict EntryView Reading

@@ -120,8 +120,8 @@ from crdtmem.integrations.agent_memory import AgentMemory as AgentMemory
 from crdtmem.integrations.conversation import Conversation as Conversation
 from crdtmem.integrations.memories import Memories as Memories
 from crdtmem.memory import Memory as Memory
-from crdtmem.recall.model_extractor import ModelExtractor as ModelExtractor
-from crdtmem.recall.model_judge import ModelJudge as ModelJudge
+from crdtmem.recall.models.model_extractor import ModelExtractor as ModelExtractor
+from crdtmem.recall.models.model_judge import ModelJudge as ModelJudge
 from crdtmem.recall.pair_screen import PairScreen as PairScreen
 from crdtmem.replica.changes import Change as Change
 from crdtmem.replica.changes import Lagging as Lagging

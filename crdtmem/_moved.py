@@ -40,7 +40,8 @@ crdtmem crdtmem.client client_feed=change_feed client_nodes=failover client_stre
 crdtmem crdtmem.client client_transport=transport client_websocket=websocket
 crdtmem crdtmem.crdt batch causality=version_vector clock=hybrid_clock codec columns digest entries
 crdtmem crdtmem.crdt joining=join limits merging=merge_states policy resolve=resolvers snapshot
-crdtmem crdtmem.crdt table times=timestamps
+crdtmem crdtmem.crdt table
+crdtmem crdtmem.crdt.text times=timestamps
 crdtmem crdtmem.history excerpts=batch_excerpt histories=time_travel log_follower=log_indexer
 crdtmem crdtmem.history log_index log_runs=sorted_runs moments=point_in_time
 crdtmem crdtmem.history sealed_rows=checksummed_rows timeline
@@ -93,6 +94,8 @@ crdtmem.crdt crdtmem.crdt.datatypes base bounded counter document fact flag log 
 crdtmem.crdt crdtmem.crdt.datatypes removal=remove_wins set totals=running_totals
 crdtmem.crdt crdtmem.crdt.datatypes updates=yjs_updates
 crdtmem.crdt crdtmem.crdt.streams event event_rules=rules stream_lifetime=lifetime
+crdtmem.crdt crdtmem.crdt.streams pattern_cost schema_cost
+crdtmem.crdt crdtmem.crdt.text counted look_alikes spelling timestamps written_forms
 crdtmem.demo crdtmem.cli.demo agents child cluster ledger link picture report story
 crdtmem.facts crdtmem.api.facts assembling=prompt deciding=decision disagreements=conflicts fact
 crdtmem.facts crdtmem.api.facts instructions keeping=facts reading=reader saying=claim_input
@@ -135,6 +138,7 @@ crdtmem.node.peers crdtmem.node.peers streams=connections tcp_stream=connections
 crdtmem.recall crdtmem.recall folders=index_state fusion=scoring index_paths=index_state
 crdtmem.recall crdtmem.recall keeper=index_keeper owners=documents scope_filter=documents
 crdtmem.recall crdtmem.recall index_worker=index_keeper words=query_terms
+crdtmem.recall crdtmem.recall.models chat_model model_extractor model_judge model_service
 crdtmem.recall.embedders crdtmem.recall.embedders hashed=static
 crdtmem.replica crdtmem.replica contested_keys=key_order select_last=key_order space_order=key_order
 crdtmem.replica crdtmem.replica home_walks=fact_walks task_records=tasks

@@ -56,7 +56,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.streams.event import EventsRead, checked_buckets
 from crdtmem.crdt.table import State
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine

@@ -18,7 +18,7 @@ from crdtmem.api.places import AnyDatatype, AnySpace, code_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.streams.event import EventsRead
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from crdtmem.crdt.counted import counted, size_text
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.counted import counted, size_text
+from crdtmem.crdt.text.timestamps import as_text
 
 _SECOND_US = 1_000_000
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Forbidden, HistoryGap
 

@@ -1,7 +1,7 @@
 """Parses typed moments and durations: "16:20", "yesterday", "2h", "2026-03-01 12:30".
 
 The command line and the HTTP API use it. The Python API takes only ISO 8601, datetimes and
-microseconds (``crdt.timestamps``), because a program should not depend on when it runs. Text
+microseconds (``crdt.text.timestamps``), because a program should not depend on when it runs. Text
 without a zone is UTC. A time of day means its last occurrence. Callers show the parsed time to the
 user.
 """
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.zones import zone_named
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.timestamps import EPOCH, microseconds
+from crdtmem.crdt.text.timestamps import EPOCH, microseconds
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 

@@ -13,7 +13,7 @@ from typing import Any, Final, overload
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.timestamps import Moment, microseconds
+from crdtmem.crdt.text.timestamps import Moment, microseconds
 from crdtmem.errors import InvalidValue, UnknownName
 
 AnySpace = str | SpaceName | list[str]

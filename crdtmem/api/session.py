@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.select import Selected
     from crdtmem.api.undo.run import Undone
-    from crdtmem.crdt.timestamps import Moment
+    from crdtmem.crdt.text.timestamps import Moment
     from crdtmem.replica.select.selection import Query
 
 T = TypeVar("T")

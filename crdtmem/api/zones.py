@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from functools import cache, lru_cache
 from typing import Final
 
-from crdtmem.crdt.timestamps import EPOCH, microseconds
+from crdtmem.crdt.text.timestamps import EPOCH, microseconds
 from crdtmem.errors import InvalidValue
 
 CALENDAR_US: Final = range(microseconds("0002-01-01"), microseconds("9999-01-01"))

@@ -13,7 +13,7 @@ from crdtmem.cli.base import ask, json_option, node_options
 from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import call_with_progress
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted, size_text
+from crdtmem.crdt.text.counted import counted, size_text
 
 
 @click.command("backup")

@@ -10,9 +10,9 @@ from crdtmem.cli.base import node_options, parse_space, request
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.datatypes.bounded import parse_replica
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import InvalidValue
 
 _EVICTIONS_MS: Final = 3_000

@@ -25,8 +25,8 @@ from crdtmem.cli.check import Check
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.status import host_text
 from crdtmem.cli.terminal import one_line
-from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted, receiving_text
 from crdtmem.errors import (
     ConfigError,
     CrdtmemError,

@@ -17,7 +17,7 @@ from crdtmem.cli.exit_codes import exit_code_of, print_json
 from crdtmem.cli.progress import Watching
 from crdtmem.cli.terminal import one_line
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError
 
 if TYPE_CHECKING:

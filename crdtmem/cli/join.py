@@ -41,8 +41,8 @@ from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json, print_result
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
-from crdtmem.crdt.counted import counted, receiving_text
 from crdtmem.crdt.placement import shard_of_replica
+from crdtmem.crdt.text.counted import counted, receiving_text
 from crdtmem.errors import ConfigError, NotCaughtUp, Unreachable
 
 if TYPE_CHECKING:

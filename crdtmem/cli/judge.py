@@ -19,9 +19,9 @@ from crdtmem.cli.fact_options import (
     scopes,
 )
 from crdtmem.cli.progress import Watching
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.verdicts import RELATIONS
-from crdtmem.recall.model_judge import ModelJudge
+from crdtmem.recall.models.model_judge import ModelJudge
 
 if TYPE_CHECKING:
     from crdtmem.api.facts import Facts, Judged

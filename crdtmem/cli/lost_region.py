@@ -18,8 +18,8 @@ from crdtmem.cli.base import ask, connector
 from crdtmem.cli.eviction import confirm_eviction, follow_eviction, outcome_text, propose_eviction
 from crdtmem.cli.exit_codes import EXIT_REFUSED, print_json
 from crdtmem.cli.terminal import one_line
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.shard_map import ShardMap
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import ConditionFailed, NotCovered, UnknownName, Unreachable
 
 if TYPE_CHECKING:

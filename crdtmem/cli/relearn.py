@@ -11,7 +11,7 @@ from crdtmem.api.learning.relearning import relearn
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.terminal import one_line
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.user_groups import groups_of
 
 if TYPE_CHECKING:

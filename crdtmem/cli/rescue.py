@@ -24,8 +24,8 @@ from crdtmem.cli.members import find_member, is_alive
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted
 
 _RESCUE_MS: Final = 86_400_000
 _ID_DIGITS: Final = 16

@@ -17,7 +17,7 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted, growth_text, kinds_text, receiving_text, size_text
+from crdtmem.crdt.text.counted import counted, growth_text, kinds_text, receiving_text, size_text
 from crdtmem.errors import MalformedFrame, StoreLocked
 
 _QUEUES: Final = {

@@ -23,9 +23,9 @@ from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import find_moment, local_time
 from crdtmem.cli.values import parse_value_argument
 from crdtmem.client.client import Client
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.streams.rules import RULE
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import UnknownName
 

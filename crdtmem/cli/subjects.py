@@ -32,8 +32,8 @@ from crdtmem.cli.exit_codes import (
 from crdtmem.cli.status import brief_status
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.times import local_time
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, Unreachable
 
 if TYPE_CHECKING:

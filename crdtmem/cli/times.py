@@ -11,7 +11,7 @@ from crdtmem.api.moments import is_exact, parse_as_of, parse_moment
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.wall_clock import now_us

@@ -42,7 +42,7 @@ from crdtmem.crdt.features import CLAIMS_FOR_PERSONS
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
 from crdtmem.crdt.policy import TASK_HANDOVER, TASK_RETENTION
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
 from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.crdt.version_vector import AnyContext, Context, is_folded

@@ -17,8 +17,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.look_alikes import unified
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.look_alikes import unified
+from crdtmem.crdt.text.spelling import composed
 
 SUCCESSOR: Final = "successor"
 """In ``also`` of the reading of an absent fact: a successor of its id may hold a fact."""

@@ -50,11 +50,11 @@ from crdtmem.crdt.shelved_entries import (
 )
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import ENTRIES_PER_CHUNK, encode_places, encode_table, load_chunk
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_index import REQUEST_LABELS
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import MalformedFrame
 
 LEAST_BYTES: Final = 1_500

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from crdtmem.crdt.chunks import Columns, columns_of
 from crdtmem.crdt.entries import pack_dot, unpack_dot
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import VersionVector
 
 NAMES_LISTED: Final = 16

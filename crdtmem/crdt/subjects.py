@@ -26,7 +26,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
 from crdtmem.crdt.entries import Entry, Field, Metadata, Stamp, ascending
 from crdtmem.crdt.placement import Placement
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass

@@ -16,7 +16,7 @@ from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.placement import SLOTS, slot_of
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 
 GROUPS: Final = 64
 

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 
 FACTS_PER_USER: Final = "facts-per-user"
 """The feature of members that read the facts in users' spaces as those of their main space."""

@@ -39,7 +39,7 @@ from crdtmem.integrations.outcome import (
 from crdtmem.integrations.own_connections import with_own_connections
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.model_extractor import ModelExtractor
+from crdtmem.recall.models.model_extractor import ModelExtractor
 
 _OPEN_ANSWERS: Final = 1_000
 

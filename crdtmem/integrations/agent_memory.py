@@ -23,7 +23,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.teams.answers import UndoneAgent, undo_agent
 from crdtmem.api.teams.team import Team, team_of
 from crdtmem.crdt.space_names import parse_space
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import (
     CrdtmemError,

@@ -31,7 +31,7 @@ from crdtmem.integrations.memories import (
 from crdtmem.integrations.outcome import running_tool
 from crdtmem.integrations.reach import AnyMemory
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.model_extractor import ModelExtractor
+from crdtmem.recall.models.model_extractor import ModelExtractor
 
 
 class CrdtMemory(AgentMiddleware):

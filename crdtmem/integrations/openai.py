@@ -53,7 +53,7 @@ from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.model_extractor import ModelExtractor
+from crdtmem.recall.models.model_extractor import ModelExtractor
 from crdtmem.synchronous import Shared
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.user_groups import groups_of
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.node.settings import JudgeSettings, LearnSettings
-from crdtmem.recall.model_judge import ModelJudge
+from crdtmem.recall.models.model_judge import ModelJudge
 
 if TYPE_CHECKING:
     from crdtmem.api.facts.judging import Judged, Screen
@@ -164,7 +164,7 @@ class NodeLearners(_SpaceWorkers):
         # Imported late, so that a node is ready sooner.
         from crdtmem.api.learning.failed_turns import failed_summary
         from crdtmem.api.learning.learner import Learner
-        from crdtmem.recall.model_extractor import ModelExtractor
+        from crdtmem.recall.models.model_extractor import ModelExtractor
 
         settings = self._settings
         self._failures.pop(space, None)

@@ -48,7 +48,7 @@ from crdtmem.api.text_files import text_of
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.membership.node_info import EVICT_AFTER_US
 from crdtmem.node import shadowing as shadowing

@@ -18,7 +18,7 @@ from collections.abc import Collection
 from functools import cache, cached_property
 from typing import Final, NamedTuple
 
-from crdtmem.crdt.look_alikes import unified
+from crdtmem.crdt.text.look_alikes import unified
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import question_words, word_count, words

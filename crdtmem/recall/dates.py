@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.crdt.look_alikes import unified
+from crdtmem.crdt.text.look_alikes import unified
 from crdtmem.recall.cues import is_past_tense
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import meaningful_words, word_count, words

@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.growing_list import GrowingList
 from crdtmem.recall.query_terms import name_words, speaker_before

@@ -45,7 +45,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.recall.cues import PINNED, marks_of_document

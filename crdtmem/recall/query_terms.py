@@ -23,7 +23,7 @@ from collections.abc import Collection, Set
 from functools import cache
 from typing import Final
 
-from crdtmem.crdt.look_alikes import unified
+from crdtmem.crdt.text.look_alikes import unified
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.recent_questions import kept_for_questions
 from crdtmem.recall.scripts import VOWEL_SIGNS, in_pieces, is_piece

@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.text.look_alikes import searchable
 
 _IDEOGRAPHS: Final = "\u3005\u3007\u3400-\u4dbf\u4e00-\u9fff\U00020000-\U000323af"
 _HIRAGANA: Final = "\u3041-\u3096\u309d\u309e"

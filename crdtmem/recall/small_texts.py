@@ -19,7 +19,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.recall.documents import SearchDocument, Slots
 from crdtmem.recall.index_folders import SMALL_FACTS
 from crdtmem.recall.lexical import Texts, length_of, summed_at_once

@@ -19,7 +19,7 @@ from functools import cache, cached_property
 from itertools import product, takewhile
 from typing import Final
 
-from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.recall.cues import listed, reports_change
 from crdtmem.recall.query_terms import STOP_WORDS
 from crdtmem.recall.terms import spaced_terms

@@ -22,8 +22,8 @@ from sortedcontainers import SortedList
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.digest import Lanes, SpaceDigests
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.replica.derived_state import Policies
 

@@ -28,7 +28,7 @@ from crdtmem.crdt.version_vector import Context
 
 if TYPE_CHECKING:
     from crdtmem.crdt.entries import Metadata
-from crdtmem.crdt.spelling import other_forms
+from crdtmem.crdt.text.spelling import other_forms
 
 
 class PublishedBatch:

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final, Generic, TypeVar
 
-from crdtmem.crdt.look_alikes import searchable
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.look_alikes import searchable
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import InvalidValue, LimitExceeded
 
 T = TypeVar("T")

@@ -1,8 +1,8 @@
 """Finds the stored form of the spaces and keys that callers name.
 
-Composed and decomposed accents are one name to a user: see ``crdt.spelling``. Reads look a name up
-as given, then in its other forms. A local write is addressed before it is finalized, so it reaches
-the name that exists; writes of other replicas keep their form. ASCII names cost one check.
+Composed and decomposed accents are one name to a user: see ``crdt.text.spelling``. Reads look a
+name up as given, then in its other forms. A local write is addressed before it is finalized, so it
+reaches the name that exists; writes of other replicas keep their form. ASCII names cost one check.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Any
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, FactType
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key, policy_space
-from crdtmem.crdt.spelling import held_form, other_forms
 from crdtmem.crdt.table import State
+from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.transaction import ORIGIN, Operation, PutRun, Transaction

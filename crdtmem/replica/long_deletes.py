@@ -32,8 +32,8 @@ from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.field_order import first_bytes
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.spelling import other_forms
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.text.spelling import other_forms
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import Operation, Options, Transaction
 

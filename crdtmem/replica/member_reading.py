@@ -22,10 +22,10 @@ from crdtmem.crdt.datatypes.member import (
 )
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.resolvers.order import order_key
-from crdtmem.crdt.spelling import held_form, other_forms
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import check_selection
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import Reading
 

@@ -24,7 +24,7 @@ from crdtmem.crdt.prolonging import PROLONGS, Span, prolonged, spans_of_key
 from crdtmem.crdt.resolvers import MERGE, find_resolver
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.html_tables import Row, Tabular
 

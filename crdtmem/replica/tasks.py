@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import Stamp
 from crdtmem.crdt.features import FOR_PERSON, KEY_AUTHOR, NEEDS, TASK_SCHEDULING
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table_index import ENDED as ENDED
 from crdtmem.crdt.table_index import REQUEST_PREFIX as REQUEST_PREFIX
 from crdtmem.crdt.table_index import TASK_PREFIX as TASK_PREFIX
 from crdtmem.crdt.table_index import TASKS_LABEL
+from crdtmem.crdt.text.spelling import composed
 
 SPACE_LABEL: Final = TASKS_LABEL
 """The last label of the space that holds the tasks of the space above it."""

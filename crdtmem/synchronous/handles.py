@@ -64,7 +64,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.streams.event import Event, EventsRead
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context
 from crdtmem.replica.changes import Change, Lagging, Part
 from crdtmem.replica.facts.index import FactPage, FactQuery, Position

@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem import InvalidValue, Memory
 from crdtmem.api.moments import MomentArguments, is_exact, parse_as_of, parse_duration, parse_moment
-from crdtmem.crdt.timestamps import as_text, microseconds
+from crdtmem.crdt.text.timestamps import as_text, microseconds
 
 NOW_US = microseconds("2026-03-02T10:00:00Z")
 

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from crdtmem import InvalidValue, SyncMemory, WriteOptions
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 
 
 class Text(str):

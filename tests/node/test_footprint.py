@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory, connect
-from crdtmem.crdt.counted import growth_text, kinds_text
+from crdtmem.crdt.text.counted import growth_text, kinds_text
 from crdtmem.node import footprint
 from crdtmem.node.footprint import Footprint, Growth
 from crdtmem.node.health.metrics import Exposition

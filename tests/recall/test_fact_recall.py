@@ -23,7 +23,7 @@ from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.recall import indexer
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.embedders.choice import ModelChoice
-from tests.recall.models import MODELS, TEXTS, blind, count_all_as_large, remember, told
+from tests.recall.embedding_models import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

@@ -11,7 +11,7 @@ from crdtmem.api.facts import Facts
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber
 from crdtmem.recall.vector_files import load_vectors
-from tests.recall.models import MODELS, Model, blind, count_all_as_large, told
+from tests.recall.embedding_models import MODELS, Model, blind, count_all_as_large, told
 from tests.support.memories import file_contents, with_memory
 from tests.support.waiting import eventually
 

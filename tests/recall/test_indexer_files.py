@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber
-from tests.recall.models import blind, count_all_as_large
+from tests.recall.embedding_models import blind, count_all_as_large
 from tests.support.fact_samples import facts_of
 from tests.support.memories import file_contents, with_memory
 from tests.support.waiting import eventually

@@ -15,7 +15,7 @@ from crdtmem.node.health.findings import find_problems
 from crdtmem.recall import embedding_retries
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from tests.node.http.pages.page_reader import look
-from tests.recall.models import Model
+from tests.recall.embedding_models import Model
 from tests.support.memories import fresh_url, with_memory
 from tests.support.serving import Served, serving
 from tests.support.waiting import eventually

@@ -15,7 +15,7 @@ from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall import index_scrubber, open_indexes, small_texts
-from tests.recall.models import MODELS, TEXTS, blind, count_all_as_large, remember, told
+from tests.recall.embedding_models import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.support.fact_samples import facts_of
 from tests.support.memories import file_contents, fresh_url, with_memory
 from tests.support.waiting import eventually

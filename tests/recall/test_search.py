@@ -24,7 +24,7 @@ from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.space_index import Hit
 from crdtmem.wall_clock import now_us
-from tests.recall.models import letters, remember
+from tests.recall.embedding_models import letters, remember
 from tests.support.depth import deep, examples
 from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, opened, with_memory

@@ -16,7 +16,7 @@ from crdtmem.crdt.user_spaces import user_space
 from crdtmem.memory import Memory
 from crdtmem.recall import space_index
 from crdtmem.recall.shortlist import Shortlist
-from tests.recall.models import MODELS, Model, blind
+from tests.recall.embedding_models import MODELS, Model, blind
 from tests.support.memories import fresh_url, with_memory
 
 _USERS = ("ada", "bob", "cem", "dora", "eve")

@@ -18,7 +18,7 @@ from crdtmem.errors import Closed, InvalidValue
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from tests.recall.models import TEXTS, Model, count_all_as_large, letters, told
+from tests.recall.embedding_models import TEXTS, Model, count_all_as_large, letters, told
 from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import Regions, in_regions

@@ -23,7 +23,7 @@ from crdtmem.errors import Overloaded
 from crdtmem.hosting.candidate import FileCandidate
 from crdtmem.recall.embedders import sentences
 from crdtmem.recall.embedders.choice import ModelChoice
-from tests.recall.models import count_all_as_large, fake_transformers, model_folder
+from tests.recall.embedding_models import count_all_as_large, fake_transformers, model_folder
 from tests.support.inside import run, settings_of, started
 from tests.support.waiting import eventually, wait_until
 

@@ -13,7 +13,7 @@ from crdtmem.errors import ConfigError
 from crdtmem.replica import packer
 from crdtmem.runtime import allowance, idle_tables
 from crdtmem.runtime.checkpoint_due import CheckpointDue
-from tests.recall.models import blind
+from tests.recall.embedding_models import blind
 from tests.support.memories import REGISTER, fresh_url, with_memory
 from tests.support.waiting import eventually, set_clock_ahead
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgpack
 
-from crdtmem.crdt.counted import size_text
+from crdtmem.crdt.text.counted import size_text
 from crdtmem.errors import LimitExceeded
 
 CLASS: Final = "$class"

@@ -16,9 +16,9 @@ from crdtmem.api.facts.kinds import checked_kind
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import KIND, SCOPES, scopes_in
 from crdtmem.crdt.fact_ids import fact_id, identity_parts
-from crdtmem.crdt.look_alikes import typed_forms
-from crdtmem.crdt.spelling import other_forms, same_text
-from crdtmem.crdt.timestamps import Moment, as_text, microseconds
+from crdtmem.crdt.text.look_alikes import typed_forms
+from crdtmem.crdt.text.spelling import other_forms, same_text
+from crdtmem.crdt.text.timestamps import Moment, as_text, microseconds
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Options
 
@@ -175,7 +175,8 @@ class CheckedStatement:
     def identities(self, key: str | None) -> list[str]:
         """Return the ids that the fact may have, one for each form of its names or its text.
 
-        The id of the given form comes first: see ``crdt.spelling``, and ``typed_forms`` of texts.
+        The id of the given form comes first: see ``crdt.text.spelling``, and ``typed_forms`` of
+        texts.
         """
         kind, *parts = self._identity_parts(key)
         scopes = self.scopes

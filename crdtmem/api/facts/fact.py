@@ -9,7 +9,7 @@ from typing import Any, Final, Self
 
 from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.html_tables import Row, Tabular

@@ -58,7 +58,7 @@ from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement, is_same_statement
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.spelling import is_within, same_text
+from crdtmem.crdt.text.spelling import is_within, same_text
 from crdtmem.crdt.verdicts import RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,

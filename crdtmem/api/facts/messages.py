@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from datetime import UTC, date, datetime
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue
 
 USER: Final = "user"

@@ -40,7 +40,7 @@ from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import CONFLICTS, SAME
 from crdtmem.crdt.version_vector import Context

@@ -35,9 +35,9 @@ from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.spelling import is_within
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.spelling import is_within
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.spelling import is_within
 from crdtmem.crdt.subjects import with_persons
+from crdtmem.crdt.text.spelling import is_within
 from crdtmem.crdt.verdicts import (
     COMPATIBLE,
     CONFLICTS,

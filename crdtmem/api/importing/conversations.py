@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.export import digest_of
 from crdtmem.api.importing.events import ImportEvent, located_error
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import CrdtmemError
 
 Body = dict[str, Any]

@@ -17,7 +17,7 @@ from typing import Final
 from crdtmem.api.importing.conversations import Body, time_us
 from crdtmem.api.importing.events import ImportEvent, refuse
 from crdtmem.api.importing.reading import column_name
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue
 
 COLUMNS: Final = {

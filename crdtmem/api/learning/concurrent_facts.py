@@ -25,7 +25,7 @@ from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.folds import awaited_context
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import NO_TURNS, text_digest
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.version_vector import Context, VersionVector

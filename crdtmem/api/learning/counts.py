@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 
 
 @dataclass(slots=True)

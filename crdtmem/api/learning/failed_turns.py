@@ -18,7 +18,7 @@ from crdtmem.api.places import page_size
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.turns import LEARNED
 
 RECORD_PREFIX: Final = "failed:"

@@ -24,7 +24,7 @@ from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap, InvalidToken
 from crdtmem.replica.changes import Change, Part

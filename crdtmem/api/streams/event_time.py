@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 
 from crdtmem.api.zones import CALENDAR_US, zone_named
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue
 
 _NANOSECONDS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}

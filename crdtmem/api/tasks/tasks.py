@@ -31,8 +31,8 @@ from crdtmem.crdt.datatypes.bounded import parse_replica
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.features import FOR_PERSON, NEEDS
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.spelling import composed
-from crdtmem.crdt.timestamps import Moment, microseconds
+from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.text.timestamps import Moment, microseconds
 from crdtmem.crdt.version_vector import context_of_observed
 from crdtmem.errors import (
     ConditionFailed,

@@ -17,7 +17,7 @@ from crdtmem.api.teams.lines import claims_of, persons_of
 from crdtmem.api.teams.team import Team
 from crdtmem.api.undo.run import Undone
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.timestamps import Moment, microseconds
+from crdtmem.crdt.text.timestamps import Moment, microseconds
 from crdtmem.crdt.turns import ANSWER
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import NotCaughtUp

@@ -13,7 +13,7 @@ from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.prompt import BUDGET, Assembled, LeftOut
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 
 _MOST_SIDES: Final = 4

@@ -23,7 +23,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, HistoryGap, LimitExceeded
 from crdtmem.replica.changes import Part

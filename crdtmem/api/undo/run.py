@@ -38,12 +38,12 @@ from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.counted import counted
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.errors import (
     ConditionFailed,
     Forbidden,

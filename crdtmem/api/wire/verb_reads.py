@@ -27,7 +27,7 @@ from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, LOG
-from crdtmem.crdt.timestamps import Moment
+from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConditionFailed, Forbidden, MalformedFrame, NotCaughtUp, UnknownName
 from crdtmem.html_tables import Results

@@ -22,7 +22,7 @@ from rich.text import Text
 from crdtmem.api.export import to_json
 from crdtmem.cli.demo.cluster import LINKS, REGIONS
 from crdtmem.cli.demo.report import DemoReport
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 
 NEXT_COMMANDS: Final = (
     "crdtmem node --http 127.0.0.1:7480 &",

@@ -25,10 +25,10 @@ from crdtmem.cli.shards.survey import problems_of, survey
 from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.client.address import parse_address
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.placement import MOST_SHARDS, SLOTS, Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import ConditionFailed, ConfigError
 from crdtmem.node.shards.shard_file import Split, read_shard_file
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.cli.shards.survey import Connect, NodeState, problems_of, survey
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import ConditionFailed, NotCovered, Unreachable
 from crdtmem.node.shards.shard_file import ShardFile, Split, write_shard_file
 

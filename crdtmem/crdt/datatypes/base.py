@@ -305,7 +305,7 @@ class DataType(ABC):
     ) -> tuple[Any, ...]:
         """Return the arguments with names in the Unicode form that the key holds.
 
-        See ``crdt.spelling``. Called for local writes only.
+        See ``crdt.text.spelling``. Called for local writes only.
         """
         return arguments
 

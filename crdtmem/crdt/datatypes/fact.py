@@ -31,8 +31,8 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Field, FieldSlots, as_sib
 from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
 from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
-from crdtmem.crdt.spelling import held_form, same_text
 from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.text.spelling import held_form, same_text
 from crdtmem.crdt.turns import MESSAGE
 from crdtmem.crdt.verdicts import (
     COMPATIBLE,

@@ -43,7 +43,7 @@ from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.slices import SLICE, finish, sliced, sorted_in_slices
-from crdtmem.crdt.spelling import held_form, other_forms
+from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.errors import InvalidValue, UnknownName
 
 _FIELDS_LOOKED_AT: Final = 200

@@ -41,7 +41,7 @@ from crdtmem.crdt.datatypes.remove_wins import (
 from crdtmem.crdt.entries import Entry, Field, Slot
 from crdtmem.crdt.resolvers.order import order_key
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
-from crdtmem.crdt.spelling import held_form
+from crdtmem.crdt.text.spelling import held_form
 from crdtmem.errors import InvalidValue
 
 _TEXT: Final = frozenset({str})

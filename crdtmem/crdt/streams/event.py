@@ -23,7 +23,7 @@ from crdtmem.crdt.codec import pack, unpack, unpack_thawed
 from crdtmem.crdt.entries import SEQUENCE_MASK, written_us
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.subjects import SUBJECTS
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass

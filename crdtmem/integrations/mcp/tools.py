@@ -26,7 +26,7 @@ from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.stream import Stream
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.mcp.graph import KnowledgeGraph, observation_start

@@ -14,7 +14,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.space_names import LAST_CHARACTER
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import Forbidden
 
 KINDS: Final = ("agent", "tool", "person", "policy")

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.membership.members import replica_text
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.runtime.stranded_rights import holder_name

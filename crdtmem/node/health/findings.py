@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.crdt.counted import span_text
 from crdtmem.crdt.features import FEATURES
+from crdtmem.crdt.text.counted import span_text
 from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.health.budgets import budget_findings

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from operator import is_not
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.crdt.counted import counted, size_text, span_text
+from crdtmem.crdt.text.counted import counted, size_text, span_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.health.backlog import LEAST_BYTES_PER_S, Backlog, Course, Sample

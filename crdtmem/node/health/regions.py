@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from crdtmem.crdt.counted import span_text
+from crdtmem.crdt.text.counted import span_text
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.peers.liveness import silent_regions
 

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from crdtmem.crdt.counted import counted
 from crdtmem.crdt.shard_map import SHARDS
+from crdtmem.crdt.text.counted import counted
 from crdtmem.membership.members import Epoch
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.shards.catch_up import ShardCatchUp

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from crdtmem.crdt.counted import receiving_text
+from crdtmem.crdt.text.counted import receiving_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
 from crdtmem.memory import Memory

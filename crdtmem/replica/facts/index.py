@@ -42,9 +42,9 @@ from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, is_moved
 from crdtmem.crdt.moves import without_pending
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.crdt.spelling import composed, held_form, other_forms
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.spelling import composed, held_form, other_forms
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.turns import LEARNED_FIELD
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import may_conflict

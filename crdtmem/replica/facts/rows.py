@@ -22,8 +22,8 @@ from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, 
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.moves import MOVING, first_position
 from crdtmem.crdt.slices import sliced, sorted_in_slices
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import MESSAGE, NO_TURNS, SPEAKERS
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.replica import lazy_order

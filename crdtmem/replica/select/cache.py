@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import SLICE, sliced
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.table import Table
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.replica.select.selection import Query, spaces_below
 
 if TYPE_CHECKING:

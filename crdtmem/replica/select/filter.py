@@ -15,7 +15,7 @@ from operator import eq, ge, gt, le, lt
 from typing import Any, Final
 
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.filters import OPERATORS, FilterCompiler
 

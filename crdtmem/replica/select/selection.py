@@ -35,9 +35,9 @@ from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES, resolver_text
 from crdtmem.crdt.resolvers import require_resolver
 from crdtmem.crdt.slices import SLICE, sliced
-from crdtmem.crdt.spelling import composed, other_forms
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import ParsedChunk, passes
+from crdtmem.crdt.text.spelling import composed, other_forms
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass

@@ -34,7 +34,6 @@ from crdtmem.crdt.entries import Field, FieldSlots, Metadata, Stamp, as_siblings
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.shelved_entries import Block, block_of, may_shelve
 from crdtmem.crdt.slices import SLICE, sliced
-from crdtmem.crdt.spelling import composed
 from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import (
@@ -45,6 +44,7 @@ from crdtmem.crdt.table_walks import (
     passes,
     place_slices,
 )
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 
 _LEAST_SWEPT: Final = 1_024

@@ -48,9 +48,9 @@ from crdtmem.crdt.streams.publication import given_parts
 from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
+from crdtmem.crdt.text.written_forms import folded, unescaped_forms
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import other_of
-from crdtmem.crdt.written_forms import folded, unescaped_forms
 from crdtmem.errors import InvalidValue
 
 _KEYS_AT_ONCE: Final = 1_000
@@ -111,8 +111,8 @@ class MentionQuery:
     """What a search looks for: entries that match all that is given.
 
     ``about`` is a subject, ``author`` an author, ``words`` a text that a key, field, value or
-    author contains, also escaped (see ``crdt.written_forms``). ``since_us`` leaves out entries that
-    were written or imported before that time. ``newest`` shortens a search with ``about``: see
+    author contains, also escaped (see ``crdt.text.written_forms``). ``since_us`` leaves out entries
+    that were written or imported before that time. ``newest`` shortens a search with ``about``: see
     ``SubjectIndex.about``.
     """
 

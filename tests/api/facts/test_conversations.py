@@ -13,7 +13,7 @@ import pytest
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.importing.formats import read_events
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.memory import Memory
 from tests.support.regions import Regions, in_regions
 

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.api.facts import Decision, Fact, Facts, Proposal
 from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.memory import Memory
 from tests.support.fact_samples import facts_of, required

@@ -15,7 +15,7 @@ from crdtmem import Memory
 from crdtmem.api.importing import json_document, reading
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue, LimitExceeded
 from tests.support.depth import quick_first
 

@@ -31,7 +31,7 @@ from crdtmem import (
 )
 from crdtmem.api.streams.views import Fold, view
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from tests.api.streams.arriving import Arriving, event_at
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url

@@ -12,7 +12,7 @@ from crdtmem.cli import main
 from crdtmem.cli.exit_codes import EXIT_REFUSED
 from crdtmem.crdt.policy import OPTIONAL, SWITCH_FEATURES, Policy
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import UnknownName, error_from_code
 from tests.product_model.answers import as_json

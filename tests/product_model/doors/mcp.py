@@ -11,7 +11,7 @@ from typing import Any
 from mcp import Client
 
 from crdtmem import connect
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
 from tests.product_model.calls import Call, NotOffered, Refusal
 from tests.product_model.cluster import PATIENCE_MS

@@ -12,7 +12,7 @@ from crdtmem.recall.embedders import make_embedder, sentences
 from crdtmem.recall.embedders.base import attempted
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.index_keeper import model_name
-from tests.recall.models import fake_transformers, model_folder
+from tests.recall.embedding_models import fake_transformers, model_folder
 
 
 @pytest.mark.parametrize(

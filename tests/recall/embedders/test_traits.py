@@ -15,7 +15,7 @@ from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.embedders.choice import TRANSFORMERS
 from crdtmem.recall.embedders.traits import measured_traits
 from crdtmem.recall.space_index import SpaceIndex
-from tests.recall.models import MODELS, remember
+from tests.recall.embedding_models import MODELS, remember
 from tests.support.fact_samples import facts_of
 from tests.support.memories import fresh_url, with_memory
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from crdtmem.crdt.timestamps import microseconds
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.facts.index import OPERATORS, compile_filter
 from tests.api.plain_filters import holds

@@ -17,7 +17,7 @@ from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.filters import named_users
 from crdtmem.replica.select import selection
 from crdtmem.replica.transaction import WriteOptions
-from tests.recall.models import blind
+from tests.recall.embedding_models import blind
 from tests.support.kernel_node import operation, transaction_of
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

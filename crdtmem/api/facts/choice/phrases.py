@@ -9,7 +9,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Final, Literal
 
-from crdtmem.crdt.look_alikes import searchable
+from crdtmem.crdt.text.look_alikes import searchable
 
 Purpose = Literal[
     "resumes",

@@ -20,7 +20,7 @@ from typing import Any, Final, Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, Field
 
 from crdtmem.api.facts.messages import text_of_content
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
 from crdtmem.wall_clock import now_us
 

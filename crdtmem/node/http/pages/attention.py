@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.streams.rejected import REJECTED_SUFFIX
 from crdtmem.coordination.task_workers import RECENT_US
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.http.pages.backlogs import StreamGroups, groups_of_streams, stream_of
 from crdtmem.node.http.pages.conflicts import listed_conflicts

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.counted import size_text
+from crdtmem.crdt.text.counted import size_text
 from crdtmem.node.health.load import SPAN_US, Sample
 from crdtmem.node.http.pages.parts import duration_text
 

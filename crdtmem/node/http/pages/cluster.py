@@ -14,7 +14,7 @@ from aiohttp import web
 
 from crdtmem.api.history_text import history_rows, period_text, since_text
 from crdtmem.api.recall_notes import ranking_notes
-from crdtmem.crdt.counted import growth_text
+from crdtmem.crdt.text.counted import growth_text
 from crdtmem.errors import NotCaughtUp, Unreachable
 from crdtmem.node.http.pages.attention import checked
 from crdtmem.node.http.pages.charts import charts_of

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 from crdtmem.node.http.pages.parts import duration_text
 from gossip.lean_dataclass import hashable_dataclass
 from gossip.messages import Coordinate

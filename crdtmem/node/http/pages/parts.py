@@ -21,8 +21,8 @@ from urllib.parse import quote, urlencode
 
 from crdtmem.api.export import to_json
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.counted import counted, size_text
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.counted import counted, size_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.node.http.routing import DOT_SEGMENTS
 from crdtmem.wall_clock import now_us

@@ -13,7 +13,7 @@ from pydantic import Field
 from crdtmem.api.moments import parse_moment
 from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.history.time_travel import LONGEST_PAGE

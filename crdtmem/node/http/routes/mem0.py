@@ -35,7 +35,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context

@@ -12,7 +12,7 @@ import pytest
 from crdtmem.api.facts import Facts
 from crdtmem.client.client import connect
 from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.timestamps import as_text
+from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.mem0 import scoped
 from crdtmem.node.http.routes import mem0

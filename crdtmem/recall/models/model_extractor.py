@@ -24,7 +24,7 @@ from crdtmem.api.learning.extractor import LATER_CHARACTERS, NEAREST_FIRST, TURN
 from crdtmem.api.learning.turns import PART_CHARACTERS, parts_of
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.chat_model import ChatModel, Complete, FunctionModel, quoted
+from crdtmem.recall.models.chat_model import ChatModel, Complete, FunctionModel, quoted
 from crdtmem.wall_clock import now_us
 
 _INSTRUCTIONS: Final = """\

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from crdtmem.crdt.spelling import composed
+from crdtmem.crdt.text.spelling import composed
 
 _ESCAPE: Final = re.compile(r"(?<!\\)\\+(?:u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|([nrt])|([/\"']))")
 """JSON's and Python's escapes. JSON within JSON doubles the backslashes."""

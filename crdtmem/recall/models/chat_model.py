@@ -24,7 +24,7 @@ from crdtmem.recall.model_errors import (
     outcome_of,
     timed_out,
 )
-from crdtmem.recall.model_service import ModelService
+from crdtmem.recall.models.model_service import ModelService
 
 Complete = Callable[[str, str], Awaitable[str] | str]
 """Returns a model's answer to a system message and a user's message."""

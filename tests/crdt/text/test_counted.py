@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdtmem.crdt.counted import counted
+from crdtmem.crdt.text.counted import counted
 
 
 def test_count_has_the_form_of_its_noun() -> None:

@@ -16,7 +16,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
-from crdtmem.recall.model_judge import ModelJudge
+from crdtmem.recall.models.model_judge import ModelJudge
 from tests.recall.judged_pairs import PAIRS
 from tests.support.cluster import free_ports
 from tests.support.servers import LlamaServer
@@ -245,7 +245,7 @@ def test_texts_are_cut_and_valid_unicode() -> None:
 
 
 def test_import_does_not_load_aiohttp() -> None:
-    code = "import sys, crdtmem.recall.model_judge; sys.exit('aiohttp' in sys.modules)"
+    code = "import sys, crdtmem.recall.models.model_judge; sys.exit('aiohttp' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

@@ -1,0 +1,12 @@
+"""Compares, parses and formats text.
+
+* ``spelling``: finds a name whether its accents are composed or decomposed.
+* ``look_alikes``: unifies characters that look alike, for searches.
+* ``written_forms``: finds a name in escaped text.
+* ``timestamps``: converts between text, ``datetime`` and microseconds.
+* ``counted``: formats amounts, such as "2 entries" and "1.5 MiB".
+"""
+
+from __future__ import annotations
+
+__all__: list[str] = []
