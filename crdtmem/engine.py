@@ -26,11 +26,12 @@ from crdtmem.coordination.task_index import TaskIndex
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.features import FEATURES, TASK_SCHEDULING, WORKER_NAMES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.snapshot import LATEST_ORDER, SnapshotHeader
-from crdtmem.crdt.subjects import SUBJECT_ERASURE, SUBJECTS
+from crdtmem.crdt.subjects import SUBJECT_ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, CrdtmemError, InsufficientRights, LocalError

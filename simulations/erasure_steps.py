@@ -10,9 +10,9 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.document import DocumentType
-from crdtmem.crdt.entries import Stamp
+from crdtmem.crdt.entries import SUBJECTS, Stamp
 from crdtmem.crdt.policy import ERASURES_SPACE
-from crdtmem.crdt.subjects import ERASURE, SECRET_BYTES, SUBJECTS, place_hash, record_value
+from crdtmem.crdt.subjects import ERASURE, SECRET_BYTES, place_hash, record_value
 from crdtmem.engine import Engine
 from crdtmem.membership.members import REGISTER
 from crdtmem.replica.effects import Effect

@@ -18,13 +18,12 @@ from crdtmem.api.importing.writing import EVENTS_PER_PART, import_events
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.entries import ORIGIN, parse_dot, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.streams.event import UNDONE, Event
 from crdtmem.crdt.streams.summary import is_summary, stream_of
 from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import HistoryGap
-from crdtmem.replica.transaction import ORIGIN
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory

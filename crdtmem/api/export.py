@@ -37,7 +37,17 @@ from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
-from crdtmem.crdt.entries import RESCUED, WRITTEN, Entry, Field, Siblings, Slot, as_siblings
+from crdtmem.crdt.entries import (
+    OPERATION_ID,
+    ORIGIN,
+    RESCUED,
+    WRITTEN,
+    Entry,
+    Field,
+    Siblings,
+    Slot,
+    as_siblings,
+)
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
@@ -72,7 +82,7 @@ _ExportedOperation = tuple[str, tuple[Any, ...], Entry, bool]
 PARTS: Final = "parts"
 """The name in a counter's metadata of the amount that each cluster has counted, and its time."""
 
-_DIGESTS: Final = "i"
+_DIGESTS: Final = OPERATION_ID
 """The name in a record's metadata of the digests of its place and of its content.
 
 Entries hold their operation id under it, which every version drops on import.
@@ -188,7 +198,7 @@ def _record_of_entry(
         changes = thaw(exported_changes(made[2]))
         record["metadata"] = {**record.get("metadata", {}), CHANGES: changes}
     if (origin := origin_of(notes, made[2])) is not None:
-        record.setdefault("metadata", {}).setdefault("o", origin)
+        record.setdefault("metadata", {}).setdefault(ORIGIN, origin)
     return record
 
 
@@ -418,7 +428,7 @@ def _add_parts(record: Record, replica: Replica, cluster: str) -> None:
         parts = DATATYPES["map"].value(slot, SpaceReader(0))
     amount = counter_arguments(record)[-1] * (-1 if "decrement" in _names_of(record) else 1)
     own = amount - sum(part[0] for source, part in parts.items() if source != cluster)
-    metadata = {name: item for name, item in record.get("metadata", {}).items() if name != "o"}
+    metadata = {name: item for name, item in record.get("metadata", {}).items() if name != ORIGIN}
     parts[cluster] = [own, record["time_us"]]
     record["metadata"] = {**metadata, PARTS: parts}
 
@@ -620,7 +630,7 @@ def record_options(record: Record) -> Options:
     """Return the options of a record's operation: its origin, expiry and other metadata."""
     metadata = {n: v for n, v in record.get("metadata", {}).items() if n not in (_DIGESTS, PARTS)}
     if "dot" in record:
-        metadata.setdefault("o", record["dot"])
+        metadata.setdefault(ORIGIN, record["dot"])
     return Options(
         observed=frozenset() if record.get("sibling") else None,
         expires_at_us=record.get("expires_at_us"),

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import as_distances, distance_bytes, distances_of
 from crdtmem.crdt.entries import (
+    OPERATION_ID,
     SEQUENCE_MASK,
     Entry,
     Slot,
@@ -115,7 +116,7 @@ def origin_of(notes: Table | None, entry: Entry) -> str | None:
     the entry.
     """
     dot, _, stamp = entry
-    identity = stamp.metadata.get("i")
+    identity = stamp.metadata.get(OPERATION_ID)
     if notes is None or type(identity) is not bytes or len(identity) != _ID_BYTES:
         return None
     slot: Slot | None = notes.slots.get(NOTE + identity.hex())

@@ -42,7 +42,8 @@ from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import COUNTER, REGISTER
-from crdtmem.crdt.subjects import SUBJECTS, subjects_of
+from crdtmem.crdt.entries import SUBJECTS
+from crdtmem.crdt.subjects import subjects_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import DurabilityTimeout, InvalidValue
 from crdtmem.replica.transaction import (

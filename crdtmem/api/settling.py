@@ -23,8 +23,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.subjects import SUBJECTS, with_persons
+from crdtmem.crdt.entries import SUBJECTS, parse_dot
+from crdtmem.crdt.subjects import with_persons
 from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, NotCovered, UnknownName
 
 if TYPE_CHECKING:

@@ -40,9 +40,13 @@ from crdtmem.crdt.columns import (
     unpack_rows,
 )
 from crdtmem.crdt.entries import (
+    AUTHOR,
+    EXPIRY,
     NO_METADATA,
+    OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
+    TRUST,
     Field,
     Metadata,
     Stamp,
@@ -172,7 +176,7 @@ class Batch:
         if count == 1 and not transactions[0][2]:
             return []
         for following, (order, _, metadata, first) in enumerate(transactions, 1):
-            identity = metadata.get("i") if metadata else None
+            identity = metadata.get(OPERATION_ID) if metadata else None
             if type(identity) is bytes:
                 end = transactions[following][3] if following < count else None
                 found.append((identity, order, metadata, self.segments[first:end]))
@@ -395,11 +399,11 @@ def decode_stamp(
     """Return the stamp of a transaction's deltas; raises ``ValueError``."""
     if not metadata:
         return Stamp(replica, order, physical_us, "", region)
-    rest = {name: item for name, item in metadata.items() if name not in ("a", "t", "e")}
-    author, trust = metadata.get("a", ""), metadata.get("t", 0)
-    expires_at_us = metadata.get("e")
+    rest = {name: item for name, item in metadata.items() if name not in (AUTHOR, TRUST, EXPIRY)}
+    author, trust = metadata.get(AUTHOR, ""), metadata.get(TRUST, 0)
+    expires_at_us = metadata.get(EXPIRY)
     _check(type(author) is str and type(trust) is int, "metadata")
-    _check(type(metadata.get("i", b"")) is bytes, "metadata")
+    _check(type(metadata.get(OPERATION_ID, b"")) is bytes, "metadata")
     _check(expires_at_us is None or type(expires_at_us) is int, "metadata")
     return Stamp(
         replica, order, physical_us, author, region, trust, expires_at_us, rest or NO_METADATA

@@ -25,6 +25,33 @@ SEQUENCE_MASK: Final = (1 << SEQUENCE_BITS) - 1
 Metadata: TypeAlias = "dict[str, Any]"
 NO_METADATA: Final[Metadata] = {}
 
+# Names in the metadata of a write. They are stored and replicated, so they never change. ``Stamp``
+# has the first three as attributes, and the others in its ``metadata``.
+AUTHOR: Final = "a"
+TRUST: Final = "t"
+EXPIRY: Final = "e"
+
+OPERATION_ID: Final = "i"
+"""The metadata with the bytes by which a replica recognises a retried transaction."""
+
+CONFIDENCE: Final = "c"
+"""The metadata with the writer's confidence in a value."""
+
+EVIDENCE: Final = "v"
+"""The metadata with the references that support a claim."""
+
+SUBJECTS: Final = "s"
+"""The metadata with the subjects of an entry: the persons whose data it is."""
+
+ERASES: Final = "x"
+"""Marks an erasure's removals. Programs may use it too: see ``subjects.is_by_erasure``."""
+
+ORIGIN: Final = "o"
+"""The metadata of an operation that was exported or rescued: the dot that it had."""
+
+RESCUE: Final = "r"
+"""The metadata of a rescued transaction: the first dot that its operations had."""
+
 VECTOR: Final = "$v"
 """The metadata name of an entry's embedding: ``(model, scale, components)``."""
 
@@ -256,7 +283,7 @@ def without_copies(entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
 def note_transactions(first: FirstTransactions, entries: Iterable[Entry]) -> None:
     """Note the first transaction of each operation id that entries carry."""
     for _, _, stamp in entries:
-        identity = stamp.metadata.get("i")
+        identity = stamp.metadata.get(OPERATION_ID)
         if identity is not None:
             transaction = (stamp.order, stamp.replica)
             first[identity] = min(first.get(identity, transaction), transaction)
@@ -267,6 +294,6 @@ def originals(first: FirstTransactions, entries: Iterable[Entry]) -> list[Entry]
     return [
         entry
         for entry in entries
-        if (identity := entry[2].metadata.get("i")) is None
+        if (identity := entry[2].metadata.get(OPERATION_ID)) is None
         or first[identity] == (entry[2].order, entry[2].replica)
     ]

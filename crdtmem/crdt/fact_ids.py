@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import unicodedata
 from base64 import b32encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.codec import freeze, pack
@@ -22,6 +22,9 @@ from crdtmem.crdt.text.spelling import composed
 
 SUCCESSOR: Final = "successor"
 """In ``also`` of the reading of an absent fact: a successor of its id may hold a fact."""
+
+CITATION_PREFIX: Final = "fact:"
+"""Precedes the id of a fact or turn in the evidence of a claim."""
 
 _TRIPLE: Final = ("subject", "predicate", "object")
 _STATED: Final = ("text", *_TRIPLE, "valid_at_us")
@@ -40,6 +43,18 @@ def fact_id(scopes: Mapping[str, str], *identity: Any) -> str:
 def successors(identity: str) -> list[str]:
     """Return the three successors of an id that ``fact_id`` has computed; none of a successor."""
     return [identity[:-1] + letter for letter in _LATER_LETTERS.get(identity[-1:], "")]
+
+
+def citation(identity: str) -> str:
+    """Return the reference by which evidence cites the fact or turn with this id."""
+    return f"{CITATION_PREFIX}{identity}"
+
+
+def cited_facts(evidence: Iterable[str]) -> list[str]:
+    """Return the ids of the facts and turns that evidence cites, without its other references."""
+    return [
+        one.removeprefix(CITATION_PREFIX) for one in evidence if one.startswith(CITATION_PREFIX)
+    ]
 
 
 def normalised(text: str) -> str:

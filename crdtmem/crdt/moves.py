@@ -26,9 +26,11 @@ from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 from crdtmem.crdt.entries import (
+    EXPIRY,
     MARK,
     MOVED,
     NO_METADATA,
+    OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Entry,
@@ -75,9 +77,9 @@ def copy_metadata(original: Entry, dot: int) -> Metadata:
     """
     first, _, stamp = original
     # The operation id names the original's transaction, and a retry must not find the copy.
-    metadata = {name: item for name, item in stamp.metadata.items() if name != "i"}
+    metadata = {name: item for name, item in stamp.metadata.items() if name != OPERATION_ID}
     if stamp.expires_at_us is not None:
-        metadata["e"] = stamp.expires_at_us
+        metadata[EXPIRY] = stamp.expires_at_us
     distance = (dot & SEQUENCE_MASK) - (first & SEQUENCE_MASK)
     mark = first >> SEQUENCE_BITS, distance, stamp.order, stamp.physical_us, stamp.region
     metadata[MOVED] = {MARK: mark, _OWN: metadata[MOVED]} if MOVED in metadata else {MARK: mark}

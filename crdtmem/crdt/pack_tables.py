@@ -27,7 +27,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.entries import SUBJECTS, as_siblings
 from crdtmem.crdt.moves import MOVING
 from crdtmem.crdt.packed import (
     Packed,
@@ -51,7 +51,6 @@ from crdtmem.crdt.shelved_entries import (
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import ENTRIES_PER_CHUNK, encode_places, encode_table, load_chunk
 from crdtmem.crdt.streams.fields import STREAM
-from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_index import REQUEST_LABELS
 from crdtmem.crdt.text.spelling import composed

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.entries import (
+    EXPIRY,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Entry,
@@ -59,7 +60,7 @@ def prolongation_metadata(
 ) -> Metadata:
     """Return the metadata of an entry that prolongs these dots, or else a whole key."""
     numbers = [part for dot in sorted(dots) for part in (dot >> SEQUENCE_BITS, dot & SEQUENCE_MASK)]
-    return {PROLONGS: tuple(numbers) if since_us is None else (since_us,), "e": until_us}
+    return {PROLONGS: tuple(numbers) if since_us is None else (since_us,), EXPIRY: until_us}
 
 
 def prolonged(entries: tuple[Entry, ...], spans: tuple[Span, ...] = ()) -> tuple[Entry, ...]:

@@ -37,7 +37,7 @@ from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import SEQUENCE_BITS
+from crdtmem.crdt.entries import AUTHOR, OPERATION_ID, SEQUENCE_BITS
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.errors import MalformedFrame
@@ -64,8 +64,6 @@ Dots = DotBitmap | Set[int] | SurvivingDots
 LiveDots = Mapping[SpaceName, Dots]
 """The spaces to be redacted, each with the dots of its live entries, or of all that stays."""
 
-_AUTHOR: Final = "a"
-_OPERATION_ID: Final = "i"
 _REDACTED_SPACE: Final[SpaceName] = ()
 _ALL_AT_ONCE: Final = 1 << 62
 
@@ -123,10 +121,10 @@ def _redact(
     for order, physical_us, metadata, parts in listed:
         kept: list[Part] = []
         keeps_all, keeps_any = True, False
-        if author_of is not None and metadata and _AUTHOR in metadata:
-            author = author_of(metadata[_AUTHOR], dot)
-            is_changed |= author != metadata[_AUTHOR]
-            metadata = {**metadata, _AUTHOR: author}
+        if author_of is not None and metadata and AUTHOR in metadata:
+            author = author_of(metadata[AUTHOR], dot)
+            is_changed |= author != metadata[AUTHOR]
+            metadata = {**metadata, AUTHOR: author}
         for part in parts:
             count = delta_count(part)
             if part[0] in wanted:
@@ -139,10 +137,10 @@ def _redact(
                 keeps_all, keeps_any = keeps_all and stays, keeps_any or stays
             dot += count
         used |= {part[0] for part in kept}
-        if hide_id is not None and not keeps_all and metadata and _OPERATION_ID in metadata:
-            hidden = hide_id(metadata[_OPERATION_ID])
-            is_changed |= hidden != metadata[_OPERATION_ID]
-            metadata = {**metadata, _OPERATION_ID: hidden}
+        if hide_id is not None and not keeps_all and metadata and OPERATION_ID in metadata:
+            hidden = hide_id(metadata[OPERATION_ID])
+            is_changed |= hidden != metadata[OPERATION_ID]
+            metadata = {**metadata, OPERATION_ID: hidden}
         # A transaction of which no delta stays as it was loses its metadata too.
         transactions.append((order, physical_us, metadata if keeps_any else None, tuple(kept)))
     if not is_changed:

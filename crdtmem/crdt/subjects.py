@@ -24,18 +24,12 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
-from crdtmem.crdt.entries import Entry, Field, Metadata, Stamp, ascending
+from crdtmem.crdt.entries import ERASES, SUBJECTS, Entry, Field, Metadata, Stamp, ascending
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.lean_dataclass import hashable_dataclass
-
-SUBJECTS: Final = "s"
-"""The metadata with the subjects of an entry."""
-
-ERASES: Final = "x"
-"""The metadata of removals by an erasure. Programs may use the name too: see ``is_by_erasure``."""
 
 CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.

@@ -34,12 +34,9 @@ from crdtmem.crdt.chosen_segments import delta_count
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import COLUMN_FROM, distances_of, unpack_keys
 from crdtmem.crdt.datatypes import NESTED
-from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS
+from crdtmem.crdt.entries import AUTHOR, NO_METADATA, SEQUENCE_BITS
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import MalformedFrame
-
-AUTHOR: Final = "a"
-"""The metadata of an encoded batch that names an author."""
 
 _SEPARATOR: Final = "\0"
 _FEW: Final = 8

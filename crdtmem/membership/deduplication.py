@@ -33,7 +33,15 @@ from crdtmem.crdt.datatypes.counter import CounterType, GrowOnlyCounter
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import Amounts, RunningField, RunningTotals
-from crdtmem.crdt.entries import NO_METADATA, Field, Metadata, as_siblings, unpack_dot
+from crdtmem.crdt.entries import (
+    AUTHOR,
+    NO_METADATA,
+    TRUST,
+    Field,
+    Metadata,
+    as_siblings,
+    unpack_dot,
+)
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.table import State
@@ -245,7 +253,7 @@ _COMPENSATED: Final = _COUNTING | {LogType.code}
 
 def _copy(rank: _Rank, metadata: Metadata, segments: list[Segment], earlier: _Totals) -> _Copy:
     """Return what a transaction of this replica counted and appended."""
-    copy = _Copy(rank, metadata.get("a", ""), metadata.get("t", 0), metadata.get(UNDOES))
+    copy = _Copy(rank, metadata.get(AUTHOR, ""), metadata.get(TRUST, 0), metadata.get(UNDOES))
     for segment in segments:
         if segment.values is None or segment.datatype not in _COMPENSATED:
             continue

@@ -41,6 +41,9 @@ from crdtmem.crdt.datatypes.running_totals import Amounts, RunningField, Running
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
 from crdtmem.crdt.entries import (
+    OPERATION_ID,
+    ORIGIN,
+    RESCUE,
     SEQUENCE_BITS,
     VECTOR,
     Entry,
@@ -60,7 +63,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
-from crdtmem.replica.transaction import RESCUE, Operation, Options
+from crdtmem.replica.transaction import Operation, Options
 
 
 class PastDelta(NamedTuple):
@@ -138,7 +141,7 @@ class OriginPast:
                     self._note_counting(delta, is_lost=is_lost)
                     if is_lost:
                         self.superseded[dot] = superseded
-                        if type(repeats := segment.stamp.metadata.get("o")) is str:
+                        if type(repeats := segment.stamp.metadata.get(ORIGIN)) is str:
                             self.origins[dot] = repeats
 
     def _note_counting(self, delta: PastDelta, *, is_lost: bool) -> None:
@@ -267,8 +270,10 @@ def _fact(
 def _options(delta: PastDelta, observed: frozenset[int] | None) -> Options:
     """Return the options of the lost write, with its dot as metadata ``o``."""
     stamp = delta.segment.stamp
-    own = {word: item for word, item in stamp.metadata.items() if word not in ("i", RESCUE)}
-    own.setdefault("o", str(unpack_dot(delta.dot)))
+    own = {
+        word: item for word, item in stamp.metadata.items() if word not in (OPERATION_ID, RESCUE)
+    }
+    own.setdefault(ORIGIN, str(unpack_dot(delta.dot)))
     vector = own.pop(VECTOR, None)
     return Options(
         observed=observed, expires_at_us=stamp.expires_at_us, metadata=own, vector=vector
@@ -279,7 +284,9 @@ def _observed_by(
     delta: PastDelta, entries: Iterable[Entry], past: OriginPast, state: State
 ) -> set[int]:
     """Return what the lost delta had observed, by the dots under which it is held today."""
-    renamed = {entry[2].metadata["o"]: entry[0] for entry in entries if "o" in entry[2].metadata}
+    renamed = {
+        entry[2].metadata[ORIGIN]: entry[0] for entry in entries if ORIGIN in entry[2].metadata
+    }
     observed: set[int] = set()
     seen: set[int] = set()
     pending = list(delta.superseded)
@@ -384,7 +391,7 @@ def _is_covered(entry: Entry, removed: VersionVector) -> bool:
     """Return whether a lost removal of a document had observed the content of an entry."""
     if type(entry[1]) is tuple:
         return removed.dominates(dict(entry[1][1:]))
-    repeats = parse_dot(entry[2].metadata.get("o"))
+    repeats = parse_dot(entry[2].metadata.get(ORIGIN))
     return removed.covers(entry[0]) or (repeats is not None and removed.covers(repeats))
 
 

@@ -32,9 +32,13 @@ from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet
 from crdtmem.crdt.entries import (
+    AUTHOR,
+    OPERATION_ID,
+    RESCUE,
     RESCUED,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
+    TRUST,
     Field,
     Metadata,
     is_moved,
@@ -61,7 +65,7 @@ from crdtmem.replica.tasks import (
     latest_request,
     latest_task,
 )
-from crdtmem.replica.transaction import RESCUE, Operation, Transaction
+from crdtmem.replica.transaction import Operation, Transaction
 
 RESCUE_PREFIX: Final = b"rescue/"
 """The prefix of operation ids that are made of an origin dot; clients may not use it."""
@@ -222,7 +226,7 @@ class Rescue:
             if self._state_of(lost, part, state) != "lost":
                 continue
             origin_dot = _origin_dot(lost, part)
-            identity = lost.metadata.get("i") if index == 0 else None
+            identity = lost.metadata.get(OPERATION_ID) if index == 0 else None
             transaction = Transaction(
                 author=self._erasures_in(state).author_of(lost.author, lost.first),
                 trust=lost.trust,
@@ -315,7 +319,7 @@ def _transactions(batch: Batch) -> Iterable[LostTransaction]:
         if is_moved(metadata):
             continue
         segments = batch.segments[first : starts[index + 1]]
-        author, trust = metadata.get("a", ""), metadata.get("t", 0)
+        author, trust = metadata.get(AUTHOR, ""), metadata.get(TRUST, 0)
         yield LostTransaction(segments[0].first, author, trust, metadata, _parts(segments))
 
 

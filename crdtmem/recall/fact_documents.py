@@ -15,7 +15,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of, is_pinned
-from crdtmem.crdt.entries import VECTOR, Entry, as_siblings
+from crdtmem.crdt.entries import CONFIDENCE, VECTOR, Entry, as_siblings
 from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.turns import SPEAKERS
@@ -40,7 +40,7 @@ def documents(fact_id: str, place: Any) -> list[SearchDocument]:
     pinned = bool(chosen) and is_pinned(place)
     return [
         document(fact_id, dot, claim, stamp.author, stamp.recorded_us, stamp.trust,
-                 stamp.metadata.get("c"), stamp.metadata.get(VECTOR), pinned=pinned)
+                 stamp.metadata.get(CONFIDENCE), stamp.metadata.get(VECTOR), pinned=pinned)
         for dot, claim, stamp in chosen.values()
     ]  # fmt: skip
 

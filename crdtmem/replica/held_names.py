@@ -14,12 +14,13 @@ from typing import Any
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, FactType
+from crdtmem.crdt.entries import ORIGIN
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.table import State
 from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.index import FactIndex
-from crdtmem.replica.transaction import ORIGIN, Operation, PutRun, Transaction
+from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 
 def forms_of_place(space: SpaceName, key: str) -> Iterator[tuple[SpaceName, str]]:

@@ -16,6 +16,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.log import LogType, canonical_order
 from crdtmem.crdt.entries import (
+    OPERATION_ID,
     SEQUENCE_BITS,
     Entry,
     Field,
@@ -69,7 +70,7 @@ class LogOrder:
     def _places(self, dot: Field) -> list[OrderPosition]:
         entries = as_siblings(self.fields.get(dot))
         for _, _, stamp in entries:
-            identity = stamp.metadata.get("i")
+            identity = stamp.metadata.get(OPERATION_ID)
             if identity is not None:
                 transaction = stamp.order, stamp.replica
                 known = self._first_noted.setdefault(identity, transaction)
@@ -143,7 +144,7 @@ def is_copy(
     Transactions are named by their order and replica.
     """
     stamp = entry[2]
-    identity = stamp.metadata.get("i")
+    identity = stamp.metadata.get(OPERATION_ID)
     if identity is None:
         return False
     own = stamp.order, stamp.replica

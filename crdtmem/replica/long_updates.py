@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from crdtmem.crdt.entries import ORIGIN
 from crdtmem.crdt.slices import sliced
-from crdtmem.replica.transaction import ORIGIN, Operation, Options, PutRun, Transaction
+from crdtmem.replica.transaction import Operation, Options, PutRun, Transaction
 
 _LONG: Final = 500
 _LARGE: Final = 200

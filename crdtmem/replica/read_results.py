@@ -16,7 +16,15 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.base import live_entries
 from crdtmem.crdt.datatypes.member import parse_field
-from crdtmem.crdt.entries import VECTOR, Entry, Slot, as_siblings, unpack_dot, without_copies
+from crdtmem.crdt.entries import (
+    OPERATION_ID,
+    VECTOR,
+    Entry,
+    Slot,
+    as_siblings,
+    unpack_dot,
+    without_copies,
+)
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
@@ -28,7 +36,7 @@ from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.html_tables import Row, Tabular
 
-_INTERNAL: Final = frozenset({VECTOR, CHANGES, "i"})
+_INTERNAL: Final = frozenset({VECTOR, CHANGES, OPERATION_ID})
 """Metadata of no use to a reader: embeddings, changes of names, and operation ids (bytes)."""
 
 _SHORT: Final = Repr()

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.entries import pack_dot, unpack_dot
+from crdtmem.crdt.entries import SUBJECTS, pack_dot, unpack_dot
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.packing import estimated_bytes
@@ -37,7 +37,7 @@ from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.shelved_entries import SHELVING_LABELS, may_shelve
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.subjects import MADE_FROM, SUBJECTS
+from crdtmem.crdt.subjects import MADE_FROM
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context

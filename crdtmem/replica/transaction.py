@@ -35,7 +35,20 @@ from crdtmem.crdt.columns import pack_keys
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER, REGISTERS
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
-from crdtmem.crdt.entries import NO_METADATA, VECTOR, Metadata, ascending, unpack_dot
+from crdtmem.crdt.entries import (
+    AUTHOR,
+    EXPIRY,
+    NO_METADATA,
+    OPERATION_ID,
+    SUBJECTS,
+    TRUST,
+    VECTOR,
+    Metadata,
+    ascending,
+    unpack_dot,
+)
+from crdtmem.crdt.entries import ORIGIN as ORIGIN
+from crdtmem.crdt.entries import RESCUE as RESCUE
 from crdtmem.crdt.features import CLAIMS_FOR_PERSONS, FOR_PERSON
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import GATED_SETTINGS, SYSTEM_SPACE
@@ -46,7 +59,6 @@ from crdtmem.crdt.subjects import (
     MADE_FROM,
     MANY_SUBJECTS,
     SUBJECT_ERASURE,
-    SUBJECTS,
     subjects_of,
     with_persons,
 )
@@ -57,12 +69,6 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.older_pickles import reads_older_pickles
-
-ORIGIN: Final = "o"
-"""Metadata of an operation that was exported or rescued: the dot that it had."""
-
-RESCUE: Final = "r"
-"""Metadata of a rescued transaction: the first dot that its operations had."""
 
 OVERWRITTEN: Final = "overwritten"
 """Writes an earlier version of a value, which only the history holds.
@@ -196,7 +202,7 @@ class Options:
         """Return the metadata that entries of this operation carry, by short names."""
         metadata = dict(self.metadata)
         if self.expires_at_us is not None:
-            metadata["e"] = self.expires_at_us
+            metadata[EXPIRY] = self.expires_at_us
         if self.vector is not None:
             metadata[VECTOR] = self.vector
         return ascending(metadata)
@@ -724,11 +730,11 @@ class Transaction:
             return None
         metadata: Metadata = {}
         if self.author:
-            metadata["a"] = self.author
+            metadata[AUTHOR] = self.author
         if self.operation_id:
-            metadata["i"] = self.operation_id
+            metadata[OPERATION_ID] = self.operation_id
         if self.trust:
-            metadata["t"] = self.trust
+            metadata[TRUST] = self.trust
         # Stored maps are in ascending order of their names.
         return ascending({**metadata, **self.metadata}) if self.metadata else metadata
 

@@ -10,9 +10,8 @@ from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.stream import CUTS, StreamType
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Stamp, unpack_dot
+from crdtmem.crdt.entries import ERASES, SEQUENCE_BITS, SEQUENCE_MASK, Stamp, unpack_dot
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_key
-from crdtmem.crdt.subjects import ERASES
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.deduplication import RETRY_PREFIX

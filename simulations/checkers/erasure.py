@@ -11,9 +11,17 @@ from crdtmem.crdt.batch import REMOVED, Segment
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Stamp, parse_dot, unpack_dot
+from crdtmem.crdt.entries import (
+    ERASES,
+    SEQUENCE_BITS,
+    SEQUENCE_MASK,
+    SUBJECTS,
+    Stamp,
+    parse_dot,
+    unpack_dot,
+)
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
-from crdtmem.crdt.subjects import ERASES, SUBJECTS, erasure_of
+from crdtmem.crdt.subjects import erasure_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.store.base import KIND_BATCH
 from simulations.checkers.base import Checker, NewItems, may_be_rotten

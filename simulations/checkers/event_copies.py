@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import zip_longest
 
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.subjects import SUBJECTS
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.store.streams.copies import RETRY_US
 from simulations.checkers.operations import Delta
 

@@ -24,10 +24,9 @@ from crdtmem.crdt.batch import REMOVED, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Field, Stamp
+from crdtmem.crdt.entries import RESCUE, SEQUENCE_BITS, SEQUENCE_MASK, Field, Stamp
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.rescue import RESCUE_PREFIX
-from crdtmem.replica.transaction import RESCUE
 from simulations.checkers.base import Checker, NewItems
 from simulations.client_steps import KEYED
 from simulations.ground_truth import Call, History

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crdtmem.crdt.entries import unpack_dot
-from crdtmem.replica.transaction import RESCUE
+from crdtmem.crdt.entries import RESCUE, unpack_dot
 from crdtmem.runtime.subjects.receipts import erasures_of
 from simulations.checkers.base import Checker
 from simulations.node import Machine

@@ -30,7 +30,7 @@ from crdtmem.api.streams.views import ViewCache, view
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.stream import BEGIN, EVENT, StreamType
-from crdtmem.crdt.entries import pack_dot, parse_dot, unpack_dot
+from crdtmem.crdt.entries import SUBJECTS, pack_dot, parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import (
     Event,
     EventPage,
@@ -39,7 +39,6 @@ from crdtmem.crdt.streams.event import (
     order_of,
     with_answered,
 )
-from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.runtime.streams import retention
 from crdtmem.store.streams.archive import extent_of

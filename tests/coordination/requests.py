@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.limits import DEFAULT_LIMITS
-from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.support.engines import EngineNode
 

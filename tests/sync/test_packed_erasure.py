@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.snapshot import encode_chunks
-from crdtmem.crdt.subjects import ERASURE, SUBJECTS, record_value
+from crdtmem.crdt.subjects import ERASURE, record_value
 from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.replica.transaction import Transaction
 from tests.support.engines import EngineNode, World

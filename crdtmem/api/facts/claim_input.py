@@ -15,6 +15,7 @@ from crdtmem.api.facts.instructions import Instruction
 from crdtmem.api.facts.kinds import checked_kind
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import KIND, SCOPES, scopes_in
+from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS
 from crdtmem.crdt.fact_ids import fact_id, identity_parts
 from crdtmem.crdt.text.look_alikes import typed_forms
 from crdtmem.crdt.text.spelling import other_forms, same_text
@@ -220,14 +221,14 @@ class CheckedStatement:
                     f"confidence must be a number from 0 to 1, not {confidence!r:.40}",
                     hint="pass 0 to 1",
                 )
-            metadata["c"] = float(confidence)
+            metadata[CONFIDENCE] = float(confidence)
         evidence = _texts(said.get("evidence", ()), "evidence")
         if evidence:
-            metadata["v"] = evidence
+            metadata[EVIDENCE] = evidence
         user = self.claim.get("user")
         about = _texts(said.get("about", (user,) if user else ()), "about")
         if about:
-            metadata["s"] = about
+            metadata[SUBJECTS] = about
         expires_at_us, ttl_ms = None, said.get("ttl_ms")
         if ttl_ms is not None:
             if type(ttl_ms) is not int or ttl_ms <= 0:

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.callbacks import run_callback
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.errors import InvalidValue
 
 MOST_EVIDENCE: Final = 64
@@ -73,6 +74,6 @@ def _references(messages: Sequence[Any]) -> list[str]:
 
 def _reference(message: Any) -> str | None:
     if isinstance(message, Fact):
-        return f"fact:{message.id}"
+        return citation(message.id)
     name = message.get("id") if isinstance(message, Mapping) else getattr(message, "dot", None)
     return name if isinstance(name, str) and name else None

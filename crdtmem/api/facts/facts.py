@@ -54,8 +54,14 @@ from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, KIND, FactType, claim_digest, content_of, repeats
-from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.fact_ids import SUCCESSOR, identity_parts, is_id_of_statement, is_same_statement
+from crdtmem.crdt.entries import EVIDENCE, SUBJECTS, parse_dot
+from crdtmem.crdt.fact_ids import (
+    CITATION_PREFIX,
+    SUCCESSOR,
+    identity_parts,
+    is_id_of_statement,
+    is_same_statement,
+)
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.text.spelling import is_within, same_text
@@ -441,7 +447,7 @@ class Facts(FactsRead):
             proposal = proposal if placed == proposal.id else replace(proposal, id=placed)
             held, context = await self._candidates(proposal, reading, since), reading.context
             if attempt == 0:
-                await self._check_evidence(proposal.options.metadata.get("v", ()), context)
+                await self._check_evidence(proposal.options.metadata.get(EVIDENCE, ()), context)
             if read is None and self.policy is not DEFAULT_POLICY:
                 read = context
             decision = await self.policy.decide(proposal, held)
@@ -623,8 +629,8 @@ class Facts(FactsRead):
         for reference in evidence:
             dot = parse_dot(reference)
             dangling = dot is not None and not context.vector.covers(dot)
-            if reference.startswith("fact:"):
-                identity = reference.removeprefix("fact:")
+            if reference.startswith(CITATION_PREFIX):
+                identity = reference.removeprefix(CITATION_PREFIX)
                 dangling = not identity or await self.get(identity) is None
             if dangling:
                 raise InvalidValue(
@@ -1009,7 +1015,7 @@ class Facts(FactsRead):
         steps = [replace(operation, key=key, options=options)]
         if is_other and trust > self._trust:
             return None, steps
-        about = tuple(options.metadata.get("s", ()))
+        about = tuple(options.metadata.get(SUBJECTS, ()))
         return (key, Claim.of({**written, "about": about, "trust": trust})), steps
 
     async def _passing_mark_on(self, heir: Side, replaced: Iterable[Fact]) -> list[Operation]:

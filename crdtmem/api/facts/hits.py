@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, overload
 
 from crdtmem.api.facts.fact import Fact, listing
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.html_tables import Row, Tabular, table
@@ -76,7 +77,7 @@ def folded(hits: Sequence[Recollection]) -> list[Recollection]:
 
     The two stand in the place of the better one, and have its score.
     """
-    turns = {f"fact:{hit.fact.id}": hit for hit in hits if hit.fact.source in SPEAKERS}
+    turns = {citation(hit.fact.id): hit for hit in hits if hit.fact.source in SPEAKERS}
     if not turns:
         return list(hits)
     places = {hit.fact.id: at for at, hit in enumerate(hits)}

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.reader import FactsRead
+from crdtmem.crdt.fact_ids import cited_facts
 from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
 
 SPARED: Final = "spared"
@@ -32,7 +33,7 @@ def highest_trust(fact: Fact) -> int:
 
 def cited_ids(claim: Claim) -> list[str]:
     """Return the ids of the turns and facts in a claim's evidence."""
-    return [one.removeprefix("fact:") for one in claim.evidence if one.startswith("fact:")]
+    return cited_facts(claim.evidence)
 
 
 def learned_ids(turn: Fact) -> list[str]:

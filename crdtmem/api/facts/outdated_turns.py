@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, listed_in, text_digest
 from crdtmem.crdt.verdicts import (
     JUDGED,
@@ -143,7 +144,7 @@ def _changed_texts(rulings: Rulings, key: str) -> Iterator[tuple[str, str, str]]
     """Yield for a changed fact the id of its turn, the old text, and the id of the new fact."""
     fact = rulings.fact(key) or {}
     for cited in fact.get("evidence") or ():
-        if (source := cited.removeprefix("fact:")) == cited:
+        if (source := cited.removeprefix(CITATION_PREFIX)) == cited:
             continue
         turn = rulings.fact(source) or {}
         if turn.get("source") not in SPEAKERS or turn.get("user") != fact.get("user"):

@@ -39,6 +39,7 @@ from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.crdt.codec import plain
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
@@ -402,7 +403,7 @@ class _Draft:
         """Quote a turn in the line of a fact that was learned from it; return whether it fits."""
         if turn.source not in SPEAKERS or self.is_cut or turn.contested or turn.verdicts:
             return False
-        cited = f"fact:{turn.id}"
+        cited = citation(turn.id)
         for line in self._lines.values():
             if cited in line.fact.evidence:
                 if self._take(_line(line.fact, line.rivals, line.before, (*line.turns, turn))):

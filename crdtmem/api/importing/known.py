@@ -80,7 +80,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, scopes_in
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import SEQUENCE_MASK, parse_dot, unpack_dot
+from crdtmem.crdt.entries import ORIGIN, SEQUENCE_MASK, parse_dot, unpack_dot
 from crdtmem.crdt.fact_ids import is_id_of_statement, successors
 from crdtmem.crdt.features import IMPORT_NOTES
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
@@ -415,7 +415,7 @@ class ImportPlanner:
                     if space == SYSTEM_SPACE
                     else (self._place_of(event), key)
                 )
-        origin = (record.get("metadata") or {}).get("o")
+        origin = (record.get("metadata") or {}).get(ORIGIN)
         dots = [dot for text in (record.get("dot"), origin) if (dot := parse_dot(text)) is not None]
         self._replicas |= {f"{unpack_dot(dot).replica:016x}" for dot in dots[:1]}
         edits = detect_record_edits(record)
@@ -521,13 +521,13 @@ class ImportPlanner:
         is_whole = True
         try:
             reading = await self._memory.read(space, code, key)
-            found |= {view.metadata.get("o") for view in reading.siblings}
+            found |= {view.metadata.get(ORIGIN) for view in reading.siblings}
         except LimitExceeded:
             # The value is too large for one answer, but the history comes in pages.
             is_whole = False
         if not is_whole or (code != LOG and space != SYSTEM_SPACE):
             found |= {
-                version.metadata.get("o") for version in await self._versions(space, code, key)
+                version.metadata.get(ORIGIN) for version in await self._versions(space, code, key)
             }
         return frozenset(origin for origin in found if type(origin) is str)
 
@@ -600,7 +600,7 @@ class ImportPlanner:
             record, options = row.record, record_options(row.record)
             if row.is_edited:
                 # The record's dot names another content.
-                kept = {name: item for name, item in options.metadata.items() if name != "o"}
+                kept = {name: item for name, item in options.metadata.items() if name != ORIGIN}
                 # Of competing values, the edited one replaces only itself.
                 joined = filter((self._joined or Context()).vector.covers, row.dots)
                 replaced = frozenset(joined) if record.get("sibling") else None
@@ -703,7 +703,7 @@ class ImportPlanner:
         values = {version.dot: version.value for version in versions}
         tally: dict[str, Any] = {}
         for version in versions:
-            origin = parse_dot(version.metadata.get("o"))
+            origin = parse_dot(version.metadata.get(ORIGIN))
             if origin is None:
                 continue
             before = next((values[dot] for dot in version.superseded or () if dot in values), [0])

@@ -23,13 +23,13 @@ from crdtmem.api.export import (
 from crdtmem.api.importing.events import ImportEvent
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.entries import OPERATION_ID, ORIGIN, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import OVERWRITTEN, Operation, Transaction
 
 _PLAIN: Final = frozenset({("register", "set"), ("multi_value", "set")})
-_OWN_METADATA: Final = frozenset({"i", "o"})
+_OWN_METADATA: Final = frozenset({OPERATION_ID, ORIGIN})
 """Metadata of an exported record that a note replaces: its digests and its origin."""
 
 
@@ -125,7 +125,7 @@ class KeyContents:
     def __init__(self, reading: Any) -> None:
         self._value = reading.value
         views = reading.siblings
-        self._entries = {view.metadata.get("o"): view.value for view in views}
+        self._entries = {view.metadata.get(ORIGIN): view.value for view in views}
         self._entries |= {view.dot: view.value for view in views}
         listed = self._value if type(self._value) is list else ()
         self._elements = frozenset(digest_of(to_json(item)) for item in listed)

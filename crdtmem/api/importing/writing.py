@@ -26,10 +26,11 @@ from crdtmem.api.importing.planning import author_of, plan
 from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.subjects import SUBJECTS, subjects_of, with_persons
+from crdtmem.crdt.subjects import subjects_of, with_persons
 from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
 from crdtmem.lean_dataclass import lean_dataclass

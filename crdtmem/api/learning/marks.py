@@ -14,6 +14,7 @@ from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.turns import LEARNED, text_digest
 from crdtmem.crdt.version_vector import Context
@@ -87,7 +88,7 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
     steps = []
     for fact_id in dict.fromkeys([name for mark in others for name in mark.digests]):
         fact = await facts.get(fact_id)
-        if fact is None or f"fact:{turn.id}" not in fact.evidence:
+        if fact is None or citation(turn.id) not in fact.evidence:
             continue
         doubled = [
             claim.order[1]

@@ -22,7 +22,7 @@ from crdtmem.api.learning.turn_facts import MARK, TurnFacts
 from crdtmem.api.learning.turn_writes import linked_repetitions, verdicts_of
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.callbacks import await_callback
-from crdtmem.crdt.fact_ids import normalised
+from crdtmem.crdt.fact_ids import cited_facts, normalised
 from crdtmem.crdt.turns import USER_TURN, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACES, SAME
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
@@ -64,7 +64,7 @@ class TurnComparer(TurnFacts):
 
     async def _turn_of(self, fact: Fact) -> Fact | None:
         """Return the learned turn that a fact cites."""
-        cited = [one.removeprefix("fact:") for one in fact.evidence if one.startswith("fact:")]
+        cited = cited_facts(fact.evidence)
         turn = await self._all._without_verdicts(cited[0]) if cited and fact.scopes else None
         if turn is None or turn.source != USER_TURN or turn.scopes != fact.scopes:
             return None

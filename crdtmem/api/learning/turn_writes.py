@@ -20,7 +20,7 @@ from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.api.learning.extractor import Answers, Extractor, NewFact
-from crdtmem.crdt.fact_ids import normalised
+from crdtmem.crdt.fact_ids import citation, normalised
 from crdtmem.crdt.turns import LEARNED, MESSAGE, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
 from crdtmem.replica.transaction import Operation, Options
@@ -131,7 +131,7 @@ class TurnWrites:
         said: Said = {
             "text": text,
             "kind": kind,
-            "evidence": [f"fact:{turn.id}"],
+            "evidence": [citation(turn.id)],
             "valid_at": began_us(turn),
             "tags": turn.tags,
             "metadata": {name: one for name, one in labels.items() if name != MESSAGE},

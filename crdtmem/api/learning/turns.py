@@ -18,6 +18,7 @@ from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.replica.transaction import Committed, Transaction
@@ -173,4 +174,4 @@ async def is_in_history(facts: Facts, key: str) -> bool:
 
 def learned_from(turn_id: str) -> dict[str, Any]:
     """Return the filter for the facts that were learned from a turn."""
-    return {"evidence": {"contains": f"fact:{turn_id}"}}
+    return {"evidence": {"contains": citation(turn_id)}}

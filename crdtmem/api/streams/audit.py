@@ -18,6 +18,7 @@ from crdtmem.api.listing import keys_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
+from crdtmem.crdt.fact_ids import cited_facts
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.streams.event import Event
@@ -211,8 +212,8 @@ async def _fact(facts: PastFacts, fact: str, context: str) -> str:
     """Return a fact as it was at a context, with its verdicts, from the space or one above it."""
     try:
         found = await facts.get(fact, as_of=context)
-        named = [one for one in (found.evidence if found else ()) if one.startswith("fact:")]
-        sources = [await facts.get(one.removeprefix("fact:"), as_of=context) for one in named]
+        named = cited_facts(found.evidence if found else ())
+        sources = [await facts.get(one, as_of=context) for one in named]
     except HistoryGap as gap:
         return f"{fact}: {gap}"
     except CrdtmemError as error:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.groups import StreamPlace
-from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.entries import ORIGIN, unpack_dot
 from crdtmem.crdt.streams.consumer import Taken
 from crdtmem.crdt.streams.event import REJECTED_KIND, Event
 from crdtmem.crdt.streams.fields import STREAM
@@ -20,7 +20,7 @@ from crdtmem.crdt.streams.groups import joined
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, HistoryGap, LimitExceeded, NotCaughtUp
-from crdtmem.replica.transaction import ORIGIN, Operation, Options
+from crdtmem.replica.transaction import Operation, Options
 
 REJECTED_SUFFIX: Final = ".rejected"
 """Follows the name of a stream in the name of its stream of rejected events."""

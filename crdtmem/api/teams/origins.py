@@ -14,10 +14,9 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
 from crdtmem.api.teams.lines import claims_of
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.entries import pack_dot
+from crdtmem.crdt.entries import ORIGIN, pack_dot
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.log_page import cursor_text
-from crdtmem.replica.transaction import ORIGIN
 
 C = TypeVar("C", bound=Claim)
 

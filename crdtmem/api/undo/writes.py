@@ -13,13 +13,20 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.versions import Version
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.entries import RESCUED, parse_dot, unpack_dot
-from crdtmem.crdt.subjects import SUBJECTS
+from crdtmem.crdt.entries import (
+    OPERATION_ID,
+    ORIGIN,
+    RESCUE,
+    RESCUED,
+    SUBJECTS,
+    parse_dot,
+    unpack_dot,
+)
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
-from crdtmem.replica.transaction import ORIGIN, UNDOES, Operation, Options
+from crdtmem.replica.transaction import UNDOES, Operation, Options
 
-_NOT_RESTORED: Final = frozenset({UNDOES, ORIGIN, RESCUED, "i", "r"})
+_NOT_RESTORED: Final = frozenset({UNDOES, ORIGIN, RESCUED, OPERATION_ID, RESCUE})
 """Metadata that a value does not keep when it is written again."""
 
 

@@ -27,7 +27,17 @@ from typing import Any, ClassVar, Final
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
 from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
-from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Field, FieldSlots, as_siblings, unpack_dot
+from crdtmem.crdt.entries import (
+    CONFIDENCE,
+    EVIDENCE,
+    SEQUENCE_BITS,
+    SUBJECTS,
+    Entry,
+    Field,
+    FieldSlots,
+    as_siblings,
+    unpack_dot,
+)
 from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
 from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
@@ -537,7 +547,11 @@ def _with_provenance(claim: Mapping[str, Any], entry: Entry) -> dict[str, Any]:
     if claim is not entry[1] or not claim.keys() <= _SCALAR_NAMES:
         said = thaw(said)
     if metadata := stamp.metadata:
-        for name, short in (("confidence", "c"), ("evidence", "v"), ("about", "s")):
+        for name, short in (
+            ("confidence", CONFIDENCE),
+            ("evidence", EVIDENCE),
+            ("about", SUBJECTS),
+        ):
             if short in metadata:
                 said[name] = thaw(metadata[short])
     if stamp.expires_at_us is not None:

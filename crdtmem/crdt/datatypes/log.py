@@ -30,6 +30,7 @@ from crdtmem.crdt.datatypes.base import (
     live_entries,
 )
 from crdtmem.crdt.entries import (
+    OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Entry,
@@ -156,7 +157,9 @@ def _copies_of(named: list[Entry], view: WriteView) -> list[tuple[Field, Entry]]
     An operation may have appended a value several times. Then the first of these entries is a copy
     of the first, and so on.
     """
-    identities = {entry[2].metadata["i"] for entry in named if "i" in entry[2].metadata}
+    identities = {
+        entry[2].metadata[OPERATION_ID] for entry in named if OPERATION_ID in entry[2].metadata
+    }
     if not identities:
         return []
     # By operation id and value: the entries of each transaction, which its order and replica name.
@@ -164,7 +167,7 @@ def _copies_of(named: list[Entry], view: WriteView) -> list[tuple[Field, Entry]]
     for field, entries in view.retried(identities):
         for entry in entries:
             dot, value, stamp = entry
-            identity = stamp.metadata.get("i")
+            identity = stamp.metadata.get(OPERATION_ID)
             if identity is not None and identity in identities:
                 transactions = written.setdefault((identity, pack(value)), {})
                 alike = transactions.setdefault((stamp.order, stamp.replica), [])

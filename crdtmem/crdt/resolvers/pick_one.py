@@ -11,7 +11,7 @@ import math
 from typing import Any
 
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.entries import CONFIDENCE, Entry
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.resolvers.order import order_key
 
@@ -46,7 +46,7 @@ def most_confident(entries: tuple[Entry, ...]) -> Any:
 
 def _confidence(entry: Entry) -> float:
     """Return the confidence of an entry, minus infinity if it has none."""
-    given = entry[2].metadata.get("c")
+    given = entry[2].metadata.get(CONFIDENCE)
     if (type(given) is int or type(given) is float) and not math.isnan(given):
         return float(given)
     return -math.inf

@@ -20,9 +20,8 @@ from zlib import crc32
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.codec import pack, unpack, unpack_thawed
-from crdtmem.crdt.entries import SEQUENCE_MASK, written_us
+from crdtmem.crdt.entries import OPERATION_ID, SEQUENCE_MASK, SUBJECTS, written_us
 from crdtmem.crdt.streams.fields import EVENT, STREAM
-from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame
@@ -229,7 +228,7 @@ def event_rows(batches: Iterable[Batch]) -> Iterator[EventRow]:
             stamp = segment.stamp
             at_us = written_us(stamp.metadata, stamp.physical_us)
             shared = stamp.order, at_us, stamp.region, stamp.author
-            identity, subjects = stamp.metadata.get("i"), stamp.metadata.get(SUBJECTS)
+            identity, subjects = stamp.metadata.get(OPERATION_ID), stamp.metadata.get(SUBJECTS)
             named = () if subjects is None else (subjects,)
             space, replica, keys = segment.space, stamp.replica, segment.keys
             # The columns themselves: ``deltas`` would take as long as all the rest.

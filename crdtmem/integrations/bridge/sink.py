@@ -15,8 +15,8 @@ from crdtmem.api.space import Space
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import WRITTEN, ascending
-from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, SUBJECTS, subjects_of
+from crdtmem.crdt.entries import SUBJECTS, WRITTEN, ascending
+from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, subjects_of
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.bridge.source import SourceItem
 from crdtmem.replica.read_results import Reading

@@ -19,7 +19,7 @@ from weakref import proxy
 
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, SCOPES
-from crdtmem.crdt.entries import Slot, as_siblings
+from crdtmem.crdt.entries import EVIDENCE, Slot, as_siblings
 from crdtmem.crdt.moves import MOVING, first_position
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.table import Table
@@ -76,7 +76,7 @@ def _rows_for_prompts(place: Mapping[Any, Slot]) -> list[Row]:
             continue
         rows.append((_NO_TURN_OF, user))
         rows += [(_OF_KIND + composed(kind), user) for _, kind, _ in kinds if type(kind) is str]
-        evidence = stamp.metadata.get("v", ())
+        evidence = stamp.metadata.get(EVIDENCE, ())
         # In any other value, ``contains`` looks for a part.
         cited = evidence if type(evidence) is tuple else ("",)
         rows += [(_CITING, one) for one in cited if type(one) is str]

@@ -13,7 +13,7 @@ from crdtmem.crdt.datatypes.fact import (
     shown_claim,
     tags_of,
 )
-from crdtmem.crdt.entries import Entry, Slot, as_siblings, as_slot
+from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS, Entry, Slot, as_siblings, as_slot
 from crdtmem.crdt.moves import first_position, without_pending
 from crdtmem.crdt.text.spelling import is_within
 from crdtmem.crdt.verdicts import COMPATIBLE, Rulings, may_conflict, other_of
@@ -40,9 +40,9 @@ STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
     "trust": lambda entry: entry[2].trust,
     "recorded_at_us": lambda entry: entry[2].recorded_us,
     "expires_at_us": lambda entry: entry[2].expires_at_us,
-    "confidence": lambda entry: entry[2].metadata.get("c"),
-    "about": lambda entry: entry[2].metadata.get("s"),
-    "evidence": lambda entry: entry[2].metadata.get("v"),
+    "confidence": lambda entry: entry[2].metadata.get(CONFIDENCE),
+    "about": lambda entry: entry[2].metadata.get(SUBJECTS),
+    "evidence": lambda entry: entry[2].metadata.get(EVIDENCE),
 }
 
 

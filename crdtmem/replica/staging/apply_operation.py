@@ -40,7 +40,11 @@ from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import (
     EMPTY,
+    EXPIRY,
     NO_METADATA,
+    OPERATION_ID,
+    ORIGIN,
+    SUBJECTS,
     VECTOR,
     Entry,
     Field,
@@ -66,7 +70,7 @@ from crdtmem.crdt.prolonging import (
 )
 from crdtmem.crdt.resolvers import MERGE
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.crdt.subjects import SUBJECTS, persons_of, with_persons
+from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import (
@@ -86,14 +90,7 @@ from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.trust import require_trust
 from crdtmem.replica.staging.user_facts import stage_of_fact
 from crdtmem.replica.superseded_dots import SupersededDots, has_expired
-from crdtmem.replica.transaction import (
-    ORIGIN,
-    OVERWRITTEN,
-    CountRun,
-    Operation,
-    Options,
-    PutRun,
-)
+from crdtmem.replica.transaction import OVERWRITTEN, CountRun, Operation, Options, PutRun
 
 _WRITES_PER_STEP: Final = 8
 """So many writes of a run take as long as one operation."""
@@ -117,10 +114,10 @@ _dot_of: Final = itemgetter(0)
 
 _NO_OPTIONS = Options()
 _NO_STAMP: Final = Stamp(0, 0, 0)
-_ADDED_METADATA: Final = frozenset({"i", ORIGIN, VECTOR, CHANGES})
+_ADDED_METADATA: Final = frozenset({OPERATION_ID, ORIGIN, VECTOR, CHANGES})
 """Short names of the metadata that a replica adds to that of the author."""
 
-_OWN: Final = frozenset({"e", VECTOR})
+_OWN: Final = frozenset({EXPIRY, VECTOR})
 """Metadata that belongs to a single entry: its expiry and its embedding."""
 
 

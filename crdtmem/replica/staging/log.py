@@ -20,7 +20,7 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.log import canonical_order
-from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings
+from crdtmem.crdt.entries import OPERATION_ID, Entry, Field, Slot, as_siblings
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.replica.log_order import LogOrder, LogOrders, is_copy
@@ -53,7 +53,7 @@ class StagedLog:
         for field in list(islice(reversed(over), len(over) - self._taken)):
             for dot, _, stamp in as_siblings(over[field]):
                 heappush(self._appended, (-stamp.order, -dot, field))
-                identity = stamp.metadata.get("i")
+                identity = stamp.metadata.get(OPERATION_ID)
                 if identity is not None:
                     transactions = self._written.setdefault(identity, {})
                     transactions.setdefault((stamp.order, stamp.replica), []).append(field)
@@ -87,7 +87,7 @@ class StagedLog:
 
     def _is_copy(self, entry: Entry, reader: SpaceReader) -> bool:
         """Return whether a retry wrote an entry whose original is shown."""
-        identity = entry[2].metadata.get("i")
+        identity = entry[2].metadata.get(OPERATION_ID)
         if identity is None:
             return False
 

@@ -11,7 +11,16 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName, encode_dots_column
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_MASK, Metadata, Slot, Stamp
+from crdtmem.crdt.entries import (
+    AUTHOR,
+    NO_METADATA,
+    OPERATION_ID,
+    SEQUENCE_MASK,
+    TRUST,
+    Metadata,
+    Slot,
+    Stamp,
+)
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.streams.publication import kind_of, rule_fields
 from crdtmem.crdt.table import Overlay
@@ -85,7 +94,7 @@ def stage_single(
         removed += gone
         column = [as_column_item(gone, dot)]
         dots = encode_dots_column(column, batch.table)
-    own = shared = NO_METADATA if identity is None else {"i": identity}
+    own = shared = NO_METADATA if identity is None else {OPERATION_ID: identity}
     if author or trust:
         shared = _shared(author, own, trust)
     order, physical_us = clock
@@ -105,9 +114,9 @@ def stage_single(
 
 def _shared(author: str, own: Metadata, trust: int) -> Metadata:
     """Return the metadata of a transaction, in ascending order of the names."""
-    shared: Metadata = {"a": author, **own} if author else {**own}
+    shared: Metadata = {AUTHOR: author, **own} if author else {**own}
     if trust:
-        shared["t"] = trust
+        shared[TRUST] = trust
     return shared
 
 

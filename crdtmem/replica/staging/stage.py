@@ -21,7 +21,9 @@ from crdtmem.crdt.columns import as_column
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.entries import (
     EMPTY,
+    EXPIRY,
     NO_METADATA,
+    OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     Entry,
@@ -131,9 +133,9 @@ class TransactionStage:
         rest = transaction.metadata
         if metadata or transaction.operation_id:
             rest = {**rest, **metadata}
-            rest.pop("e", None)
+            rest.pop(EXPIRY, None)
             if transaction.operation_id:
-                rest["i"] = transaction.operation_id
+                rest[OPERATION_ID] = transaction.operation_id
             rest = ascending(rest)
         return Stamp(
             self.batch.replica,
@@ -142,7 +144,7 @@ class TransactionStage:
             transaction.author,
             self.batch.region,
             transaction.trust,
-            metadata.get("e"),
+            metadata.get(EXPIRY),
             rest or NO_METADATA,
         )
 
@@ -177,7 +179,7 @@ class TransactionStage:
                 self._run_results.append((run.before, results))
                 return
         expires_at_us = run.expires_at_us
-        metadata = NO_METADATA if expires_at_us is None else self.interned({"e": expires_at_us})
+        metadata = NO_METADATA if expires_at_us is None else self.interned({EXPIRY: expires_at_us})
         column = self._column_of(table, metadata, removal=False)
         values: list[Any] = run.values
         if run.datatype == CounterType.code:

@@ -30,11 +30,19 @@ from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.codes import MAP
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
-from crdtmem.crdt.entries import Field, FieldSlots, Metadata, Stamp, as_siblings, written_us
+from crdtmem.crdt.entries import (
+    SUBJECTS,
+    Field,
+    FieldSlots,
+    Metadata,
+    Stamp,
+    as_siblings,
+    written_us,
+)
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.shelved_entries import Block, block_of, may_shelve
 from crdtmem.crdt.slices import SLICE, sliced
-from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
+from crdtmem.crdt.subjects import Erasure, subject_hash
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import (
     TABLES_PER_SLICE,

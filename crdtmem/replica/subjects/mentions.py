@@ -30,7 +30,17 @@ from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import member_field, parse_field
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, StreamType
-from crdtmem.crdt.entries import NO_METADATA, Entry, Field, as_siblings, unpack_dot, written_us
+from crdtmem.crdt.entries import (
+    EVIDENCE,
+    NO_METADATA,
+    SUBJECTS,
+    Entry,
+    Field,
+    as_siblings,
+    unpack_dot,
+    written_us,
+)
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -45,7 +55,6 @@ from crdtmem.crdt.streams.event import (
     event_of,
 )
 from crdtmem.crdt.streams.publication import given_parts
-from crdtmem.crdt.subjects import SUBJECTS
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
 from crdtmem.crdt.text.written_forms import folded, unescaped_forms
@@ -58,7 +67,6 @@ _BYTES_PER_SLICE: Final = 32 << 10
 _KEYS_PER_SLICE: Final = 100
 """Looking for words in so many small documents takes a few milliseconds."""
 
-_EVIDENCE: Final = "v"
 _SHOWN_CHARACTERS: Final = 300
 _SHORT_LETTERS: Final = 4
 _ESCAPED_BYTES: Final = 32
@@ -102,7 +110,7 @@ class Mention:
 def sources_of(found: Iterable[Mention]) -> frozenset[str]:
     """Return the names by which other entries refer to some mentions as their evidence."""
     found = list(found)
-    facts = [f"fact:{one.key}" for one in found if one.datatype == "fact"]
+    facts = [citation(one.key) for one in found if one.datatype == "fact"]
     return frozenset([*facts, *[one.dot for one in found]])
 
 
@@ -208,7 +216,7 @@ def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
     """Yield for each chunk of a packed table whether the query may find an entry in it."""
     if query.author and packed.authors is not None and query.author not in packed.authors:
         return
-    if query.sources and _EVIDENCE not in packed.metadata_names:
+    if query.sources and EVIDENCE not in packed.metadata_names:
         return
     for chunk in packed.chunks():
         _, _, _, origins, rows, keys, fields, _, _, values, _ = unpack(chunk)
@@ -225,7 +233,7 @@ def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
 def _is_row_admitted(origins: Any, row: tuple[Any, ...], query: MentionQuery) -> bool:
     """Return the same as ``_is_admitted`` for the row of a stamp in a chunk."""
     metadata = (len(row) > 3 and row[4]) or NO_METADATA
-    named = metadata.get(SUBJECTS, ()), metadata.get(_EVIDENCE, ())
+    named = metadata.get(SUBJECTS, ()), metadata.get(EVIDENCE, ())
     return row[1] + row[2] >= query.since_us and query.admits(origins[row[0]][2], *named)
 
 
@@ -365,7 +373,7 @@ def _entries(table: Table, key: str) -> list[tuple[Field | None, Entry]]:
 def _is_admitted(entry: Entry, query: MentionQuery) -> bool:
     """Return whether an entry passes the query's filters by time, author, subject and evidence."""
     stamp = entry[2]
-    named = stamp.metadata.get(SUBJECTS, ()), stamp.metadata.get(_EVIDENCE, ())
+    named = stamp.metadata.get(SUBJECTS, ()), stamp.metadata.get(EVIDENCE, ())
     return stamp.physical_us >= query.since_us and query.admits(stamp.author, *named)
 
 

@@ -15,9 +15,9 @@ from collections.abc import Generator, Iterable, Sequence
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.document import DocumentType
-from crdtmem.crdt.entries import Stamp
+from crdtmem.crdt.entries import SUBJECTS, Stamp
 from crdtmem.crdt.streams.event import EventRow, subjects_of_event, time_of
-from crdtmem.crdt.subjects import MANY_SUBJECTS, SUBJECTS, Erasure, subject_hash
+from crdtmem.crdt.subjects import MANY_SUBJECTS, Erasure, subject_hash
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.replica.subjects.erased import EntryTest, ErasedSubjects, Found, search

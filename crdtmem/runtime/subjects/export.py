@@ -21,13 +21,13 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import Entry, Field, as_siblings
+from crdtmem.crdt.entries import SUBJECTS, Entry, Field, as_siblings
 from crdtmem.crdt.moves import as_original, first_dot, without_pending
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.streams.event import EventRow, event_of, subjects_of_event
-from crdtmem.crdt.subjects import SUBJECTS, subjects_of
+from crdtmem.crdt.subjects import subjects_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue

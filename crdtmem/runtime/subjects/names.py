@@ -19,14 +19,14 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import Field, as_siblings
+from crdtmem.crdt.entries import ORIGIN, Field, as_siblings
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import walk
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import Found
-from crdtmem.replica.transaction import ORIGIN, Transaction
+from crdtmem.replica.transaction import Transaction
 
 _SETS: Final = frozenset({AddWinsSet.code, RemoveWinsSet.code})
 

@@ -22,7 +22,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import BEGIN, EVENT, StreamType
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.entries import SUBJECTS, as_siblings
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import EventRow, event_of
@@ -32,7 +32,6 @@ from crdtmem.crdt.subjects import (
     MANY_SUBJECTS,
     SECRET_BYTES,
     SUBJECT_ERASURE,
-    SUBJECTS,
     author_token,
     new_erasure_id,
     place_hash,

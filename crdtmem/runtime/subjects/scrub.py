@@ -30,20 +30,21 @@ from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Field, Metadata, Stamp
+from crdtmem.crdt.entries import (
+    ERASES,
+    SEQUENCE_BITS,
+    SEQUENCE_MASK,
+    SUBJECTS,
+    Field,
+    Metadata,
+    Stamp,
+)
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import AuthorOf, SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.streams.event import EventRow
 from crdtmem.crdt.streams.topic import notes_of_erased
-from crdtmem.crdt.subjects import (
-    DONE,
-    ERASES,
-    SUBJECTS,
-    Erasure,
-    hashed_operation_id,
-    is_by_erasure,
-)
+from crdtmem.crdt.subjects import DONE, Erasure, hashed_operation_id, is_by_erasure
 from crdtmem.crdt.table import State
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector

@@ -10,8 +10,8 @@ from urllib.parse import quote
 from crdtmem.api.facts.search_query import RecallHit
 from crdtmem.api.versions import Version
 from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.entries import Stamp, pack_dot
-from crdtmem.crdt.subjects import MADE_FROM, SUBJECTS
+from crdtmem.crdt.entries import SUBJECTS, Stamp, pack_dot
+from crdtmem.crdt.subjects import MADE_FROM
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import CountRun, Operation, PutRun, Transaction, WriteOptions
 

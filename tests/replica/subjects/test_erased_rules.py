@@ -10,7 +10,7 @@ import pytest
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.datatypes.member import member_field
-from crdtmem.crdt.entries import Siblings, pack_dot
+from crdtmem.crdt.entries import ORIGIN, RESCUE, Siblings, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.subjects import (
@@ -30,7 +30,6 @@ from crdtmem.replica.subjects.derived_writes import DerivedWrite, check_sources,
 from crdtmem.replica.subjects.erased import ErasedSubjects, chosen_entries, drop_operation_ids
 from crdtmem.replica.subjects.eraser import LATE, SubjectEraser
 from crdtmem.replica.tasks import new_request, new_task
-from crdtmem.replica.transaction import ORIGIN, RESCUE
 from tests.support.erasure_sketches import ANN, note
 from tests.support.kernel_node import KernelNode, operation, puts, transaction_of
 from tests.support.sketches import SPACE, batch, entry, segment

@@ -8,11 +8,11 @@ import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER, SET
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
-from crdtmem.crdt.entries import pack_dot
+from crdtmem.crdt.entries import ERASES, pack_dot
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.streams.event import event_of, event_rows
-from crdtmem.crdt.subjects import DONE, ERASES
+from crdtmem.crdt.subjects import DONE
 from crdtmem.replica.subjects.erased import (
     ErasedSubjects,
     drop_operation_ids,

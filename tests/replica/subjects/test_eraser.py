@@ -11,11 +11,11 @@ import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.document import COMPACT_AT_COUNT
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.subjects import (
     ERASURE,
-    SUBJECTS,
     author_token,
     place_hash,
     pseudonym_of,

@@ -10,9 +10,10 @@ import pytest
 
 from crdtmem import Memory
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.subjects import SUBJECTS, Erasure, subject_hash
+from crdtmem.crdt.subjects import Erasure, subject_hash
 from crdtmem.crdt.table import State
 from crdtmem.replica.subjects import index as subject_index
 from tests.support.away import send_batches, send_snapshot, two_memories

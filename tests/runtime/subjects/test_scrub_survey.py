@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER, SET
+from crdtmem.crdt.entries import ERASES
 from crdtmem.crdt.policy import (
     API_KEY_PREFIX,
     AUDIT_SPACE,
@@ -15,7 +16,7 @@ from crdtmem.crdt.policy import (
     SYSTEM_SPACE,
     policy_key,
 )
-from crdtmem.crdt.subjects import DONE, ERASES, ERASURE, SEEN
+from crdtmem.crdt.subjects import DONE, ERASURE, SEEN
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.runtime.subjects import scrub
 from crdtmem.runtime.subjects.dropped_names import is_dropped

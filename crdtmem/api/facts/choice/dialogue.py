@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from crdtmem.api.facts.choice.phrases import has_cue, topic_words
 from crdtmem.api.facts.fact import Fact, began_us
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 
 EARLIER_MESSAGES: Final = 6
@@ -95,7 +96,7 @@ class Dialogue:
 def is_learned_from(fact: Fact, turn_ids: Collection[str]) -> bool:
     """Return whether all evidence of a fact is among some turns."""
     for cited in fact.evidence:
-        if cited.removeprefix("fact:") not in turn_ids:
+        if cited.removeprefix(CITATION_PREFIX) not in turn_ids:
             return False
     return bool(fact.evidence)
 

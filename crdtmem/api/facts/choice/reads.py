@@ -37,6 +37,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST, RecallQuery
 from crdtmem.api.facts.shared_fact import own_copy
+from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
@@ -252,7 +253,7 @@ class CandidateReader:
         """
         found = self._found
         turns = {
-            f"fact:{one.id}": one
+            citation(one.id): one
             for search in found.searches
             for one in search.facts
             if one.source in SPEAKERS and LEARNED not in one.metadata

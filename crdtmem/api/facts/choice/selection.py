@@ -40,6 +40,7 @@ from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.search_query import RecallHit
 from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.api.facts.tokens import about_tokens, tokens_of
+from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.crdt.version_vector import Context
@@ -394,7 +395,7 @@ class _Selection:
         at = self._taken.index(holder) if holder in self._taken else len(self._taken)
         self._taken.insert(at, fact.id)
         self._said[fact.id] = fact
-        self._cited.update([one.removeprefix("fact:") for one in fact.evidence])
+        self._cited.update([one.removeprefix(CITATION_PREFIX) for one in fact.evidence])
         self._texts[_wording(self._uncut.get(fact.id, fact))] = fact
 
     def _needless(self, fact: Fact) -> LeftOut | None:

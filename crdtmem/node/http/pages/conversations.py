@@ -16,6 +16,7 @@ from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.learning.turns import ANSWERS
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
+from crdtmem.crdt.fact_ids import citation, cited_facts
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 from crdtmem.errors import HistoryGap, InvalidValue, LimitExceeded
@@ -29,7 +30,6 @@ from crdtmem.node.http.routes.facts import cursor_after, position_after
 SEARCHED: Final = 100
 """The facts among which one page looks for conversations, which no index lists."""
 
-_FACT: Final = "fact:"
 _TURNS_BEHIND: Final = 10
 _LEARNED: Final = 200
 _QUESTION_LETTERS: Final = 400
@@ -64,7 +64,7 @@ class _Answer(NamedTuple):
 
 
 def _cited(fact: Fact) -> list[str]:
-    return [one.removeprefix(_FACT) for one in fact.evidence if one.startswith(_FACT)]
+    return cited_facts(fact.evidence)
 
 
 def is_turn(fact: Fact) -> bool:
@@ -137,7 +137,7 @@ async def _turns(visit: Visit, query: ConversationsQuery) -> tuple[list[Fact], F
         if (wanted := await _held(facts, query.turn)) is not None:
             found = await read(after=await facts._cursor_after(wanted))
             turns = [wanted, *filter(is_turn, found)]
-    cited = {"evidence": {"in": [_FACT + one.id for one in turns]}}
+    cited = {"evidence": {"in": [citation(one.id) for one in turns]}}
     learned = await read(where=cited, limit=_LEARNED) if turns else ()
     return turns[::-1], found, [*learned][::-1]
 
