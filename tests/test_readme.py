@@ -23,7 +23,7 @@ DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.glob("*.md"))
 # The page of an integration runs in the environment of its tests: see tests/integrations.
 RUN_ELSEWHERE = {
-    *ENVIRONMENT_FOLDERS, "kafka-bridge", "claude-memory-tool", "claude-agent-sdk", "tutorial",
+    *ENVIRONMENT_FOLDERS, "kafka-bridge", "frameworks", "tutorial",
     "typescript",
 }  # fmt: skip
 PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]

@@ -305,6 +305,10 @@ class Backend(Protocol):
         - ``space``: limits the search to one space.
 
         Pass the result to ``erase`` as ``places``.
+
+        Words are also found in files, blobs and documents, behind JSON, HTML and URL escapes, and
+        across blob parts or events without kind and key, such as streamed tokens. A search reads
+        the whole archive, but unpacks no packed table.
         """
 
     async def erase(
@@ -331,6 +335,11 @@ class Backend(Protocol):
         Reads at this replica no longer show the data once the call returns. Other members follow
         when they hear of it, and each then removes the bytes from its disk: ``erasures`` shows the
         progress. An API key needs the role ``admin`` for all spaces, else ``Forbidden`` is raised.
+
+        An event in ``places`` is erased with this node's rejected copies of it, its undo event and
+        its stream's summaries; a task with its result; and a fact with its verdicts. Idempotency
+        keys become keyed hashes, so retries still count once. With ``derived``, a node that lacks
+        the archive or older events logs a warning and keeps the facts that cite those events.
         """
 
     async def erasures(self) -> list[dict[str, Any]]:

@@ -360,6 +360,12 @@ class Session:
 
         Pass the ``context`` of the first read, or ``memory.joined()`` from before it. Only the
         latter covers all shards, so use that if the write may go to another shard than the read.
+
+        ``facts.add`` with ``extract`` or a decision policy, ``facts.resolve``, a document's
+        ``edit`` and a task's result are guarded automatically, and raise the same error. An agent's
+        turn, an SDK session and a run's events continue without being stored.
+        ``files.write(base=)``, a document's ``load`` and ``update``, and LangGraph's store outside
+        a graph are not guarded.
         """
         read, earlier = Context.of(context), self.options.made_from
         both = read if earlier is None else Context(read.vector.meet(earlier.vector))
@@ -567,6 +573,11 @@ class MemoryProtocol(Backend, Protocol):
         snapshot; the hint names members that have them. Raises ``LimitExceeded`` for over a million
         keys, and ``NotCaughtUp`` while the node lacks writes of its peers. If a snapshot or such
         writes arrive in mid-call, ``details["undone"]`` counts the keys that are undone already.
+
+        The call waits up to 5 seconds for missing writes, and makes up to three rounds for writes
+        that arrive meanwhile. A file is listed by its id, which begins with its original path: once
+        for its record, and again if its content changed. A file is not restored if another file or
+        folder now has its path; rename that one and repeat the undo.
         """
 
     async def move_facts(

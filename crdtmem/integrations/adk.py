@@ -65,6 +65,19 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     With ``team=`` the agent's name is its author, and ``users=False`` says that a session's
     ``user_id`` is no person. ``name`` tells several ``CrdtMemory`` of one app apart, and
     precedes the names of the tools.
+
+    The plugin stores the user's message once the model has responded, and each agent's final
+    response after all plugins have changed it. The app's name is the ``agent`` scope of the facts.
+
+    - If another plugin has an ``on_event_callback``, responses may be stored only when the run
+      ends, so read all of the run's events.
+    - Thoughts, partial responses, tool results and inputs of workflow nodes are not stored as
+      turns. An ``AgentTool`` run receives memories but stores no turn.
+    - After ``rewind_async``, the session's next run deletes the rewound turns and their facts.
+    - An ``after_agent_callback`` cannot retract a response. Use ``store_filter`` to redact it.
+    - All apps share a team. It learns a tool's result before later plugins or
+      ``after_tool_callback`` change it, unless the result has ``error``, ``isError`` or the status
+      ``"error"``.
     """
 
     def __init__(
@@ -104,7 +117,13 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         return self._of(session.app_name, session.user_id, session.id, author)
 
     async def add_session_to_memory(self, session: Any) -> None:
-        """Store the turns of a session that are not stored yet."""
+        """Store the turns of a session that are not stored yet.
+
+        Turns keep the times and raw text of their events, so use ``store_filter`` to redact them.
+        Each turn that is already stored costs one read. A deleted turn stays deleted while its
+        history is retained, and events from before the user's erasure are skipped. In a team, the
+        author is the constructor's ``author``.
+        """
         await self._conversation(session).astore(_turns(get_active_events(session.events)))
 
     async def add_events_to_memory(
@@ -114,12 +133,18 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         await self._of(app_name, user_id, session_id or "").astore(_turns(events))
 
     async def add_memory(self, *, app_name: str, user_id: str, memories: Any, **_: Any) -> None:
-        """Store the text of each entry as a fact."""
+        """Store the text of each entry as a fact.
+
+        ``custom_metadata`` is ignored.
+        """
         for entry in memories:
             await self._of(app_name, user_id).aremember(_text(entry.content))
 
     async def search_memory(self, *, app_name: str, user_id: str, query: str) -> Any:
-        """Return the best facts and turns, each with its source, date and state in its text."""
+        """Return the best facts and turns, each with its source, date and state in its text.
+
+        The result has at most ten entries.
+        """
         found = await self._of(app_name, user_id).afind(query)
         entries = [MemoryEntry(id=one.id, content=_content(line_of(one))) for one in found]
         return SearchMemoryResponse(memories=entries)

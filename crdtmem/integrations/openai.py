@@ -92,6 +92,19 @@ class CrdtMemory:
 
     With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
     ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
+
+    The user's message and the last answer are stored once the run has its final output and all
+    guardrails have passed, so a failed run stores nothing. Tool results are not stored as turns.
+
+    - The message is stored as ``call_model_input_filter`` returned it. With input guardrails, only
+      the last of consecutive user messages is stored, because a session keeps blocked messages.
+    - Agents after a handoff or inside ``as_tool`` receive memories too, and share findings under
+      their own names. A model's request to such a tool is not stored.
+    - A team learns from function tools after their guardrails. Inside ``as_tool``, a result is not
+      learned if it ends that run, or if OpenAI stores the conversation.
+    - The SDK's own messages for failed tools are not learned, but those of a custom
+      ``failure_error_function`` or tool guardrail may be.
+    - The learner calls a copy of the extractor's model, which has its own connections.
     """
 
     def __init__(
@@ -134,6 +147,10 @@ class CrdtMemory:
 
         ``message_id`` names the user's message. A later run of the conversation with the same id is
         an edit or a regeneration, and replaces the turn.
+
+        The conversation defaults to the ``group_id``. A call directly inside a tool inherits the
+        user of that tool's run, which keeps the user's words out of the team. To combine two
+        memories, pass ``**ops.for_run(**scouts.for_run())`` to the run.
         """
         config = run_config or RunConfig()
         if user == "" and self.memory.team and (span := get_current_span()):

@@ -238,6 +238,23 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         graph = builder.compile(checkpointer=saver)
         graph.invoke(question, {"configurable": {"thread_id": "ticket-17"}})
     ```
+
+    With ``store_once``, the state is stored whole when a node or ``author`` first writes to a
+    thread, and when the thread's persons change.
+
+    Erasures affect a thread as follows:
+
+    - Later checkpoints inherit the thread's marks. ``CrdtEvents`` on the same memory uses them for
+      a run that names no user, and writes under this saver's ``author``.
+    - A graph called by a node belongs to the same run, even with its own thread. ``update_state``
+      and ``copy_thread`` also fail if an erasure falls between their read and their write.
+    - With another checkpointer, ``CrdtStore`` guards items only from a node's first use of the
+      store.
+    - An erasure by words removes the checkpoints that need an erased value, and ends a run that is
+      based on one. The thread continues from the newest intact checkpoint. A ``DeltaChannel`` needs
+      all writes since its last snapshot, including those that its reducer dropped.
+    - An erasure by words misses checkpoints written after its search, or in a region that it had
+      not reached. Search again once it is complete.
     """
 
     def __init__(
@@ -405,7 +422,11 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             )
 
     async def adelete_thread(self, thread_id: str) -> None:
-        """Delete a thread with all its namespaces."""
+        """Delete a thread with all its namespaces.
+
+        Concurrent checkpoints that build on the deleted values disappear too. The next ``prune`` or
+        ``delete_thread`` removes their remaining bytes.
+        """
         await self._ask(lambda threads: pruning.delete(threads, str(thread_id)))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
@@ -421,6 +442,13 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """Delete threads, or all but the newest checkpoint of each of their namespaces.
 
         Older checkpoints stay where a ``DeltaChannel`` of the newest one builds upon them.
+
+        To protect concurrent checkpoints, this method and ``delete_for_runs`` keep the values of
+        each other node's last checkpoint. A later call removes them if it runs at that node, or
+        once that node has written again or been evicted.
+
+        A run raises ``ConditionFailed`` if its ``DeltaChannel`` or ``TranscriptChannel`` builds on
+        a checkpoint that is removed meanwhile. Repeat the run.
         """
         await self._ask(partial(_prune, thread_ids, strategy))
 

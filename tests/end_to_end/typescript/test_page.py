@@ -17,16 +17,27 @@ from tests.support.waiting import PATIENCE_S
 pytestmark = pytest.mark.deep
 
 HERE = Path(__file__).parent
+# These programs use the middleware and the nodes of the page.
+PROGRAMS = """
+```console
+$ npx tsx tasks.ts
+done WRITE THE REPORT
+$ npx tsx group.ts
+42
+$ npx tsx feed.ts
+support wrote city in eu
+```
+"""
 
 
 def test_page_compiles_and_runs(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     needs("crdtmem")
-    for name in ("exact_types.ts", "mem0_calls.ts", "driver.ts"):
+    for name in ("exact_types.ts", "mem0_calls.ts", "driver.ts", "tasks.ts", "group.ts", "feed.ts"):
         shutil.copy(HERE / name, project)
     with ScriptedModel(whole_completion) as model:
         monkeypatch.setenv("OPENAI_BASE_URL", model.url)
         monkeypatch.setenv("OPENAI_API_KEY", "none")
-        run_page((ROOT / "docs" / "typescript.md").read_text(encoding="utf-8"), project)
+        run_page((ROOT / "docs" / "typescript.md").read_text(encoding="utf-8") + PROGRAMS, project)
     ((system, user),) = [asked["messages"] for asked in model.asked]
     assert user["content"] == "May I eat nuts?"
     # The first was added by mem0's client, the second by the provider.

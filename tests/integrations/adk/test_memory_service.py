@@ -26,7 +26,7 @@ from tests.integrations.remembered import (
     stored,
     tea_drinker,
 )
-from tests.support.capabilities import ROOT
+from tests.support.page_sections import section
 from tests.support.readme import run_page
 from tests.support.scripted_model import ScriptedModel, agent_or_extractor
 
@@ -261,7 +261,7 @@ def test_agent_and_extractor_share_gemini_whose_client_keeps_connections(shared,
 
 
 def test_page_runs(tmp_path):
-    assert run_page((ROOT / "docs" / "adk.md").read_text(encoding="utf-8"), tmp_path) > 0
+    assert run_page(section("frameworks.md", "Google ADK"), tmp_path) > 0
 
 
 def test_run_stores_nothing_after_its_tool_erases_the_user(shared):

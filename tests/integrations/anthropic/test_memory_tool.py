@@ -17,7 +17,7 @@ from anthropic.lib.tools._beta_builtin_memory_tool import BetaLocalFilesystemMem
 
 from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.integrations.anthropic import AsyncMemoryTool, MemoryTool
-from tests.support.capabilities import ROOT
+from tests.support.page_sections import section
 from tests.support.readme import run_page
 
 PATHS = ("/memories/a.md", "/memories/b.md", "/memories/notes/c.md", "/memories/notes/old/d.md")
@@ -166,4 +166,4 @@ def test_anything_but_files_is_refused_at_once() -> None:
 
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
-    assert run_page((ROOT / "docs" / "claude-memory-tool.md").read_text(encoding="utf-8"), tmp_path)
+    assert run_page(section("claude.md", "Memory tool"), tmp_path)

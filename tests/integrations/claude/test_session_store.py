@@ -15,8 +15,8 @@ from claude_agent_sdk.testing import run_session_store_conformance
 from crdtmem import Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
 from tests.integrations.claude.stand_in import stand_in
-from tests.support.capabilities import ROOT
 from tests.support.linked import linked_nodes
+from tests.support.page_sections import section
 from tests.support.readme import run_page
 
 KEY = {"project_key": "project", "session_id": "a"}
@@ -111,6 +111,4 @@ def test_session_is_resumed_in_another_region(
 
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
-    assert (
-        run_page((ROOT / "docs" / "claude-agent-sdk.md").read_text(encoding="utf-8"), tmp_path) > 0
-    )
+    assert run_page(section("claude.md", "Agent SDK"), tmp_path) > 0

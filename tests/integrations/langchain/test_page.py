@@ -11,6 +11,7 @@ from crdtmem import AgentMemory, ModelExtractor, attach_sync
 from tests.support.capabilities import ROOT
 from tests.support.cluster import clients_of, converge
 from tests.support.linked import LinkedNodes, linked_nodes
+from tests.support.page_sections import section
 from tests.support.readme import blocks, extra_of, run_page
 from tests.support.scripted_model import ScriptedModel, whole_completion
 from tests.support.waiting import wait_until
@@ -19,7 +20,7 @@ pytestmark = pytest.mark.smoke
 
 
 def test_page_runs(tmp_path: Path) -> None:
-    assert run_page((ROOT / "docs" / "langchain.md").read_text(encoding="utf-8"), tmp_path) == 1
+    assert run_page(section("frameworks.md", "LangChain"), tmp_path) == 1
 
 
 @pytest.mark.timeout(240)

@@ -16,8 +16,8 @@ from agents.testing import ScriptedModel, assistant_message
 
 from crdtmem import Closed, InvalidValue, Shared
 from crdtmem.integrations.openai import CrdtSession
-from tests.support.capabilities import ROOT
 from tests.support.linked import linked_nodes
+from tests.support.page_sections import section
 from tests.support.readme import run_page
 
 QUIET = RunConfig(tracing_disabled=True)
@@ -201,4 +201,4 @@ def test_arguments_that_would_fail_in_a_run_are_refused() -> None:
 
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
-    assert run_page((ROOT / "docs" / "openai.md").read_text(encoding="utf-8"), tmp_path) > 0
+    assert run_page(section("frameworks.md", "OpenAI Agents SDK"), tmp_path) > 0

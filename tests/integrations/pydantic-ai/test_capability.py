@@ -30,7 +30,7 @@ from tests.integrations.remembered import (
     stored,
     tea_drinker,
 )
-from tests.support.capabilities import ROOT
+from tests.support.page_sections import section
 from tests.support.readme import run_page
 from tests.support.scripted_model import ScriptedModel, agent_or_extractor, whole_completion
 
@@ -225,7 +225,7 @@ def test_agent_and_extractor_share_a_model_whose_client_keeps_connections(
 
 
 def test_page_runs(tmp_path):
-    assert run_page((ROOT / "docs" / "pydantic-ai.md").read_text(encoding="utf-8"), tmp_path) > 0
+    assert run_page(section("frameworks.md", "Pydantic AI"), tmp_path) > 0
 
 
 @pytest.mark.parametrize("place", [None, "message", "system"])
