@@ -56,7 +56,16 @@ class BackgroundLearning:
     """Do the same as ``await_learning``, and block."""
 
     async def afailed_turns(self, *, limit: int = 1_000) -> list[FailedTurn]:
-        """Return at most ``limit`` turns that any learner has set aside, with the reasons."""
+        """Return at most ``limit`` turns that any learner has set aside, with the reasons.
+
+        A turn that the model refuses or answers unreadably is set aside after two attempts, or
+        three if other turns precede it: the last attempt omits those, in case a content filter
+        objects to them. Other failures pause that user, and set the turn aside after four attempts,
+        or six if they resemble an outage. Each learner counts its own attempts.
+
+        After two consecutive failures the learner probes the model with "Hello.". If the model is
+        down, all users pause for up to a minute at a time, or as long as the service asks.
+        """
         return await self._memory.ask(lambda memory: failed_turns(memory, self._spaces, limit))
 
     failed_turns = sync_method(afailed_turns)

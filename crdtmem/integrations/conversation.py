@@ -394,6 +394,16 @@ class Conversation:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
 
         If the messages have ids, a whole conversation can be passed after each turn.
+
+        A message's time is read from ``created_at``, ``timestamp``, ``createdAt``, ``create_time``
+        or ``created``, in the message or in its ``metadata``, ``additional_kwargs`` or
+        ``response_metadata``. It is a ``datetime`` (local time if naive), ISO 8601 text (UTC
+        without a zone), or Unix time in seconds, milliseconds, microseconds or nanoseconds. Other
+        values, and times before March 1973 or in the future, are replaced by the current time.
+
+        An edit leaves later turns, turns that have not reached this region, and facts from
+        ``remember`` in place. Passing the old text again does not revert the edit. Memories that
+        ``added_to`` put into a message are not stored.
         """
         said = [one for one in _said(messages) if one.role in (USER, ASSISTANT)]
         turn = self._memory._turns.latest(self._scopes)

@@ -34,6 +34,12 @@ class Said(TypedDict, total=False):
 
     All are optional. A time is a ``datetime`` with its zone, ISO 8601 text, or microseconds since
     1970.
+
+    ``kind`` is stored as the metadata entry ``_kind``, and survives changes of the text. Of
+    concurrent marks, the most trusted wins, then the latest. A claim whose author lacks the trust
+    to change the mark is stored without it. An update of the kind reaches up to 200 duplicates. A
+    fact that was never marked inherits the kind of the fact that it replaces. A learned repetition
+    takes the known fact's kind, and a learned replacement takes the stronger of both kinds.
     """
 
     text: str | None

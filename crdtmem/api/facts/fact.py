@@ -141,7 +141,17 @@ class Claim(Tabular):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """How a fact relates to another one, as ``Facts.relate`` or a judge has stated it."""
+    """How a fact relates to another one, as ``Facts.relate`` or a judge has stated it.
+
+    A verdict stores hashes of the claims, not their text; ``select`` and bridges show these under
+    ``judged``. It is exported, imported, joined, moved and erased with its facts. A read sees it
+    only if the read's scope includes both facts.
+
+    Undoing the author of the verdict or of either claim ends it, and restores any verdict that it
+    overruled. Undoing the change or deletion that ended a verdict restores it, unless the verdict's
+    trust exceeds the deletion's. At the limit of 64, the least trusted verdict is displaced first,
+    then ``compatible`` ones, then the oldest.
+    """
 
     relation: str
     """``"same"``, ``"replaces"``, ``"replaced_by"``, ``"conflicts"`` or ``"compatible"``."""

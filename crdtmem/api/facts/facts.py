@@ -254,6 +254,27 @@ class Facts(FactsRead):
 
         If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
         ``degraded`` says so. Raises ``InvalidValue`` without a scope, and for a budget below 1.
+
+        The budget is filled in this order:
+
+        1. Facts marked ``always``: all if they fit into half of the budget. Otherwise they get two
+           fifths, or up to three quarters for the most trusted. At equal trust, health, the user's
+           name and answer style come first, then the oldest.
+        2. All other facts, if the user's facts together fit into half of the budget.
+        3. The best hits of higher trust.
+        4. Unmarked facts with words such as "allergic", until a quarter of the budget is used. They
+           may always use a twelfth.
+        5. The best hits, assistant replies, wishes and nearest facts. A fact with a word such as
+           "prefers" counts as a wish. If the best hit does not fit, it is shortened.
+        6. The remaining facts marked ``always``.
+
+        Guesses from words work best in English; ``update(id, kind="")`` disables them for a fact. A
+        follow-up is linked to a request up to six user messages earlier. References to the previous
+        conversation are recognised in 24 languages, and get up to two thirds of step 5.
+
+        A prompt usually costs three listings and one to nine searches. It examines all of the
+        user's facts, the matching turns, and the conversation's last 400 records. Equal state and
+        messages give an equal prompt.
         """
         made = await self._prompt(
             messages, conversation=conversation, budget_tokens=budget_tokens, rerank=rerank
@@ -651,6 +672,9 @@ class Facts(FactsRead):
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
         the facts with the verdict ``same`` get that kind too.
 
+        The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
+        ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
+
         Raises ``UnknownName`` if this scope has no such fact, and ``InvalidValue`` without any
         field.
         """
@@ -751,6 +775,11 @@ class Facts(FactsRead):
 
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
+
+        A fact that the deleted one had replaced applies again. Tags and metadata stay stored, and
+        the key counts against quotas, until every member has the deletion. An edit rescued from an
+        evicted member may therefore lack them. Adding the fact again starts without them, and
+        removes them from concurrent edits too.
 
         Raises ``UnknownName`` if this scope has no such fact. Raises ``ConditionFailed`` if an
         author of higher trust made the claim, or if the claims differ from ``expect``, the
@@ -913,6 +942,9 @@ class Facts(FactsRead):
 
         With ``follow=False`` the call visits only the present conflicts, and returns the number
         that it has settled. Several regions may settle at once: see ``Space.settle``.
+
+        If two regions settle a conflict between rivals with different new facts, a call that is
+        running when the regions reconnect lets one fact replace the other.
         """
         self._refuse_in_transaction("settle")
         async with await self.disagreements(everybody=everybody) as feed:
@@ -1139,6 +1171,10 @@ class Facts(FactsRead):
         Another one takes over once that has left facts unjudged and given no sign for
         ``takeover_ms``. A judge that raises ``Unreachable`` or ``ConfigError`` is asked again after
         a pause. Every call of the judge counts towards ``calls_per_hour``.
+
+        The lease is the register ``judge:lease``. During a partition each side elects a holder, so
+        a pair may be judged twice, as it may if a holder dies during a call. The hourly limit
+        applies per process; further facts wait, oldest change first.
         """
         judging = self._judging(judge, nearest, screen, below=below, everybody=everybody)
         lease = Lease(self._backend, self._space, self.scopes, self._apply, takeover_ms)

@@ -23,7 +23,18 @@ MILLION: Final = 1_000_000
 @reads_older_pickles
 @dataclass(frozen=True, slots=True, repr=False)
 class Recollection(Tabular):
-    """One hit of ``Facts.recall``: a fact that answers the question, with its score."""
+    """One hit of ``Facts.recall``: a fact that answers the question, with its score.
+
+    A hit is not weak if it has two fifths of a short question's words (about two of a long one's),
+    if its similarity exceeds the model's floor, or by a mix of both. The floor is about three
+    standard deviations above the similarity of unrelated texts, or four for ``multilingual``
+    outside English. A process calibrates a custom model or service by embedding 36 fixed sentences.
+
+    The parts ``recency``, ``trust`` and ``confidence`` count only if given a weight. For ranking, a
+    reply is a fact of a session or run whose author is ``assistant``, ``ai``, ``model`` or ``bot``.
+    If a fact and its replacement both match, the replacement gets the higher score plus half of the
+    lower, but that sum never passes the best hit.
+    """
 
     fact: Fact
     """The fact."""

@@ -102,6 +102,12 @@ class Assembled:
     """The result of ``Facts.assemble``: a text for a prompt. ``str()`` of it is that text.
 
     Every hit of the question is in exactly one of ``facts``, ``quoted`` and ``left_out``.
+
+    A replaced fact stays in the text, marked ``outdated``, if the filter excludes its replacement,
+    or if it has over 300 characters and so probably says several things. An assistant turn that
+    seems to repeat a replaced number or name is marked too. A contested fact quotes up to three
+    other claims of equal trust, as far as the budget and the filter allow. A text or author that
+    could imitate the format of a line is written as a JSON string.
     """
 
     text: str

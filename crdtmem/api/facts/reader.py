@@ -325,6 +325,16 @@ class FactsRead:
           It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
           returns a score for each text: a coroutine function, or any other, which runs in a thread.
 
+        Reranking keeps a hit with its replacements and rivals, never moves it above an answer of
+        higher trust, and leaves weak hits last. Each position keeps its score, and ``min_score``
+        applies beforehand. A cross-encoder reads 256 tokens, including the preceding turn's
+        questions, which cost one more read per hit. A function gets only the hits' texts, so it may
+        do worse than the search on conversations.
+
+        Under ``facts_per_user``, a search across all users scores as without the policy and is
+        cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
+        small indexes, whereas one index of many thousands of facts is approximate.
+
         Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
         and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
@@ -544,6 +554,15 @@ class FactsRead:
         """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
 
         Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+
+        The filter ``{"conflict": True}`` selects the same facts, whereas ``{"contested": True}``
+        ignores verdicts. Other reads return each fact separately; pass
+        ``fact.as_conflict().observed`` as ``expect`` to resolve it with its rivals.
+
+        If C conflicts with B and B with A, there are two entries. The winner of one inherits the
+        loser's rivals, unless it already has a verdict with them. A conflict is not listed while
+        one of its facts is replaced. Adding a replaced fact again without ``valid_at`` makes it
+        conflict with its replacement, unless the verdict has higher trust.
         """
         page = await self.conflicts_page(limit=_PAGE, everybody=everybody)
         found = page.facts

@@ -45,6 +45,20 @@ class SpreadFacts:
 
     The methods besides ``of`` ask the groups of the users that ``where`` names, or else all groups.
     Like those of ``Facts``, they raise ``InvalidValue`` unless ``everybody=True`` is passed.
+
+    Each group scores its own facts, so the order of hits across users may differ from that in one
+    space. For other calls across users, visit each of ``memory.spaces(prefix="app")``. A learner
+    handles one turn per group at a time, and makes one small write per group every minute when
+    idle.
+
+    If a result is empty and the user has facts in the other layout, ``Facts.prompt``, the command
+    line and MCP say so, and the searches of HTTP and mem0 add a ``note``. ``AgentMemory`` checks
+    its first 100 empty prompts and warns once. The check is one extra read of at most half a
+    second.
+
+    mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
+    one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients
+    at different shards to share that work.
     """
 
     def __init__(self, facts: Facts) -> None:

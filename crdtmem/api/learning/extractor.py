@@ -41,6 +41,11 @@ class Extractor(Protocol):
     """Finds the facts in a user's turn, as ``ModelExtractor`` does.
 
     It may also have ``ModelExtractor.extract_many``, which a learner calls when it is behind.
+
+    The extractor also compares facts that were learned concurrently, or whose linking fact was
+    deleted. Its ``replaces`` then stands only if one node stored both turns; otherwise the facts
+    conflict. If two learners learned the same turn, the answer with more facts stays without a
+    call, or the facts stay contested if the history lacks the answers.
     """
 
     name: str

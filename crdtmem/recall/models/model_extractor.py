@@ -107,6 +107,19 @@ class ModelExtractor:
     Pass it to ``AgentMemory``, or as ``extract=`` to ``Facts.add``. ``timeout_ms`` limits a whole
     call. ``headers`` go with each request. There is nothing to close.
     Calls raise the errors of ``ModelJudge``.
+
+    The model gets a turn, its UTC date, the four preceding turns, up to 60 similar facts and the
+    facts marked ``always``, as ``{"today", "known": {"1": …}, "before", "user"}``. It answers
+    ``{"facts": […]}``, each with ``quote``, ``text``, ``kind``, and the numbers of the known facts
+    that it ``replaces``, ``contradicts`` or ``repeats``. A rejected request is retried up to three
+    times with less context, which does not count against ``calls_per_hour``.
+
+    A change may share no words with the fact that it replaces. The learner therefore searches for
+    up to eight new facts that name no known fact, and asks again if one of their three nearest was
+    not shown. It keeps the first answer if the second is invalid or has fewer facts.
+
+    A learner with a backlog sends up to 32 turns of a conversation at once, the further ones as
+    ``later``. If that fails, it sends them one by one.
     """
 
     version: str = "2"

@@ -50,6 +50,11 @@ class ModelJudge:
 
     ``timeout_ms`` limits a whole call. ``headers`` go with each request.
     There is nothing to close.
+
+    Facts are sent as JSON without the special tokens of chat templates, and only a relation's name
+    is accepted as the answer. A fact's wording can still sway the model. The request uses a JSON
+    schema unless the server rejects that. If the server rejects a pair, or keeps answering it with
+    status 500 while it accepts a plain text, ``Facts.judge`` counts the pair as ``invalid``.
     """
 
     version: str = "1"
