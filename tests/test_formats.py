@@ -41,7 +41,7 @@ from tests.support.capabilities import ROOT
 
 FORMATS = "\n".join(
     (ROOT / folder / "formats.md").read_text(encoding="utf-8")
-    for folder in ("docs", "gossip", "crdtmem/store")
+    for folder in ("docs", "gossip", "crdtmem/store", "crdtmem/sync", "crdtmem/replica")
 )
 
 

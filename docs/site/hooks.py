@@ -40,6 +40,8 @@ _OUTSIDE: Final = {
     "deploy/index.md": ROOT / "deploy/README.md",
     "deploy/runbook.md": ROOT / "deploy/runbook.md",
     "formats/store.md": ROOT / "crdtmem/store/formats.md",
+    "formats/records.md": ROOT / "crdtmem/replica/formats.md",
+    "formats/replication.md": ROOT / "crdtmem/sync/formats.md",
     "formats/mesh.md": ROOT / "gossip/formats.md",
 }
 """The pages of the site that lie outside ``docs/``."""

@@ -147,6 +147,8 @@ nav:
       - errors.md
       - formats.md
       - formats/store.md
+      - formats/records.md
+      - formats/replication.md
       - formats/mesh.md
       - changelog.md
   - Design:
