@@ -96,7 +96,8 @@ def test_files_named_in_the_manual_exist(name: str) -> None:
 
 
 def test_resolver_example_returns_longest_value() -> None:
-    example = re.findall(r"```python\n(.*?)```", PAGES["contributing.md"], re.DOTALL)[0]
+    section = PAGES["contributing.md"].partition("### Add a resolver")[2]
+    example = re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0]
     made: dict[str, Any] = {}
     exec(compile(example, "contributing.md", "exec", dont_inherit=True), made)
     siblings = tuple(

@@ -51,7 +51,7 @@ class Shape:
 
 
 class Fault(ABC):
-    """One kind of fault. ``kind`` groups faults, as in docs/testing.md."""
+    """One kind of fault. ``kind`` groups faults, such as those of the network."""
 
     name: str
     kind: str

@@ -1,4 +1,4 @@
-"""The model of the whole product, and what it requires. ``docs/testing.md`` says how to run it.
+"""The model of the whole product, and what it requires. ``docs/contributing.md`` has its commands.
 
 Each text has a word that occurs nowhere else, so these checks find it wherever the product has
 copied it:

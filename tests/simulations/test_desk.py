@@ -579,7 +579,7 @@ def test_application_imports_only_the_public_api() -> None:
 
 
 def test_manual_has_the_tables_of_errors_and_checks() -> None:
-    page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+    page = (ROOT / "simulations" / "desk" / "README.md").read_text(encoding="utf-8")
     rows = dict(re.findall(r"^\| `([\w ]+)` \|(.*)\|$", page, re.MULTILINE))
     rows |= dict(re.findall(r"^- ``(\w+)``:(.*)$", desk.__doc__ or "", re.MULTILINE))
     assert EXPLAINED.keys() == {*NODE_ACCIDENTS, "split"}

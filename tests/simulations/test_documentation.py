@@ -1,4 +1,4 @@
-"""Compares ``docs/testing.md`` with the simulator: tables, commands, file names, example."""
+"""Compares ``docs/contributing.md`` with the simulator: tables, commands, files, example."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ pytestmark = pytest.mark.smoke
 
 assert simulations.__file__ is not None
 FOLDER = Path(simulations.__file__).parent
-TESTING = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
-PAGE = TESTING.partition("\n## Simulator\n")[2].partition("\n## ")[0]
+CONTRIBUTING = (ROOT / "docs" / "contributing.md").read_text(encoding="utf-8")
+PAGE = CONTRIBUTING.partition("\n## Simulator\n")[2].partition("\n## ")[0]
 
 
 def rows_of(heading: str) -> Iterator[list[str]]:
     """Yield the rows of the first table below a heading, without its head."""
     section = PAGE.partition(f"\n{heading}\n")[2].split("\n### ", 1)[0]
-    assert section, f"docs/testing.md has no section {heading!r}"
+    assert section, f"docs/contributing.md has no section {heading!r}"
     table = section[section.index("\n|") + 1 :].split("\n\n", 1)[0]
     for line in table.splitlines()[2:]:
         yield [cell.strip().strip("`") for cell in line.strip("|").split(" | ")]

@@ -1,6 +1,6 @@
 """Measures the branch coverage of the core, and the share of mutants that its tests catch.
 
-``docs/mutation-testing.md`` describes the method. Both commands resume after an interruption.
+``docs/contributing.md`` describes the method. Both commands resume after an interruption.
 """
 
 from __future__ import annotations
