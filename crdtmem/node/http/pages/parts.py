@@ -21,6 +21,7 @@ from urllib.parse import quote, urlencode
 
 from crdtmem.api.export import to_json
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.text.counted import counted, size_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
@@ -90,6 +91,7 @@ def _environment() -> Environment:
         undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True,
     )  # fmt: skip
     environment.globals["path_to"] = path_to
+    environment.globals["CITATION_PREFIX"] = CITATION_PREFIX
     environment.globals["static"] = lambda name: Markup(_static(name))  # noqa: S704 - own files
     environment.filters |= {
         "counted": counted, "cut": cut, "duration": duration_text, "exact": as_text,
