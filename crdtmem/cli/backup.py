@@ -54,6 +54,10 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     A killed node leaves its last writes in STORE-wal. Move that file away together with the old
     store: the command refuses to restore beside it.
 
+    The command also refuses if STORE-journal is not empty, or a process holds STORE-lock. The old
+    mark, indexes, key ring and key pair may stay. STORE.unfinished, which an interrupted run leaves
+    behind, is replaced. BACKUP may also be a stopped or killed node's store with its -wal file.
+
     \b
     crdtmem restore /backups/monday.db crdtmem.db
     """

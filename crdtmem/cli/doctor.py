@@ -96,6 +96,10 @@ def doctor_command(as_json: bool, **where: Any) -> None:
     some seconds if one does not answer. If no node answers, the settings, the key ring, the store
     and the addresses are checked here: run the command with the settings of the node, and as its
     user. Exits with 6 if any check fails.
+
+    Notes are based on samples from this node. The language is guessed from function words, accents
+    and scripts in 50 spaces, with up to 100 facts from up to ten users each. Storage advice covers
+    the 200 spaces with the fewest labels, and the five longest of 50 LangGraph threads.
     """
     notes: list[str] = []
     links: list[dict[str, Any]] = []

@@ -44,7 +44,24 @@ _TASK_COUNTS: Final = ("waiting", "delayed", "claimed", "failed")
 )
 @node_options
 def status_command(check: bool, brief: bool, as_json: bool, **where: Any) -> None:
-    """Show a node's identity, digest, sizes, members and their lag, peers, tasks and alarms."""
+    """Show a node's identity, digest, sizes, members and their lag, peers, tasks and alarms.
+
+    Two nodes with the same `context` should have the same `digest`. The JSON lists every space
+    under `digests`. With thousands of spaces, poll with --brief, which omits `digests` and lists
+    only the 100 fullest quotas. Users' spaces count as part of their main space.
+
+    `footprint` is estimated from samples, less often with many tables: every 100 seconds with
+    10,000 unpacked ones. Its `growth_bytes_per_day` is null in the first minute, and
+    `days_until_full` is null while the data does not grow. `packing` describes packed tables.
+
+    `history` is null until the node has joined and indexed its log. No change after `since_us` is
+    missing, and none at all if `whole` is true. Each of the `gaps` has its number of `changes` and
+    its end, `until_us`. `fetches`, `lacking_changes` and `fetched_bytes` show the progress of
+    filling gaps, and `stalled` means that nothing has arrived for ten minutes. `only_copy` is the
+    period that the cluster would lose with this node. `cluster.scarce` lists gaps that fewer than
+    two members hold, with their `holders`, the holders that are `away`, and the members that are
+    `fetching`. `crdtmem members --json` shows each member's `history`.
+    """
     if check:
         _check(request(where, "health"), as_json=as_json)
         return

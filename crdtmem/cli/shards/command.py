@@ -217,6 +217,11 @@ def split_command(
     during the copy. Both shards then erase what is not theirs, and the file gets its next version.
     After a crash or a time-out, repeat the command.
 
+    After a lost connection, the copy resumes. It starts over after either node restarts, after an
+    erasure, or after ten minutes without a connection. The new node logs a new identity, briefly
+    raises `member_replaced`, and evicts the source's members automatically. Both shards' erasures
+    appear in `crdtmem receipt`, with ids such as shard-2-version-2.
+
     \b
     crdtmem shards split 0 2 --file memory/shards.toml
     crdtmem shards split 0 3 --prefix eu --whole --at eu-west=https://eu.example:7483
@@ -313,6 +318,9 @@ def proxy_command(path: Path, as_json: bool, **proxy: Any) -> None:
 
     A path without a space goes to the first shard, and /shard/N/PATH to shard N. Print it again,
     and reload HAProxy, whenever the file changes. Reload it also for a renewed certificate.
+
+    The proxy uses one node in its own region, and fails over to the others. It follows changes in
+    DNS. Connections from before a reload are closed after an hour.
 
     \b
     crdtmem shards proxy --file memory/shards.toml > haproxy.cfg
