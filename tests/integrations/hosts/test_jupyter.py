@@ -65,17 +65,17 @@ def test_readme_runs_twice_as_a_notebook_and_within_a_coroutine(notebook: Notebo
     cells = [block.text for block in blocks(README) if block.language == "python"]
     coroutines = [f"async def main():\n{indent(cell, '    ')}\nawait main()" for cell in cells]
     for run in (cells, cells, coroutines):
-        first, _, fleet = map(notebook.run, run)
+        fleet, _, facts, _ = map(notebook.run, run)
         # Later runs also recall the turns of the agent.
-        assert "\n- Alice prefers the night train." in first
-        assert "\n- Alice cannot eat nuts." in first
+        assert "\n- Alice prefers the night train." in facts
+        assert "\n- Alice cannot eat nuts." in facts
         assert "contradicted by: on strike" in fleet
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_page_runs_in_a_kernel_and_its_cells_run_again(page: Path, notebook: Notebook) -> None:
     def run(cell: str, environment: Mapping[str, str]) -> str:
-        if "SyncMemory.open" in cell and page.stem == "tutorial":
+        if "sqlite:///eu.db" in cell and page.stem == "tutorial":
             # A node takes this store later, so the cell's second run cannot wait.
             printed = notebook.run(cell, environment)
             assert notebook.run(cell, environment) == printed

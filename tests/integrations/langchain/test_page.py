@@ -12,7 +12,7 @@ from tests.support.capabilities import ROOT
 from tests.support.cluster import clients_of, converge
 from tests.support.linked import LinkedNodes, linked_nodes
 from tests.support.page_sections import section
-from tests.support.readme import blocks, extra_of, run_page
+from tests.support.readme import blocks, run_page
 from tests.support.scripted_model import ScriptedModel, whole_completion
 from tests.support.waiting import wait_until
 
@@ -53,17 +53,15 @@ def test_planner_of_the_fleet_gets_both_findings_after_a_partition(short_folder:
 
 
 @pytest.mark.timeout(120)
-def test_agent_of_the_readme_knows_the_facts_above_it_and_learns(
+def test_readme_runs_as_one_story_whose_agent_knows_the_facts_and_learns(
     short_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    readme = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
-    first = next(block.text for block in readme if block.language == "python")
-    (program,) = [block.text for block in readme if extra_of(block) == "langchain"]
+    story = (ROOT / "README.md").read_text(encoding="utf-8").replace(" extra=langchain", "")
     with ScriptedModel(whole_completion) as model:
         for name in ("OPENAI_BASE_URL", "OPENAI_API_BASE"):
             monkeypatch.setenv(name, model.url)
         monkeypatch.setenv("OPENAI_API_KEY", "none")
-        assert run_page(f"```python\n{first}{program}```\n", short_folder) == 1
+        assert run_page(story, short_folder) == 4
         # The program may have ended before its learner, and left the task to the next.
         extractor = ModelExtractor(model.url, "scripted")
         with AgentMemory(f"sqlite:///{short_folder}/agents.db", extractor) as memory:
@@ -71,5 +69,5 @@ def test_agent_of_the_readme_knows_the_facts_above_it_and_learns(
             assert "cannot eat nuts" in chat.before("What can I not eat?", store=False).text
             wait_until(lambda: "lives in Oslo" in chat.before("Where?", store=False).text, "a fact")
         with attach_sync(f"sqlite:///{short_folder}/agents.db") as store:
-            # Only the first example's facts lie in the table that all users keep in RAM.
+            # Only the two facts that the README adds directly are in the table of all users.
             assert store.move_facts("memories", dry_run=True).moved == 2
