@@ -149,6 +149,10 @@ class Blob:
         """Replace the blob. It becomes visible as a whole, once its last part is durable.
 
         Raises ``InvalidValue`` unless ``data`` is bytes, and ``LimitExceeded`` above 256 MiB.
+
+        A write must finish within a day. A later write or deletion of the key removes the parts of
+        an abandoned one. The blob uses the register and the map with its key, so do not write to
+        those.
         """
         if not isinstance(data, bytes | bytearray | memoryview):
             raise InvalidValue(

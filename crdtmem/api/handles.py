@@ -163,6 +163,10 @@ class Handle(Generic[R]):
 
         A concurrent write in another region survives. With ``expect`` it raises ``ConditionFailed``
         if the key has changed since that read.
+
+        A ``delete`` or ``clear`` that exceeds the limits of a transaction must be its only
+        operation. It then runs in parts, and is not atomic. If a crash or ``Overloaded`` interrupts
+        it, call it again to delete the rest.
         """
         return self._do("delete", (), observed=observed, expect=expect)
 
@@ -262,6 +266,9 @@ class Register(Expiring[R]):
     reading = await city.read()
     await city.set("Oslo", expect=reading.observed)  # ConditionFailed if it has changed
     ```
+
+    With the default resolver this is a last-writer-wins (LWW) register. ``Space.multi_value``
+    returns a multi-value (MV) register, which is read as a list of all concurrent values.
     """
 
     __slots__ = ()
@@ -340,6 +347,8 @@ class Counter(Handle[R]):
     ```
 
     A counter with ``grow_only`` raises ``UnknownName`` for ``decrement`` and ``reset``.
+
+    The datatype is a PN-counter, or a G-counter with ``grow_only``.
     """
 
     __slots__ = ()
@@ -373,6 +382,14 @@ class BoundedCounter(Handle[R]):
     await tokens.consume(700, timeout_ms=5_000)  # waits for rights of other nodes
     print((await tokens.get())["available"])  # 300
     ```
+
+    ``available`` excludes stranded rights. They stay stranded after an import or ``crdtmem join``,
+    under the id ``ffffffffffffffff``. ``delete`` requires that no other replica holds rights.
+
+    If an evicted node returns with its own disk, the amounts that it consumed or burned while
+    disconnected are counted, and those that it minted or released are lost. Rights that it
+    transferred to another evicted node stay stranded, as does a budget that it deleted or
+    reclaimed.
     """
 
     __slots__ = ()
@@ -390,6 +407,10 @@ class BoundedCounter(Handle[R]):
 
         With ``timeout_ms`` it asks other members for the missing rights, and tries again for at
         most so many milliseconds. That works only outside of a transaction.
+
+        After a refusal without ``timeout_ms``, the node fetches half of the rights of the reachable
+        member that holds most, or a sixteenth if the node is short-lived. A single right is not
+        moved.
         """
         consumed = self._do("consume", (amount,))
         return (
@@ -464,6 +485,8 @@ class Set(Expiring[R]):
     await tags.remove("food")
     print(await tags.get(), await tags.contains("travel"))  # ['travel'] True
     ```
+
+    Without ``remove_wins`` the datatype is an observed-remove set (OR-set).
     """
 
     __slots__ = ()
@@ -578,6 +601,9 @@ class Map(Expiring[R]):
 
         ``observed`` and ``expect`` apply to this member only. With ``ttl_ms`` the member expires
         after so many milliseconds, and the other expiring members are prolonged to live as long.
+
+        If ``"hotel"`` is written both as a dict and by paths, the map shows the dict under the name
+        ``hotel (register)``.
         """
         return self._do(
             "set", (path, value), observed=observed, expect=expect, ttl_ms=ttl_ms, whole_key=True
@@ -852,6 +878,16 @@ class Document(Handle[R]):
 
         A conflict lasts until ``settle``, or until an ``edit`` writes or deletes its name.
         ``at_least`` is a context to wait for first, as in ``read``.
+
+        All regions show the same value, which need not be the latest. The document's reading is
+        ``contested``, and its ``also`` lists up to 100 paths. ``Space.conflicts`` and the console
+        omit documents, because they would have to merge each one.
+
+        Yjs resolves four cases without reporting a conflict. An edit inside a container is dropped
+        if that container is concurrently deleted, replaced or settled. A root that is used with two
+        types reads as the map, or else the text, although ``load`` has all content. An XML
+        attribute shows one of its concurrent values. An update from ``Doc.get_update(state)`` of a
+        merged copy drops the displaced values, so send the updates from ``Doc.observe`` instead.
         """
         from crdtmem.api.open_document import conflicts_in
 

@@ -533,6 +533,12 @@ class MemoryProtocol(Backend, Protocol):
 
         Raises ``InvalidValue``, ``UnknownName`` or ``LimitExceeded`` for a query that cannot be
         run.
+
+        The first page of a search over at most eight tables loads them like any read. Other
+        searches, and ``count``, leave packed tables on disk, so active users stay in memory. A
+        filter that requires an ASCII string decodes only the tables that contain it, and ``near``
+        caches 256 MiB of vectors. With the policy ``facts_per_user``, ``select`` and ``export``
+        list facts user by user rather than by id.
         """
 
     async def count(

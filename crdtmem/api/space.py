@@ -255,6 +255,9 @@ class Space(Generic[R]):
         - ``answered_by`` and ``undone_by``: the lines of the events that answer or undo it.
 
         Raises ``NotCaughtUp`` while the node still fetches older events.
+
+        The audit reads only streams that have the key or have archived events, which are not
+        indexed. If a prompt included an event from a stream without the key, only its dot is shown.
         """
         from crdtmem.api.streams.audit import audit
 
@@ -391,6 +394,18 @@ class Space(Generic[R]):
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
         ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+
+        An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
+        about the persons of all siblings, and expires with the last of them. It is dropped if a
+        sibling is deleted or erased while the rule runs. Files, blobs, tasks and documents are not
+        settled.
+
+        An answer lists the writes that it covers in the metadata ``$settles``. Of two concurrent
+        answers, one that covers all writes of the other wins, unless it has less trust. If they
+        only overlap, the rule gets one answer and the other's remaining writes from the history.
+        The rule may count a write twice if the history no longer has those, or if a conflict
+        exceeds 64 writes. An application's write always counts as new, even if it was computed from
+        a sibling.
         """
         from crdtmem.api.value_settler import ValueSettler
 

@@ -51,6 +51,11 @@ class EventTime:
     A time is ISO 8601 text, with or without an offset or a time of day, or a number since 1970,
     which may be written as text. An event has no usable time if it is missing or malformed, or
     beyond ``max_late_ms`` or ``max_ahead_ms``.
+
+    An ambiguous local time means its first occurrence. Windows are sorted and kept by event time,
+    and their ``revision`` grows with every change. An event whose window was already dropped beyond
+    ``keep`` is not added to it. A late event can join two ``SessionWindows`` (see ``merge``), but
+    only widens a window of ``TopicWindows``.
     """
 
     field: str = ""

@@ -76,6 +76,22 @@ class SharedSubscription(Subscription):
     has lost, it commits the others and raises ``ConditionFailed``; a transaction is refused as a
     whole. The subscription stays usable. Its calls also raise ``ConditionFailed``, and for good,
     once the group is forgotten or another consumer has joined under this one's name.
+
+    Events without a key are spread over the buckets. When a consumer joins, the others hand buckets
+    over at their next commit, so no event is repeated. A consumer loses its buckets if it exceeds
+    ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next ``take``. If
+    its only node is down, calls raise ``Unreachable``, and closing may take two more time-outs:
+    subscribe again later, or use ``Stream.work``.
+
+    A lease lasts from 100 ms to a day. Each consumer times the others on its own clock, and counts
+    a clock jump or stall as at most a third of a lease. Commits that had not left a lost region are
+    lost with it, unless the session has ``durability="majority"``. In a ``trust_ordered`` space,
+    all consumers need the same trust. A 129th consumer displaces the one that has been silent
+    longest, which then gets ``LimitExceeded``.
+
+    An idle group writes nothing, so a dead consumer stays listed until a lease after the next
+    event. In a busy group, a consumer writes a renewal if it has not committed for a third of its
+    lease. Each consumer makes three small reads a second, or more with a lease under ten seconds.
     """
 
     consumer: str
@@ -254,6 +270,15 @@ class SharedSubscription(Subscription):
         is copied with the ``error`` to the stream ``NAME.rejected`` of the same space.
 
         Raises ``ConditionFailed`` if the consumer does not hold the event.
+
+        The copy has the kind ``rejected`` and the original's value, key and persons; an erased
+        event is not copied. Its headers are ``stream``, ``group``, ``attempts``, ``error`` (up to
+        2,000 characters), and the original's ``dot``, ``kind``, ``headers`` and ``answers``. A copy
+        that would be too large has the header ``omitted`` instead of the value, ``kind`` and
+        ``headers``. A crash makes no second copy, but each side of a partition may make one.
+
+        To count crashes, each ``take`` with ``max_attempts`` costs an extra write. After a crash, a
+        batch is delivered one event at a time, so that the next crash identifies the failing event.
         """
         _check_number("retry_ms", retry_ms, 0)
         state, dot = self._state, parse_dot(getattr(event, "dot", event)) or 0

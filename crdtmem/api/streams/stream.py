@@ -56,6 +56,13 @@ class Stream(Generic[R]):
     Each region reads events in the order in which it got them, but never an event before one that
     its publisher had read. A *cursor* is a ``Context``, and means the same in every region.
     Publishing is a write like any other: ``R`` is its result, as in ``Space``.
+
+    A publication that was retried at another node may be stored twice, under two dots. Readers get
+    the first copy that they meet, and a page may end early before the second. Views and the archive
+    use the first copy in canonical order. Either dot works as ``answers``, ``undoes`` or ``key``,
+    and a cut or erasure removes both. The change feed, ``mentions`` and a person's export list
+    both. A bridge's verification may replace one copy by the other, and reports that as a repair.
+    The outcome of a repeated publication may have no ``results``; its dot is in ``first``.
     """
 
     __slots__ = ("_backend", "_space", "_steps", "_views", "_write", "name")
@@ -368,6 +375,10 @@ class Stream(Generic[R]):
         The call waits for a node that is down or full. Raises ``Closed`` if the memory is closed,
         ``ConditionFailed`` if the group is forgotten or another consumer takes this one's name,
         ``HistoryGap`` if unread events were deleted, and other errors that a retry cannot mend.
+
+        The next batch is taken when the slowest handler has ended. A handler can overlap with later
+        events of its key at another worker if its own worker is disconnected for a lease, or if it
+        is a thread that outlasts ``grace_ms`` or ``max_handling_ms``.
         """
         terms = Terms(consumer, lease_ms, max_attempts, max_handling_ms)._asdict()
         subscribe = partial(self.subscribe, group, shared=True, after=after, **terms)

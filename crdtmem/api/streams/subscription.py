@@ -48,6 +48,13 @@ class Subscription:
     Delivery to a group is at least once: its next subscription gets all events since the last
     ``commit`` again. A subscription needs no closing. It prefetches a page, which it reads again
     within a second of an erasure, so that it stops returning erased events.
+
+    Two plain subscriptions of one group both get every event, and the later commit wins, even if it
+    is further behind. To switch a group between plain and shared, stop its consumers first. A plain
+    subscription resumes at the cursor that all buckets have committed, so it may repeat events.
+
+    An undo does not move a group. An erasure keeps positions that were committed by a shared
+    consumer or in a transaction.
     """
 
     def __init__(

@@ -190,6 +190,9 @@ class Tasks(Generic[R]):
 
     Due times, pauses, priorities, keys, ``cancel``, ``remove`` and ``retry`` raise
     ``ConditionFailed`` until all members of the cluster run 0.4.0 or later.
+
+    A worker that disconnects while it waits in ``claim`` gets no task. If it dies just as its claim
+    is granted, the task stays claimed until the lease expires.
     """
 
     __slots__ = ("_author", "_backend", "_in_transaction", "_reads", "_space", "_write")
@@ -326,6 +329,12 @@ class Tasks(Generic[R]):
         The call waits for a node that is down. Cancelling it gives all tasks back at once. Raises
         ``Closed`` if the memory is closed, and the errors of ``claim`` that a retry cannot mend,
         such as ``Forbidden``.
+
+        After ``grace_ms`` a coroutine is cancelled and gets a second to clean up, whereas a thread
+        keeps running and may overlap with another worker. A thread whose task is lost counts
+        towards ``concurrency`` until it ends. If the node or home is unreachable, shutdown gives up
+        within 30 seconds. The program's own SIGTERM handler is still called, and is restored
+        afterwards.
         """
         await TaskWorker(self, handler, kinds, concurrency, for_ms, worker, grace_ms).run(stop)
 

@@ -1,4 +1,4 @@
-"""Counters: exact counts of increments and decrements in all regions.
+"""PN-counters and G-counters: exact counts of increments and decrements in all regions.
 
 Each counter is a set of running totals (see ``running_totals``) with two amounts, counted up and
 counted down; a ``g_counter`` only counts up. The value is the sum of both excesses over all fields.

@@ -1,4 +1,4 @@
-"""Registers: one value per key, with concurrent values kept as siblings.
+"""LWW and multi-value registers: one value per key, with concurrent values kept as siblings.
 
 A write supersedes the entries that its writer observed; entries written concurrently stay beside
 it. ``register`` shows the value that the space's resolver chooses (``latest`` unless the policy

@@ -1,4 +1,4 @@
-"""Sets: elements of any storable value, each with a field of its own.
+"""OR-sets and remove-wins sets: elements of any storable value, each with a field of its own.
 
 The cost of an element does not grow with the set. In a ``set`` adding wins: an entry means that the
 element is in the set, a removal supersedes the observed entries, and a concurrent addition

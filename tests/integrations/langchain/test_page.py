@@ -30,7 +30,7 @@ def test_tutorial_runs(short_folder: Path) -> None:
 
 @pytest.mark.timeout(240)
 def test_planner_of_the_fleet_gets_both_findings_after_a_partition(short_folder: Path) -> None:
-    page = [*blocks((ROOT / "docs" / "fleets.md").read_text(encoding="utf-8"))]
+    page = [*blocks((ROOT / "docs" / "datatypes.md").read_text(encoding="utf-8"))]
     (shown,) = [block.text for block in page if block.text.startswith("$ python planner.py")]
 
     def run(name: str, fleet: LinkedNodes, output: str = "") -> None:
