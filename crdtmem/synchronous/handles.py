@@ -136,6 +136,10 @@ class SyncHandle(Shell, Generic[R]):
 
         A concurrent write in another region survives. With ``expect`` it raises ``ConditionFailed``
         if the key has changed since that read.
+
+        A ``delete`` or ``clear`` that exceeds the limits of a transaction must be its only
+        operation. It then runs in parts, and is not atomic. If a crash or ``Overloaded`` interrupts
+        it, call it again to delete the rest.
         """
 
 
@@ -165,6 +169,9 @@ class SyncRegister(SyncExpiring[R]):
     reading = city.read()
     city.set("Oslo", expect=reading.observed)  # ConditionFailed if it has changed
     ```
+
+    With the default resolver this is a last-writer-wins (LWW) register. ``Space.multi_value``
+    returns a multi-value (MV) register, which is read as a list of all concurrent values.
     """
 
     def set(
@@ -224,6 +231,8 @@ class SyncCounter(SyncHandle[R]):
     ```
 
     A counter with ``grow_only`` raises ``UnknownName`` for ``decrement`` and ``reset``.
+
+    The datatype is a PN-counter, or a G-counter with ``grow_only``.
     """
 
     def increment(self, amount: int = 1) -> R:
@@ -253,6 +262,14 @@ class SyncBoundedCounter(SyncHandle[R]):
     tokens.consume(700, timeout_ms=5_000)  # waits for rights of other nodes
     print((tokens.get())["available"])  # 300
     ```
+
+    ``available`` excludes stranded rights. They stay stranded after an import or ``crdtmem join``,
+    under the id ``ffffffffffffffff``. ``delete`` requires that no other replica holds rights.
+
+    If an evicted node returns with its own disk, the amounts that it consumed or burned while
+    disconnected are counted, and those that it minted or released are lost. Rights that it
+    transferred to another evicted node stay stranded, as does a budget that it deleted or
+    reclaimed.
     """
 
     def mint(self, amount: int) -> R:
@@ -266,6 +283,10 @@ class SyncBoundedCounter(SyncHandle[R]):
 
         With ``timeout_ms`` it asks other members for the missing rights, and tries again for at
         most so many milliseconds. That works only outside of a transaction.
+
+        After a refusal without ``timeout_ms``, the node fetches half of the rights of the reachable
+        member that holds most, or a sixteenth if the node is short-lived. A single right is not
+        moved.
         """
 
     def release(self, amount: int = 1) -> R:
@@ -298,6 +319,8 @@ class SyncSet(SyncExpiring[R]):
     tags.remove("food")
     print(tags.get(), tags.contains("travel"))  # ['travel'] True
     ```
+
+    Without ``remove_wins`` the datatype is an observed-remove set (OR-set).
     """
 
     def add(
@@ -391,6 +414,9 @@ class SyncMap(SyncExpiring[R]):
 
         ``observed`` and ``expect`` apply to this member only. With ``ttl_ms`` the member expires
         after so many milliseconds, and the other expiring members are prolonged to live as long.
+
+        If ``"hotel"`` is written both as a dict and by paths, the map shows the dict under the name
+        ``hotel (register)``.
         """
 
     def update(self, members: dict[str, Any], *, ttl_ms: int | None = None) -> R:
@@ -541,6 +567,16 @@ class SyncDocument(SyncHandle[R]):
 
         A conflict lasts until ``settle``, or until an ``edit`` writes or deletes its name.
         ``at_least`` is a context to wait for first, as in ``read``.
+
+        All regions show the same value, which need not be the latest. The document's reading is
+        ``contested``, and its ``also`` lists up to 100 paths. ``Space.conflicts`` and the console
+        omit documents, because they would have to merge each one.
+
+        Yjs resolves four cases without reporting a conflict. An edit inside a container is dropped
+        if that container is concurrently deleted, replaced or settled. A root that is used with two
+        types reads as the map, or else the text, although ``load`` has all content. An XML
+        attribute shows one of its concurrent values. An update from ``Doc.get_update(state)`` of a
+        merged copy drops the displaced values, so send the updates from ``Doc.observe`` instead.
         """
 
     def settle(self, conflict: DocumentConflict) -> bool:
@@ -602,6 +638,10 @@ class SyncBlob(Shell):
         """Replace the blob. It becomes visible as a whole, once its last part is durable.
 
         Raises ``InvalidValue`` unless ``data`` is bytes, and ``LimitExceeded`` above 256 MiB.
+
+        A write must finish within a day. A later write or deletion of the key removes the parts of
+        an abandoned one. The blob uses the register and the map with its key, so do not write to
+        those.
         """
 
     def delete(self) -> Committed:
@@ -802,6 +842,16 @@ class SyncFactsRead(Shell):
           It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
           returns a score for each text: a coroutine function, or any other, which runs in a thread.
 
+        Reranking keeps a hit with its replacements and rivals, never moves it above an answer of
+        higher trust, and leaves weak hits last. Each position keeps its score, and ``min_score``
+        applies beforehand. A cross-encoder reads 256 tokens, including the preceding turn's
+        questions, which cost one more read per hit. A function gets only the hits' texts, so it may
+        do worse than the search on conversations.
+
+        Under ``facts_per_user``, a search across all users scores as without the policy and is
+        cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
+        small indexes, whereas one index of many thousands of facts is approximate.
+
         Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
         and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
@@ -851,6 +901,15 @@ class SyncFactsRead(Shell):
         """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
 
         Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+
+        The filter ``{"conflict": True}`` selects the same facts, whereas ``{"contested": True}``
+        ignores verdicts. Other reads return each fact separately; pass
+        ``fact.as_conflict().observed`` as ``expect`` to resolve it with its rivals.
+
+        If C conflicts with B and B with A, there are two entries. The winner of one inherits the
+        loser's rivals, unless it already has a verdict with them. A conflict is not listed while
+        one of its facts is replaced. Adding a replaced fact again without ``valid_at`` makes it
+        conflict with its replacement, unless the verdict has higher trust.
         """
 
     def conflicts_page(
@@ -932,6 +991,27 @@ class SyncFacts(SyncFactsRead):
 
         If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
         ``degraded`` says so. Raises ``InvalidValue`` without a scope, and for a budget below 1.
+
+        The budget is filled in this order:
+
+        1. Facts marked ``always``: all if they fit into half of the budget. Otherwise they get two
+           fifths, or up to three quarters for the most trusted. At equal trust, health, the user's
+           name and answer style come first, then the oldest.
+        2. All other facts, if the user's facts together fit into half of the budget.
+        3. The best hits of higher trust.
+        4. Unmarked facts with words such as "allergic", until a quarter of the budget is used. They
+           may always use a twelfth.
+        5. The best hits, assistant replies, wishes and nearest facts. A fact with a word such as
+           "prefers" counts as a wish. If the best hit does not fit, it is shortened.
+        6. The remaining facts marked ``always``.
+
+        Guesses from words work best in English; ``update(id, kind="")`` disables them for a fact. A
+        follow-up is linked to a request up to six user messages earlier. References to the previous
+        conversation are recognised in 24 languages, and get up to two thirds of step 5.
+
+        A prompt usually costs three listings and one to nine searches. It examines all of the
+        user's facts, the matching turns, and the conversation's last 400 records. Equal state and
+        messages give an equal prompt.
         """
 
     @overload
@@ -1005,6 +1085,9 @@ class SyncFacts(SyncFactsRead):
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
         the facts with the verdict ``same`` get that kind too.
 
+        The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
+        ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
+
         Raises ``UnknownName`` if this scope has no such fact, and ``InvalidValue`` without any
         field.
         """
@@ -1023,6 +1106,11 @@ class SyncFacts(SyncFactsRead):
 
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
+
+        A fact that the deleted one had replaced applies again. Tags and metadata stay stored, and
+        the key counts against quotas, until every member has the deletion. An edit rescued from an
+        evicted member may therefore lack them. Adding the fact again starts without them, and
+        removes them from concurrent edits too.
 
         Raises ``UnknownName`` if this scope has no such fact. Raises ``ConditionFailed`` if an
         author of higher trust made the claim, or if the claims differ from ``expect``, the
@@ -1083,6 +1171,9 @@ class SyncFacts(SyncFactsRead):
 
         With ``follow=False`` the call visits only the present conflicts, and returns the number
         that it has settled. Several regions may settle at once: see ``Space.settle``.
+
+        If two regions settle a conflict between rivals with different new facts, a call that is
+        running when the regions reconnect lets one fact replace the other.
         """
 
     def relate(
@@ -1148,6 +1239,10 @@ class SyncFacts(SyncFactsRead):
         Another one takes over once that has left facts unjudged and given no sign for
         ``takeover_ms``. A judge that raises ``Unreachable`` or ``ConfigError`` is asked again after
         a pause. Every call of the judge counts towards ``calls_per_hour``.
+
+        The lease is the register ``judge:lease``. During a partition each side elects a holder, so
+        a pair may be judged twice, as it may if a holder dies during a call. The hourly limit
+        applies per process; further facts wait, oldest change first.
         """
 
 
@@ -1166,6 +1261,20 @@ class SyncSpreadFacts(Shell):
 
     The methods besides ``of`` ask the groups of the users that ``where`` names, or else all groups.
     Like those of ``Facts``, they raise ``InvalidValue`` unless ``everybody=True`` is passed.
+
+    Each group scores its own facts, so the order of hits across users may differ from that in one
+    space. For other calls across users, visit each of ``memory.spaces(prefix="app")``. A learner
+    handles one turn per group at a time, and makes one small write per group every minute when
+    idle.
+
+    If a result is empty and the user has facts in the other layout, ``Facts.prompt``, the command
+    line and MCP say so, and the searches of HTTP and mem0 add a ``note``. ``AgentMemory`` checks
+    its first 100 empty prompts and warns once. The check is one extra read of at most half a
+    second.
+
+    mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
+    one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients
+    at different shards to share that work.
     """
 
     def of(
@@ -1325,6 +1434,13 @@ class SyncSubscription(SyncFeed[Event]):
     Delivery to a group is at least once: its next subscription gets all events since the last
     ``commit`` again. A subscription needs no closing. It prefetches a page, which it reads again
     within a second of an erasure, so that it stops returning erased events.
+
+    Two plain subscriptions of one group both get every event, and the later commit wins, even if it
+    is further behind. To switch a group between plain and shared, stop its consumers first. A plain
+    subscription resumes at the cursor that all buckets have committed, so it may repeat events.
+
+    An undo does not move a group. An erasure keeps positions that were committed by a shared
+    consumer or in a transaction.
     """
 
     def take(self, max_events: int = 100, *, timeout_ms: int = 30000) -> list[Event]:
@@ -1390,6 +1506,22 @@ class SyncSharedSubscription(SyncSubscription):
     has lost, it commits the others and raises ``ConditionFailed``; a transaction is refused as a
     whole. The subscription stays usable. Its calls also raise ``ConditionFailed``, and for good,
     once the group is forgotten or another consumer has joined under this one's name.
+
+    Events without a key are spread over the buckets. When a consumer joins, the others hand buckets
+    over at their next commit, so no event is repeated. A consumer loses its buckets if it exceeds
+    ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next ``take``. If
+    its only node is down, calls raise ``Unreachable``, and closing may take two more time-outs:
+    subscribe again later, or use ``Stream.work``.
+
+    A lease lasts from 100 ms to a day. Each consumer times the others on its own clock, and counts
+    a clock jump or stall as at most a third of a lease. Commits that had not left a lost region are
+    lost with it, unless the session has ``durability="majority"``. In a ``trust_ordered`` space,
+    all consumers need the same trust. A 129th consumer displaces the one that has been silent
+    longest, which then gets ``LimitExceeded``.
+
+    An idle group writes nothing, so a dead consumer stays listed until a lease after the next
+    event. In a busy group, a consumer writes a renewal if it has not committed for a third of its
+    lease. Each consumer makes three small reads a second, or more with a lease under ten seconds.
     """
 
     @property
@@ -1431,6 +1563,15 @@ class SyncSharedSubscription(SyncSubscription):
         is copied with the ``error`` to the stream ``NAME.rejected`` of the same space.
 
         Raises ``ConditionFailed`` if the consumer does not hold the event.
+
+        The copy has the kind ``rejected`` and the original's value, key and persons; an erased
+        event is not copied. Its headers are ``stream``, ``group``, ``attempts``, ``error`` (up to
+        2,000 characters), and the original's ``dot``, ``kind``, ``headers`` and ``answers``. A copy
+        that would be too large has the header ``omitted`` instead of the value, ``kind`` and
+        ``headers``. A crash makes no second copy, but each side of a partition may make one.
+
+        To count crashes, each ``take`` with ``max_attempts`` costs an extra write. After a crash, a
+        batch is delivered one event at a time, so that the next crash identifies the failing event.
         """
 
     def lag(self) -> int:
@@ -1469,6 +1610,13 @@ class SyncStream(Shell, Generic[R]):
     Each region reads events in the order in which it got them, but never an event before one that
     its publisher had read. A *cursor* is a ``Context``, and means the same in every region.
     Publishing is a write like any other: ``R`` is its result, as in ``Space``.
+
+    A publication that was retried at another node may be stored twice, under two dots. Readers get
+    the first copy that they meet, and a page may end early before the second. Views and the archive
+    use the first copy in canonical order. Either dot works as ``answers``, ``undoes`` or ``key``,
+    and a cut or erasure removes both. The change feed, ``mentions`` and a person's export list
+    both. A bridge's verification may replace one copy by the other, and reports that as a repair.
+    The outcome of a repeated publication may have no ``results``; its dot is in ``first``.
     """
 
     def publish(
@@ -1699,6 +1847,10 @@ class SyncStream(Shell, Generic[R]):
         The call waits for a node that is down or full. Raises ``Closed`` if the memory is closed,
         ``ConditionFailed`` if the group is forgotten or another consumer takes this one's name,
         ``HistoryGap`` if unread events were deleted, and other errors that a retry cannot mend.
+
+        The next batch is taken when the slowest handler has ended. A handler can overlap with later
+        events of its key at another worker if its own worker is disconnected for a lease, or if it
+        is a thread that outlasts ``grace_ms`` or ``max_handling_ms``.
         """
 
 
@@ -1724,6 +1876,9 @@ class SyncTasks(Shell, Generic[R]):
 
     Due times, pauses, priorities, keys, ``cancel``, ``remove`` and ``retry`` raise
     ``ConditionFailed`` until all members of the cluster run 0.4.0 or later.
+
+    A worker that disconnects while it waits in ``claim`` gets no task. If it dies just as its claim
+    is granted, the task stays claimed until the lease expires.
     """
 
     def add(
@@ -1790,6 +1945,12 @@ class SyncTasks(Shell, Generic[R]):
         The call waits for a node that is down. Cancelling it gives all tasks back at once. Raises
         ``Closed`` if the memory is closed, and the errors of ``claim`` that a retry cannot mend,
         such as ``Forbidden``.
+
+        After ``grace_ms`` a coroutine is cancelled and gets a second to clean up, whereas a thread
+        keeps running and may overlap with another worker. A thread whose task is lost counts
+        towards ``concurrency`` until it ends. If the node or home is unreachable, shutdown gives up
+        within 30 seconds. The program's own SIGTERM handler is still called, and is restored
+        afterwards.
         """
 
     def claim(
@@ -2008,6 +2169,9 @@ class SyncSpace(Shell, Generic[R]):
         - ``answered_by`` and ``undone_by``: the lines of the events that answer or undo it.
 
         Raises ``NotCaughtUp`` while the node still fetches older events.
+
+        The audit reads only streams that have the key or have archived events, which are not
+        indexed. If a prompt included an event from a stream without the key, only its dot is shown.
         """
 
     def document(self, key: str) -> SyncDocument[R]:
@@ -2096,6 +2260,18 @@ class SyncSpace(Shell, Generic[R]):
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
         ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+
+        An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
+        about the persons of all siblings, and expires with the last of them. It is dropped if a
+        sibling is deleted or erased while the rule runs. Files, blobs, tasks and documents are not
+        settled.
+
+        An answer lists the writes that it covers in the metadata ``$settles``. Of two concurrent
+        answers, one that covers all writes of the other wins, unless it has less trust. If they
+        only overlap, the rule gets one answer and the other's remaining writes from the history.
+        The rule may count a write twice if the history no longer has those, or if a conflict
+        exceeds 64 writes. An application's write always counts as new, even if it was computed from
+        a sibling.
         """
 
     def policy(self, *, at_least: AnyContext | None = None) -> Policy:
@@ -2261,6 +2437,12 @@ class SyncSession(Shell):
 
         Pass the ``context`` of the first read, or ``memory.joined()`` from before it. Only the
         latter covers all shards, so use that if the write may go to another shard than the read.
+
+        ``facts.add`` with ``extract`` or a decision policy, ``facts.resolve``, a document's
+        ``edit`` and a task's result are guarded automatically, and raise the same error. An agent's
+        turn, an SDK session and a run's events continue without being stored.
+        ``files.write(base=)``, a document's ``load`` and ``update``, and LangGraph's store outside
+        a graph are not guarded.
         """
 
     def transaction(self, *, operation_id: bytes | str | None = None) -> SyncOpenTransaction:
@@ -2503,6 +2685,10 @@ class SyncMemoryProtocol(Shell):
         - ``space``: limits the search to one space.
 
         Pass the result to ``erase`` as ``places``.
+
+        Words are also found in files, blobs and documents, behind JSON, HTML and URL escapes, and
+        across blob parts or events without kind and key, such as streamed tokens. A search reads
+        the whole archive, but unpacks no packed table.
         """
 
     def erase(
@@ -2529,6 +2715,11 @@ class SyncMemoryProtocol(Shell):
         Reads at this replica no longer show the data once the call returns. Other members follow
         when they hear of it, and each then removes the bytes from its disk: ``erasures`` shows the
         progress. An API key needs the role ``admin`` for all spaces, else ``Forbidden`` is raised.
+
+        An event in ``places`` is erased with this node's rejected copies of it, its undo event and
+        its stream's summaries; a task with its result; and a fact with its verdicts. Idempotency
+        keys become keyed hashes, so retries still count once. With ``derived``, a node that lacks
+        the archive or older events logs a warning and keeps the facts that cite those events.
         """
 
     def erasures(self) -> list[dict[str, Any]]:
@@ -2661,6 +2852,12 @@ class SyncMemoryProtocol(Shell):
 
         Raises ``InvalidValue``, ``UnknownName`` or ``LimitExceeded`` for a query that cannot be
         run.
+
+        The first page of a search over at most eight tables loads them like any read. Other
+        searches, and ``count``, leave packed tables on disk, so active users stay in memory. A
+        filter that requires an ASCII string decodes only the tables that contain it, and ``near``
+        caches 256 MiB of vectors. With the policy ``facts_per_user``, ``select`` and ``export``
+        list facts user by user rather than by id.
         """
 
     def count(
@@ -2696,6 +2893,11 @@ class SyncMemoryProtocol(Shell):
         snapshot; the hint names members that have them. Raises ``LimitExceeded`` for over a million
         keys, and ``NotCaughtUp`` while the node lacks writes of its peers. If a snapshot or such
         writes arrive in mid-call, ``details["undone"]`` counts the keys that are undone already.
+
+        The call waits up to 5 seconds for missing writes, and makes up to three rounds for writes
+        that arrive meanwhile. A file is listed by its id, which begins with its original path: once
+        for its record, and again if its content changed. A file is not restored if another file or
+        folder now has its path; rename that one and repeat the undo.
         """
 
     def move_facts(

@@ -75,22 +75,16 @@ nav:
           - users.md
           - learning.md
           - teams.md
-          - outcomes.md
-          - prompts.md
-          - conversations.md
           - datatypes.md
           - select.md
           - past.md
           - import.md
       - Work together:
           - tasks.md
-          - processes.md
           - hosts.md
-          - fleets.md
           - budgets.md
       - Record events:
           - streams.md
-          - groups.md
           - kafka-clients.md
           - views.md
           - audit.md
@@ -100,19 +94,14 @@ nav:
           - mcp.md
           - folder.md
           - sessions.md
-          - claude-memory-tool.md
-          - claude-agent-sdk.md
-          - langchain.md
+          - claude.md
+          - frameworks.md
           - langgraph.md
-          - openai.md
-          - pydantic-ai.md
-          - adk.md
           - mem0.md
           - typescript.md
       - Connect other systems:
           - bridges.md
           - postgres.md
-          - postgres-take.md
           - redis.md
           - kafka-bridge.md
   - Operation:
@@ -120,7 +109,6 @@ nav:
       - settings.md
       - memory-use.md
       - recovery.md
-      - platforms.md
       - networks.md
       - console.md
       - access.md
@@ -154,6 +142,4 @@ nav:
   - Design:
       - architecture.md
       - benchmarks.md
-      - testing.md
-      - mutation-testing.md
       - contributing.md
